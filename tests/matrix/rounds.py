@@ -216,7 +216,7 @@ def under_traffic(
         assert not fleet.shared.faults, fleet.shared.faults
         judge.check_overdue(fleet.shared.overdue, traffic.stood_still)
         judge.check_history(history, 0, entries, workloads, has_fuzzers=False)
-        judge.check_values(cluster, entries)
+        judge.check_values(cluster, entries, has_fuzzers=False)
         check_terms(cluster)
         if not has_defects:
             judge.check_processes(cluster)

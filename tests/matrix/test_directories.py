@@ -166,7 +166,7 @@ def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
     for id in "AB":
         restore_member(new, id, cluster.data(left))
     started(new).wait_until_equal()
-    judge.check_values(new, entries)
+    judge.check_values(new, entries, has_fuzzers=False)
 
 
 # D22

@@ -6,11 +6,14 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from tests.cluster.harness import ROOT
 from tests.matrix.conftest import MakeCluster
 from tests.matrix.rounds import USUAL, under_traffic
 from tests.matrix.rows import ROWS
 from tests.matrix.table import PAGE, render
+from tests.torture import judge
 
 COUNTS = {"N": 14, "P": 13, "D": 22, "C": 5}
 COLLECT_S = 120
@@ -64,3 +67,8 @@ def test_a_row_without_a_fault_passes(make_cluster: MakeCluster) -> None:
         traffic.wait_for(100)
         with traffic.asker("A") as asker:
             assert asker.ask("SET", b"of the row", b"x") == b"OK"
+    entries = judge.read_logs(traffic.cluster)
+    traffic.cluster.client("A").set("of the row", "another")
+    traffic.cluster.wait_until_equal()
+    with pytest.raises(judge.Violation, match="of the row"):
+        judge.check_values(traffic.cluster, entries, has_fuzzers=False)

@@ -260,11 +260,11 @@ def check_nulls(nulls: Iterable[Null], history: History, entries: Entries) -> No
 # Nodes
 
 
-def state_after(entries: Entries) -> dict[bytes, bytes]:
+def state_after(entries: Entries, *, has_fuzzers: bool = True) -> dict[bytes, bytes]:
     """The key space that a log comes to, without what fuzzers have written: that may be of any type, or
     go by itself."""
     state: dict[bytes, bytes] = {}
-    for entry in [entry for _, entry in entries if not _is_said(entry)]:
+    for entry in [entry for _, entry in entries if not (has_fuzzers and _is_said(entry))]:
         for key, value in witness.changes_of(entry, state.get).items():
             if value is None:
                 state.pop(key, None)
@@ -284,10 +284,10 @@ def _mortal(entries: Entries) -> set[bytes]:
     return found
 
 
-def check_values(cluster: Cluster, entries: Entries) -> None:
+def check_values(cluster: Cluster, entries: Entries, *, has_fuzzers: bool = True) -> None:
     """Each node, asked for what it has itself, answers what the log says."""
-    state = state_after(entries)
-    others: set[bytes] = set().union(*[_keys_of(entry) for _, entry in entries if _is_said(entry)])
+    state = state_after(entries, has_fuzzers=has_fuzzers)
+    others: set[bytes] = set().union(*[_keys_of(entry) for _, entry in entries if has_fuzzers and _is_said(entry)])
     others |= _mortal(entries)
     keys = sorted(state.keys() - others)
     for id in cluster.ids:
