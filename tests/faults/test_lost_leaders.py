@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.conftest import started
 from tests.cluster.harness import eventually
 from tests.cluster.load import load
-from tests.cluster.test_kills import recovered_seq
+from tests.cluster.test_crash_replay import recovered_seq
 from tests.faults.conftest import MakeFaulty
 from tests.faults.disks import KILLED, FaultyCluster, check_everywhere, leader_and_follower
 

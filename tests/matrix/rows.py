@@ -138,7 +138,7 @@ ROWS = (
         "P3",
         "SIGKILL to all at once, started again in any order, up to 2 s apart",
         "nothing is lost; nothing empty or stale is read in the first second",
-        (ONE_FAULT, "cluster/test_kills.py::test_all_are_killed_while_clients_write"),
+        (ONE_FAULT, "cluster/test_crash_replay.py::test_all_are_killed_while_clients_write"),
     ),
     Row(
         "P4",
@@ -181,7 +181,7 @@ ROWS = (
         "the next start goes on",
         (
             PROCESSES + "p09_killed_while_it_recovers_and_catches_up",
-            "cluster/test_kills.py::test_killed_while_it_catches_up",
+            "cluster/test_crash_replay.py::test_killed_while_it_catches_up",
             HEALING + "killed_while_it_heals",
             HEALING + "killed_while_it_mends",
             STATES + "every_crash_of_the_recovery_recovers",
