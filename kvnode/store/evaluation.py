@@ -161,10 +161,20 @@ class Evaluation:
             self.bytes += size
             self.effects.append(("EXPIREAT", key, deadline_ms))
 
+    def upd(self, key: bytes, value: bytes) -> None:
+        """Replace the value of an existing key and keep its TTL. This is a faster `do("UPD", key, value)`."""
+        if self.keyspace.undo is None:
+            self._open(Layer())
+        if self.watches.of:
+            self.watches.changed(key)
+        self.keyspace.put(key, value)
+        self.effects.append(("UPD", key, value))
+        self.bytes += EFFECT_BYTES + len(key) + len(value)
+
     def update(self, key: bytes, value: bytes) -> None:
         """Another value for a key that exists. Its deadline stays."""
         if self.keyspace.deadlines.get(key):
-            self.do("UPD", key, value)
+            self.upd(key, value)
         else:
             self.set(key, value)
 

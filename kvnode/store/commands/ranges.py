@@ -88,7 +88,7 @@ def append(store: Evaluation, args: list[bytes]) -> Reply:
     size = size_of(value) + len(operand)
     if operand:
         store.limits.check_value_bytes(size)
-        store.do("APPEND", key, operand)
+    store.do("APPEND", key, operand)
     return size
 
 

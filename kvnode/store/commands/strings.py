@@ -109,7 +109,7 @@ def upd(store: Evaluation, args: list[bytes]) -> Reply:
     store.limits.check(key, value)
     if store.get(key) is None:
         raise CommandError("ERR no such key")
-    store.update(key, value)
+    store.upd(key, value)
     return OK
 
 
