@@ -74,7 +74,7 @@ config_option = click.option(
     "--config",
     "file",
     metavar="FILE",
-    type=click.Path(path_type=Path),
+    type=click.Path(path_type=Path, readable=False),
     help="TOML file with the keys named like these options. [KVNODE_CONFIG]",
 )
 cluster_option = click.option(

@@ -15,7 +15,7 @@ from kvnode.cli.common import INTERRUPTED, Refusal
 
 
 @click.command(short_help="Check a data directory, and what a start would do with it.")
-@click.argument("data", type=click.Path(path_type=Path))
+@click.argument("data", type=click.Path(path_type=Path, readable=False))
 @click.option("--json", "as_json", is_flag=True, help="One JSON object instead of the lines.")
 def verify(data: Path, as_json: bool) -> None:
     """Check the data directory DATA: whose it is, ballot, mark, segments, every record, their chain, the end.
@@ -36,7 +36,7 @@ def verify(data: Path, as_json: bool) -> None:
 
 
 @click.command(short_help="Heal the log of a stopped node with records of running members.")
-@click.argument("data", type=click.Path(path_type=Path))
+@click.argument("data", type=click.Path(path_type=Path, readable=False))
 @click.option("--from", "members", metavar="HOST:PORT", multiple=True, required=True,
               help="A running member, by its port for members; may be repeated.")  # fmt: skip
 def repair(data: Path, members: tuple[str, ...]) -> None:
