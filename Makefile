@@ -8,19 +8,24 @@ BUILT := $(VENV)/.built
 WHEEL := $(VENV)/wheel
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PROGRAMS := $(VENV)/programs
+REPORTS := $(VENV)/reports
+PYTEST = $(BIN)/pytest --junitxml=$(REPORTS)/$@.xml
+SHOW_SKIPPED := $(BIN)/python -m tests.skipped
 
 # Without what Python remembers of a module, each of some thousand processes would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run build test unbuilt lint types source real seeds alone sim torture matrix programs mutants costs bench lock clean
+.PHONY: help run build lint types sim torture costs bench lock clean
+.PHONY: test test-source test-unit test-cluster test-simulation test-serial test-crash test-root
+.PHONY: test-all test-long test-fault-matrix test-programs test-mutants test-sample
 .DEFAULT_GOAL := help
 
 help:            ## this list
-	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 12
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 19
 
 # Python compiles what is imported, when it is; pip would compile everything, which takes as long as to install it.
 $(READY): requirements.lock pyproject.toml
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	@$(PIP) install --no-compile --require-hashes -r requirements.lock 1>&2
 	@touch $@
 
@@ -31,7 +36,7 @@ $(LINKED): $(READY)
 	@touch $@
 
 # As `pip install .` does it, with the versions of the lock. A test installs the same wheel elsewhere.
-$(BUILT): $(READY) setup.py $(shell find kvnode kvclient -name '*.py')
+$(BUILT): $(READY) setup.py $(shell find kvnode kvclient -name '*.py' -o -name '*.lua')
 	@echo "building kvnode: two or three minutes where there is a C compiler" 1>&2
 	@rm -rf build $(LINKED) $(WHEEL)
 	@sed -e '/^ /d' -e 's/ *\\$$//' requirements.lock > $(VENV)/constraints.txt
@@ -44,6 +49,7 @@ $(BUILT): $(READY) setup.py $(shell find kvnode kvclient -name '*.py')
 $(PROGRAMS)/.python: tests/programs/requirements.txt $(READY)
 	@test -x $(PROGRAMS)/bin/python || $(BIN)/python -m venv $(PROGRAMS)
 	@$(PROGRAMS)/bin/python -m pip --quiet --disable-pip-version-check install --no-compile --no-deps -r $< 1>&2
+	@$(PROGRAMS)/bin/python -m pip --disable-pip-version-check check 1>&2
 	@touch $@
 
 # Node looks for packages beside the file that imports them.
@@ -59,13 +65,16 @@ run: $(READY)    ## three nodes on localhost and a shell; leaving the shell stop
 
 build: $(BUILT)  ## compile what every command passes through; from then on `make run` uses that
 
-# The build and then real nodes take longest. Beside them runs, one after the other, what does without a build.
-test: $(READY)   ## everything that .ci/run runs
-	@$(MAKE) --no-print-directory --jobs=2 real unbuilt
-	@$(MAKE) --no-print-directory alone
+# The build and the cluster tests take longest, so everything that needs no build runs in parallel with them.
+test: $(READY)   ## lint, types, and the unit, cluster, simulation and serial tests
+	@rm -rf $(REPORTS)
+	@$(MAKE) --no-print-directory --jobs=2 test-cluster test-source
+	@$(MAKE) --no-print-directory test-serial
+	@$(SHOW_SKIPPED) $(REPORTS)/*.xml
+	@echo "Passed. 'make test-all' adds the fault matrix, the long tests and all mutants."
 
-unbuilt: $(READY)
-	@for target in lint source types seeds; do $(MAKE) --no-print-directory $$target || exit 1; done
+test-source: $(READY)
+	@for target in lint test-unit types test-simulation; do $(MAKE) --no-print-directory $$target || exit 1; done
 
 lint: $(READY)   ## ruff
 	$(BIN)/ruff check .
@@ -74,26 +83,56 @@ lint: $(READY)   ## ruff
 types: $(READY)  ## mypy --strict
 	$(BIN)/mypy
 
-# What imports the source does without the build.
-SOURCE := tests/checker tests/crash tests/mutants tests/scenarios \
+# The unit tests import the source and need no build. The CLI's tests start nodes, so they run with the cluster tests.
+UNIT := tests/checker tests/crash tests/mutants tests/scenarios \
   $(filter-out %/cli %/__pycache__,$(wildcard tests/unit/*))
-SEEDS := tests/simulation/test_simulation.py
+SIMULATION := tests/simulation/test_simulation.py
 MATRIX := $(filter-out %/test_rows.py,$(wildcard tests/matrix/test_*.py))
-REAL := tests $(addprefix --ignore=,$(SOURCE) $(SEEDS) $(MATRIX))
+WITHOUT_MATRIX := tests $(addprefix --ignore=,$(MATRIX))
+CLUSTER := $(WITHOUT_MATRIX) $(addprefix --ignore=,$(UNIT) $(SIMULATION))
+CRASH := tests/crash tests/cluster/test_crash_replay.py tests/faults/test_crashes.py
 
-# In the order of names: clients, whose time limits are short, then have their turn while the compiler leaves a processor.
-source: $(READY) ## tests of the modules, which import the source
-	nice -n 5 $(BIN)/pytest -n 2 --dist loadfile --no-loadscope-reorder $(SOURCE)
+# Files run in name order, so that the client tests, which have short timeouts, finish before the cluster tests start.
+test-unit: $(READY)  ## modules, Raft scenarios and simulated power failures
+	nice -n 5 $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder $(UNIT) -m "not long"
 
-# Half of their time these wait: for an election, for the end of a time limit. So there are more than processors.
-real: $(BUILT) $(PROGRAMS)/.python  ## tests with real nodes
-	$(BIN)/pytest -n 3 --dist loadfile $(REAL) -m "not alone and not long"
+# These tests spend half their time waiting for elections and timeouts, so three workers fit on two cores.
+test-cluster: $(BUILT) $(PROGRAMS)/.python  ## real node processes
+	$(PYTEST) -n 3 --dist loadfile $(CLUSTER) -m "not alone and not long"
 
-seeds: $(READY)  ## two hundred seeds of the simulator, in whatever time of the processor others leave
-	nice -n 19 $(BIN)/pytest $(SEEDS)
+test-simulation: $(READY)  ## 200 simulator seeds
+	nice -n 19 $(PYTEST) $(SIMULATION) -m "not long"
 
-alone: $(BUILT)  ## tests with real nodes that want the machine for themselves
-	$(BIN)/pytest $(REAL) -m "alone and not long"
+test-serial: $(BUILT)  ## cluster tests that need an idle machine
+	$(PYTEST) $(CLUSTER) -m "alone and not long"
+
+test-crash: $(READY)  ## crashes and log replay: SIGKILL, power loss and torn writes
+	$(PYTEST) -n 2 --dist loadfile $(CRASH)
+	@$(SHOW_SKIPPED) $(REPORTS)/$@.xml
+
+test-root: $(BUILT)  ## the tests that `make test` skips unless it runs as root
+	$(PYTEST) $(WITHOUT_MATRIX) -m "root and not long"
+	@$(SHOW_SKIPPED) $(REPORTS)/$@.xml
+
+test-all: $(READY)  ## every test; required before a release
+	@for target in test test-long test-programs test-fault-matrix test-mutants; do \
+	  $(MAKE) --no-print-directory $$target || exit 1; done
+	@$(SHOW_SKIPPED) $(REPORTS)/*.xml
+
+test-long: $(BUILT)  ## tests marked `long`
+	$(PYTEST) $(WITHOUT_MATRIX) --ignore=tests/programs -m long
+
+test-programs: $(BUILT) $(PROGRAMS)/.python $(if $(shell command -v npm),$(PROGRAMS)/.node)  ## third-party libraries during failovers
+	$(PYTEST) -n $(if $(KVNODE_PROGRAMS_SERVER),0,2) tests/programs -m long
+
+test-fault-matrix: $(BUILT)  ## every row of the fault matrix at full length
+	KVNODE_TEST_MATRIX=full KVNODE_TEST_FSYNCS=50 $(PYTEST) tests/matrix tests/faults/test_failed_calls.py
+
+test-mutants: $(READY)  ## remove each safety rule from a copy of the source and check that a test fails
+	$(BIN)/python -m tests.mutants --all
+
+test-sample: $(BUILT)  ## fault matrix cases, long tests and mutants, chosen by commit hash; options: SAMPLE=--help
+	$(BIN)/python -m tests.sample $(SAMPLE)
 
 SEED ?= 1
 RUNS ?= 1000
@@ -103,16 +142,6 @@ sim: $(READY)    ## simulated clusters under faults: make sim SEED=1 RUNS=1000
 MINUTES ?= 10
 torture: $(BUILT)  ## real clusters under faults: make torture MINUTES=10 SEED=1
 	$(BIN)/python -m tests.torture --minutes $(MINUTES) --seed $(SEED)
-
-matrix: $(BUILT)  ## every fault of the fault matrix at full length: an hour
-	$(BIN)/pytest $(REAL) --ignore=tests/programs -m long
-	KVNODE_TEST_MATRIX=full KVNODE_TEST_FSYNCS=50 $(BIN)/pytest tests/matrix tests/faults/test_failed_calls.py
-
-programs: $(BUILT) $(PROGRAMS)/.node  ## caches, sessions, rate limits and locks of others, while leaders are killed
-	$(BIN)/pytest -n $(if $(KVNODE_PROGRAMS_SERVER),0,2) tests/programs -m long
-
-mutants: $(READY) ## one rule after the other taken out of a copy, and what notices
-	$(BIN)/python -m tests.mutants --all
 
 costs: $(BUILT)  ## instructions that commands take at a node, by callgrind: the same on a busy machine
 	$(BIN)/python -m tests.costs.instructions

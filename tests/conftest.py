@@ -15,6 +15,16 @@ settings.load_profile("kvnode")
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+ROOT_FIXTURES = {"small_disk", "small_disks", "namespace"}
+"""These fixtures mount a file system or create a network namespace, so they imply the `root` marker."""
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if ROOT_FIXTURES.intersection(getattr(item, "fixturenames", ())):
+        item.add_marker(pytest.mark.root)
+    if item.get_closest_marker("root") and os.geteuid() != 0:
+        item.add_marker(pytest.mark.skip(reason="needs root"))
+
 
 @pytest.fixture(autouse=True)
 def _priority_stays() -> Iterator[None]:

@@ -107,7 +107,7 @@ def is_installed_as_it_stands() -> bool:
     installed = Path(sysconfig.get_path("platlib"))
     for package in ("kvnode", "kvclient"):
         source, copy = ROOT / package, installed / package
-        names = [path.relative_to(source) for path in source.rglob("*.py")]
+        names = [path.relative_to(source) for path in source.rglob("*") if path.suffix in (".py", ".lua")]
         if filecmp.cmpfiles(source, copy, names, shallow=False)[0] != names:
             return False
     return any((installed / "kvnode").rglob("*.so"))

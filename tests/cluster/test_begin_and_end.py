@@ -63,7 +63,8 @@ def test_leaving_the_terminal_ends_it_unless_that_was_to_be_ignored(one: Cluster
     assert one.stop("A") == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="makes a process number 1")
+@pytest.mark.root
+@pytest.mark.skipif(not shutil.which("unshare"), reason="unshare is not installed")
 def test_process_1_ends_before_it_has_begun(one: Cluster) -> None:
     """As in a container: what has no handler there is ignored."""
     with closing(open(one.output("A"), "wb")) as out:  # noqa: PTH123

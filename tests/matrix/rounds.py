@@ -64,7 +64,7 @@ DESCRIPTORS_MORE_MAX = 10
 
 
 def scaled(quick: int, full: int) -> int:
-    """How often or how long: in `make test`, and with KVNODE_TEST_MATRIX=full."""
+    """How often or how long: by default, and with KVNODE_TEST_MATRIX=full."""
     return full if IS_FULL else quick
 
 

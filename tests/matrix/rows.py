@@ -3,7 +3,7 @@
 A row's tests are named as pytest names them, below `tests/`. Those of tests/matrix have the row's number in their name;
 the others were there before, and are the row's run all the same. `python -m tests.matrix` prints the table.
 
-What lasts long is scaled down in `make test`; KVNODE_TEST_MATRIX=full runs it in full.
+What lasts long is scaled down by default; KVNODE_TEST_MATRIX=full runs it in full.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """P7: SIGKILL before and after whatever a node does that others hear of, or that is on its disk afterwards.
 
 The calls to the disk have a run of their own (tests/faults/test_crashes.py, tests/faults/test_healing.py), and so have
-those of a recovery (test_p09). In `make test` it is the messages, the replies and the cut; with KVNODE_TEST_MATRIX=full
+those of a recovery (test_p09). By default it is the messages, the replies and the cut; with KVNODE_TEST_MATRIX=full
 everything, in every role. There are no snapshots yet, and no segment is removed.
 """
 

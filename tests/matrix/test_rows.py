@@ -62,7 +62,7 @@ def test_the_page_says_what_the_rows_say() -> None:
 
 
 def test_a_row_without_a_fault_passes(make_cluster: MakeCluster) -> None:
-    """Rows run with `make matrix` alone: this keeps what judges them in step with the torture's checks."""
+    """`make test` runs no other row: this keeps what judges them in step with the torture's checks."""
     with under_traffic(make_cluster("none", **USUAL), "none") as traffic:
         traffic.wait_for(100)
         with traffic.asker("A") as asker:

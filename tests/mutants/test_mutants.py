@@ -1,4 +1,4 @@
-"""The mutants themselves: each can still be made, and ten of the quickest are tried. `make mutants`: all."""
+"""The mutants themselves: each can still be made, and ten of the quickest are tried. `make test-mutants`: all."""
 
 from __future__ import annotations
 

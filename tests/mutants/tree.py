@@ -16,6 +16,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 STOP_S = 15.0
+COPIED_DIRECTORIES = ("benchmarks", "docs", "kvclient", "kvnode", "tests")
 
 
 class Interrupted(Exception):
@@ -98,13 +99,13 @@ def _environment(directory: Path) -> dict[str, str]:
 
 @contextmanager
 def copied_tree() -> Iterator[Path]:
-    """A temporary directory with all files that git knows, or would add."""
-    listed = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    names = subprocess.run(listed, cwd=ROOT, capture_output=True, check=True).stdout.decode().split("\0")
+    """Yield a temporary copy of the source and the tests. This also works without git."""
+    generated = shutil.ignore_patterns("__pycache__", "node_modules", "out")
     with tempfile.TemporaryDirectory(prefix="kvnode-mutant-", ignore_cleanup_errors=True) as directory:
-        for name in names:
-            source, target = ROOT / name, Path(directory, name)
-            if source.is_file():  # not what is deleted here and still known to git
-                target.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copyfile(source, target)
-        yield Path(directory)
+        copy = Path(directory)
+        for name in COPIED_DIRECTORIES:
+            shutil.copytree(ROOT / name, copy / name, ignore=generated)
+        shutil.copy(ROOT / "pyproject.toml", copy)
+        # Without the history, tests that run a released version would be skipped and their mutants would survive.
+        (copy / ".git").symlink_to(ROOT / ".git")
+        yield copy

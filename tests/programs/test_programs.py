@@ -63,7 +63,7 @@ def interpreter(program: str) -> str:
         path = sys.executable  # redis-py is here
     else:
         path = shutil.which(INSTALLED / "bin" / "python")
-    return path or pytest.skip("`make programs` installs it")
+    return path or pytest.skip("the library is not installed (`make test-programs` installs it; Node.js ones need npm)")
 
 
 def drive(

@@ -28,7 +28,7 @@ from kvnode.store.commands.spec import CommandSpec, Kind
 from kvnode.store.commands.table import COMMANDS
 
 ROOT = Path(__file__).parents[2]
-MANUAL = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+MANUAL = [ROOT / "README.md", ROOT / "tests" / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 # An import must point to a lower rank, or stay within its own package. Equal ranks know nothing of each other.
 RANKS = {
@@ -244,7 +244,7 @@ def test_commands_in_the_manual_exist(program: str, group: click.Group) -> None:
 
 
 def test_make_targets_in_the_manual_exist() -> None:
-    targets = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
     named = {words[0] for words in calls_of("make")}
     assert {"run", "test"} <= named
     assert named <= targets

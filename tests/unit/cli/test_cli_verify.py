@@ -582,7 +582,7 @@ def test_a_start_does_what_was_said_wherever_the_log_ends(good: Path, tmp_path: 
     assert outcomes == {Outcome.STARTS, Outcome.CUTS, Outcome.REJOINS}
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.root
 def test_files_of_another_user(data: Path) -> None:
     os.chown(data / "mark", 4711, 4711)
     os.chown(segment(data, 1), 4711, 4711)

@@ -107,7 +107,10 @@ def test_memory_of_a_file_is_passed_by(memory: Memory, tmp_path: Path) -> None:
 
 
 @needs_kernel
-@pytest.mark.skipif("[always]" in Path(huge_pages._MODE).read_text(), reason="the kernel does it by itself")
+@pytest.mark.skipif(
+    can_use_huge_pages() and "[always]" in Path(huge_pages._MODE).read_text(),
+    reason="the kernel always uses huge pages",
+)
 def test_memory_that_is_mostly_unused_stays_so(memory: Memory) -> None:
     memory.use(1, RESIDENT_MIN)
     memory.use(2, RESIDENT_MIN - 1)
