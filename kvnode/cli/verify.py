@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from pathlib import Path
 from typing import Any, NoReturn
@@ -27,7 +28,7 @@ def verify(data: Path, as_json: bool) -> None:
 
     Exit code 0 without a FAILURE, 1 with one.
     """
-    if data.is_file():
+    if os.path.isfile(data):  # noqa: PTH113 (Path.is_file raises if a parent directory is unreadable)
         from kvnode.cli.backup_file import path_of, seems_backup, verify_file
 
         if seems_backup(data):
