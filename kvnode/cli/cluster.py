@@ -86,18 +86,23 @@ class Node:
 @click.option("--data", type=click.Path(path_type=Path), default=Path("data"), show_default=True, metavar="DIR",
               help="Holds a directory for each node, named by its id.")  # fmt: skip
 @cluster_option
+@click.option("--cluster-name", metavar="NAME", help="Name of the cluster, for example the one given to `restore`.")
 @config_option
 @click.option("--log-level", metavar="LEVEL", help="What the nodes log: " + ", ".join(LOG_LEVELS) + ".")
 @click.option("--shell", is_flag=True, help="Open the client shell; leaving it stops the nodes.")
-def cluster(data: Path, cluster: str | None, file: Path | None, log_level: str | None, shell: bool) -> None:
+def cluster(
+    data: Path, cluster: str | None, cluster_name: str | None, file: Path | None, log_level: str | None, shell: bool
+) -> None:
     """Run all members of a local cluster in this terminal until Ctrl-C.
 
     With --shell the exit code is the shell's: with a pipe on standard input, that of the last command in it.
     """
-    members = _checked(data, cluster, file, log_level)
+    members = _checked(data, cluster, cluster_name, file, log_level)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _leave)
     arguments = ["--cluster", ",".join(map(str, members))]
+    if cluster_name is not None:
+        arguments += ["--cluster-name", cluster_name]
     if file is not None:
         arguments += ["--config", str(file)]
     if log_level is not None:
@@ -171,12 +176,14 @@ def wait_until_ready(nodes: Sequence[Node]) -> str:
         time.sleep(POLL_SECONDS)
 
 
-def _checked(data: Path, cluster: str | None, file: Path | None, log_level: str | None) -> tuple[Member, ...]:
+def _checked(
+    data: Path, cluster: str | None, cluster_name: str | None, file: Path | None, log_level: str | None
+) -> tuple[Member, ...]:
     """The members, after a look whether each node would take its configuration: one message instead of three."""
     members = load_members({"cluster": cluster}, os.environ, file, warn)
     for member in members:
         options = {"id": member.id, "data": data / member.id, "cluster": cluster, "log_level": log_level}
-        load(options, os.environ, file, warn)
+        load(options | {"cluster_name": cluster_name}, os.environ, file, warn)
     try:
         data.mkdir(parents=True, exist_ok=True)
     except OSError as error:
