@@ -21,6 +21,7 @@ from kvnode.log.backup.file import BackupWriter, read_backup
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
+from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord
 from kvnode.members import Address
 from kvnode.node.checkpoints.backup import summarize, write_backup
@@ -93,11 +94,12 @@ def _read(directory: Path, made: Path, *, with_log: bool) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """What has to be known of one. `to_seq`: the last entry that the backup must have."""
+    """The peer addresses to fetch from, and the arguments for `fetch_backup`."""
 
     addresses: tuple[Address, ...]
     cluster_id: str
-    to_seq: int
+    target: Mark
+    is_committed: bool
     has_all: bool
 
 
@@ -108,8 +110,7 @@ def _ask(text: str) -> Node:
         raise Refusal(f"SOURCE: there is no directory {text!r}, and as the address of a node it {error}") from None
     name = str(address)
     try:
-        warning = _read_once(name)
-        fields = ask_info(name, "server persistence raft", ANSWER_S)
+        fields, warning = _info_after_read(name)
         with KVClient(name, timeouts=Timeouts(ANSWER_S, ANSWER_S, ANSWER_S)) as client:
             cluster_name = client.execute(command("CONFIG", "GET", "cluster_name"))
     except (NoAnswer, KVError) as error:
@@ -125,12 +126,33 @@ def _ask(text: str) -> Node:
     members = parse_members(str(fields["members"]))
     others = [Address(each.peer_host, each.peer_port) for each in members if each.id != fields["node"]]
     own_name = _text(cluster_name[b"cluster_name"] if isinstance(cluster_name, dict) else cluster_name[1])
+    if warning:
+        # Safety: the end of this node's log may be uncommitted, so no other member can stand in for it.
+        target, others = Mark(int(fields["durable_seq"])), []
+    else:
+        target = Mark(int(fields["applied_seq"]), int(fields["term"]), int(str(fields["log_checksum"]), 16))
     return Node(
         (Address(address.host, int(fields["peer_port"])), *others),
         cluster_id([each.id for each in members], own_name),
-        int(fields["durable_seq" if warning else "commit_seq"]),
+        target,
+        not warning,
         fields["oldest_seq"] == 1,
     )
+
+
+def _info_after_read(name: str) -> tuple[dict[str, str | int], str]:
+    """Return the node's INFO after a linearizable read, and a warning if the read failed.
+
+    A leader confirms reads only after it has committed in its term. So if the term and the process are the same before
+    and after the read, the last applied record has that term, and no write acknowledged earlier comes after it.
+    """
+    fields = ask_info(name, "server raft", ANSWER_S)
+    for _ in range(TRIES):
+        warning = _read_once(name)
+        before, fields = fields, ask_info(name, "server persistence raft", ANSWER_S)
+        if warning or all(before.get(field) == fields.get(field) for field in ("node", "process_id", "term")):
+            return fields, warning
+    raise NoAnswer("the leader or the node at this address keeps changing; try again")
 
 
 def _read_once(name: str) -> str:
@@ -170,8 +192,8 @@ def _fetch(node: Node, made: Path, fetched: Path, *, with_log: bool) -> None:
 
     try:
         with closing(Members(node.addresses, node.cluster_id)) as members, Bar("fetching", 0) as report:
-            about = {"from_oldest": with_log, "has_all": node.has_all}
-            fetch_backup(members, begin, node.to_seq, report=report.of, **about)
+            about = {"from_oldest": with_log, "has_all": node.has_all, "is_committed": node.is_committed}
+            fetch_backup(members, begin, node.target, report=report.of, **about)
         REAL.fsync(fd)
     finally:
         REAL.close(fd)

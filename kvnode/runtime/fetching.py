@@ -3,6 +3,9 @@ the backup was asked for.
 
 Nobody has to make a checkpoint for it, so it needs no leader, and costs the member no more than reading. The bytes are
 the same at all members: where one can no longer be reached the next one goes on.
+
+Safety: only committed records are the same at all members. A deposed leader may hold others at the same seqs, so a
+record is written only after a later record, or the term and checksum of the expected end, proves it committed.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from typing import Final, TypeVar
 from kvnode.log.backup.file import BackupWriter
 from kvnode.log.backup.source import Source
 from kvnode.log.mark import BEGINNING, Mark
-from kvnode.log.record import BadRecord, split, why_not_next
+from kvnode.log.record import BadRecord, Record, split, why_not_next
 from kvnode.members import Address
 from kvnode.node.checkpoints.transfer import PIECE_PAUSE_MS
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
@@ -78,13 +81,16 @@ class Members:
 def fetch_backup(
     members: Members,
     begin: Callable[[], BackupWriter],
-    to_seq: int,
+    target: Mark,
     *,
+    is_committed: bool,
     from_oldest: bool,
     has_all: bool,
     report: Callable[[int, int], None],
 ) -> None:
-    """Write a backup with its log, up to `to_seq` at least. `begin` gives an empty file each time that it is called.
+    """Write a backup with its log, up to `target` at least. `begin` gives an empty file each time that it is called.
+
+    If `is_committed` is false, only the seq of `target` is used, and `members` must be the one node that reported it.
 
     `from_oldest`: begin as early as possible; `has_all`: their logs begin with the first entry. `report` is called with
     (bytes done, bytes in all, as far as that is known). Raises RecordsError, OSError.
@@ -99,7 +105,7 @@ def fetch_backup(
             end = BEGINNING if place is None else _fetch_state(members, writer, place, report)
             if end == BEGINNING:
                 writer.write_state(nothing(members.cluster_id))
-            _fetch_log(members, writer, end, to_seq, report)
+            _fetch_log(members, writer, end, target, report, is_committed=is_committed)
         except _GoneError as gone:
             reason = str(gone) or reason
             continue
@@ -134,21 +140,52 @@ def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Calla
 
 
 def _fetch_log(
-    members: Members, writer: BackupWriter, end: Mark, to_seq: int, report: Callable[[int, int], None]
+    members: Members,
+    writer: BackupWriter,
+    end: Mark,
+    target: Mark,
+    report: Callable[[int, int], None],
+    *,
+    is_committed: bool,
 ) -> None:
-    while end.seq < to_seq:
-        data = members.ask(lambda client: _records_after(client, end))  # noqa: B023
-        for record in split(data):
-            if end.seq >= to_seq:
-                break
+    """Write the records from `end` to `target`. A checkpoint past `target` needs no check, as it is committed."""
+    unconfirmed: list[Record] = []
+
+    def fetch_confirmed(client: RecordsClient) -> list[Record]:
+        """Return at least one record that follows `end` and belongs in the backup."""
+        try:
+            while True:
+                time.sleep(PIECE_PAUSE_MS / 1000)
+                records = _records_after(client, _end_of(unconfirmed[-1]) if unconfirmed else end)
+                unconfirmed.extend(record for record in records if record.first_seq <= target.seq)
+                last = unconfirmed[-1]
+                if last.last_seq >= target.seq:
+                    if is_committed and _end_of(last) != target:
+                        raise RecordsError(
+                            f"{client.address}: its log differs from the committed log at seq {target.seq} (term "
+                            f"{last.term}, checksum {last.checksum:08x}; expected {target.term}, {target.checksum:08x})"
+                        )
+                    return unconfirmed
+                if confirmed := [record for record in unconfirmed if record.last_seq <= last.commit_seq]:
+                    del unconfirmed[: len(confirmed)]
+                    return confirmed
+        except RecordsError:
+            unconfirmed.clear()  # The next member may have different records at these seqs.
+            raise
+
+    while end.seq < target.seq:
+        for record in members.ask(fetch_confirmed):
             writer.add(record.raw)
-            end = Mark(record.last_seq, record.term, record.checksum)
+            end = _end_of(record)
         report(writer.size, writer.size)
-        time.sleep(PIECE_PAUSE_MS / 1000)
     writer.finish(end)
 
 
-def _records_after(client: RecordsClient, end: Mark) -> bytes:
+def _end_of(record: Record) -> Mark:
+    return Mark(record.last_seq, record.term, record.checksum)
+
+
+def _records_after(client: RecordsClient, end: Mark) -> list[Record]:
     """Some that continue what ends there. Raises RecordsError, _GoneError."""
     answer = client.fetch(end.seq, end.checksum, FETCH_BYTES_MAX)
     if answer.why == BEHIND:
@@ -156,9 +193,10 @@ def _records_after(client: RecordsClient, end: Mark) -> bytes:
     if not answer.records:
         raise RecordsError(f"{client.address}: {_WHY.get(answer.why, answer.why)}")
     try:
-        reason = why_not_next(split(answer.records)[0], end.seq, end.term, end.checksum)
+        records = split(answer.records)
+        reason = why_not_next(records[0], end.seq, end.term, end.checksum)
     except BadRecord as bad:
         reason = str(bad)
     if reason is not None:
         raise RecordsError(f"{client.address} gives records that do not fit: {reason}")
-    return answer.records
+    return records

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import signal
+import socket
 import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
+import pytest
+from click.testing import CliRunner
+
+from kvnode.cli import backing_up, main
+from kvnode.runtime import fetching
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import Cluster, eventually, node_environment, program
 
@@ -154,3 +162,34 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     assert run.returncode == 0, run.stderr
     assert "others may have acknowledged more (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
+
+
+def test_backup_fails_if_only_a_deposed_leader_remains(
+    make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = started(make_cluster())
+    deposed, others = cluster.wait_for_leader(), cluster.followers()
+    cluster.wait_until_equal()
+    seq = cluster.info(deposed)["last_seq"]
+    for id in others:
+        cluster.send_signal(id, signal.SIGSTOP)
+    with socket.create_connection(cluster.address(deposed)) as connection:
+        connection.sendall(b"SET uncommitted 1\r\n" * 20)
+        eventually(lambda: cluster.info(deposed)["durable_seq"] >= seq + 20, "the leader logs the writes")
+        cluster.kill(*cluster.ids)
+    cluster.start(*others)
+    source = cluster.wait_for_leader()
+    cluster.client(source).set("acknowledged", 1)
+
+    def fetch_after_the_source_dies(*arguments: Any, **options: Any) -> None:
+        cluster.kill(*others)
+        cluster.start(deposed)
+        fetching.fetch_backup(*arguments, **options)
+
+    monkeypatch.setattr(backing_up, "fetch_backup", fetch_after_the_source_dies)
+    monkeypatch.setattr(backing_up, "NICENESS", 0)
+    monkeypatch.setattr(fetching, "PATIENCE_S", 0)
+    result = CliRunner().invoke(main, ["backup", address(cluster, source), str(tmp_path / "monday")])
+    assert result.exit_code == 1, result.output
+    assert "differs from the committed log" in result.stderr
+    assert not list(tmp_path.glob("monday*"))
