@@ -1,4 +1,4 @@
-"""Which entries somebody wants to see: by seq, term, verb and key. Pure.
+"""Which entries somebody wants to see: by seq, time, term, verb and key. Pure.
 
 A condition on verb or key holds for a transaction when it holds for one of its effects; with both, for one and the
 same. FLUSHALL touches every key.
@@ -25,6 +25,8 @@ class Choice:
     terms: tuple[int, int] | None = None
     verbs: frozenset[str] = frozenset()
     key: bytes | None = None
+    from_ms: int | None = None
+    to_ms: int | None = None
 
     def positions(self, record: Record) -> range:
         """Of the entries of the record that are asked for by seq."""
@@ -35,6 +37,9 @@ class Choice:
     def matches(self, record: Record) -> Iterator[tuple[int, Sequence[Any]]]:
         """(position, effects that match) of each entry that is asked for."""
         if self.terms is not None and not self.terms[0] <= record.term <= self.terms[1]:
+            return
+        # Timestamps may decrease, so a time range is checked for each record and never ends the search.
+        if record.time_ms < (self.from_ms or 0) or (self.to_ms is not None and record.time_ms > self.to_ms):
             return
         # A key stands in a record as it is, so there is no need to look at each entry.
         if self.key is not None and self.key not in record.raw and FLUSH.encode() not in record.raw:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from pathlib import Path
@@ -18,6 +17,8 @@ VERBS = (
 EXCLUDED = {
     "--diff": ("--records", "--segments", "--follow", "--from", "--to", "--last", "--key", "--verb", "--term"),
     "--segments": ("--records", "--follow", "--key", "--verb", "--term"),
+    "--from-time": ("--diff", "--segments", "--state-at"),
+    "--to-time": ("--diff", "--segments", "--state-at"),
     "--last": ("--from",),
     "--state-at": ("--diff", "--segments", "--records", "--follow", "--from", "--to", "--last", "--verb", "--term"),
 }
@@ -39,10 +40,22 @@ def key_bytes(text: str) -> bytes:
     return unescape(text)
 
 
-@click.command("inspect-log", short_help="Show the entries in the log of a data directory.")
+def timestamp(text: str) -> int:
+    """Parse a time as `kvnode restore --until-time` does."""
+    from kvnode.cli.moments import parse_moment
+
+    try:
+        return parse_moment(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command("inspect-log", short_help="Show the entries in the log of a data directory or a backup.")
 @click.argument("data", type=click.Path(path_type=Path), nargs=-1, required=True, metavar="DATA")
 @click.option("--from", "from_seq", type=click.IntRange(1), metavar="SEQ", help="First entry to show.")
 @click.option("--to", "to_seq", type=click.IntRange(1), metavar="SEQ", help="Last entry to show.")
+@click.option("--from-time", type=timestamp, metavar="TIME", help="Only entries from this time on (default zone: UTC).")
+@click.option("--to-time", type=timestamp, metavar="TIME", help="Only entries up to this time.")
 @click.option("--last", type=click.IntRange(1), metavar="N", help="The last N entries, instead of --from.")
 @click.option(
     "--key",
@@ -65,6 +78,8 @@ def inspect_log(
     data: tuple[Path, ...],
     from_seq: int | None,
     to_seq: int | None,
+    from_time: int | None,
+    to_time: int | None,
     last: int | None,
     key: bytes | None,
     verbs: tuple[str, ...],
@@ -78,8 +93,9 @@ def inspect_log(
 ) -> None:
     """Show the log in DATA, one line per entry: seq, term, time (UTC), verb, key, value.
 
-    DATA is a data directory, or one file of it, also of its discarded/. The node may be running; nothing is written
-    and nothing is locked. On a terminal entries are cut to its width, in a pipe they are whole.
+    DATA is a backup, a data directory, or one file of a data directory, including those in discarded/. The node may be
+    running; nothing is written and nothing is locked. On a terminal entries are cut to its width, in a pipe they are
+    whole.
 
     \b
       kvnode inspect-log data/A --last 20 --follow          watch what is written
@@ -97,7 +113,7 @@ def inspect_log(
     """
     given = {"--from": from_seq, "--to": to_seq, "--last": last, "--key": key, "--verb": verbs, "--term": term}
     given |= {"--follow": follow, "--records": records, "--segments": segments, "--diff": diff}
-    given |= {"--state-at": state_at}
+    given |= {"--state-at": state_at, "--from-time": from_time, "--to-time": to_time}
     names = {name for name, value in given.items() if value not in (None, False, ())}
     for option, others in EXCLUDED.items():
         if option in names and (both := names.intersection(others)):
@@ -106,6 +122,8 @@ def inspect_log(
         raise Refusal("--diff compares two logs: give both" if diff else "give one DATA; two are for --diff")
     if from_seq and to_seq and from_seq > to_seq:
         raise Refusal(f"--from {from_seq} is above --to {to_seq}")
+    if from_time is not None and to_time is not None and from_time > to_time:
+        raise Refusal("--from-time is later than --to-time")
     from kvnode.cli.choose import Choice
     from kvnode.cli.diff_view import show_diff
     from kvnode.cli.state_view import show_state
@@ -114,11 +132,6 @@ def inspect_log(
     from kvnode.log.viewing.listing import look_at
     from kvnode.log.viewing.reader import find_last_seq
 
-    for path in filter(os.path.isfile, data):
-        from kvnode.cli.backup_file import seems_backup
-
-        if seems_backup(path):
-            raise Refusal(f"{path} is a backup or a checkpoint, not a log: `kvnode verify` tells what is in it")
     try:
         if diff:
             sys.exit(show_diff(*data, as_json=as_json))
@@ -126,9 +139,11 @@ def inspect_log(
             show_state(data[0], state_at, key, as_json=as_json)
             return
         log = look_at(data[0])
+        if follow and log.backup:
+            raise Refusal(f"--follow needs a data directory, but {log.path} is a backup or a checkpoint")
         if last is not None:
             from_seq = max(1, find_last_seq(log) - last + 1)
-        choice = Choice(from_seq, to_seq, term, frozenset(verbs), key)
+        choice = Choice(from_seq, to_seq, term, frozenset(verbs), key, from_time, to_time)
         if segments:
             damaged = show_segments(log, choice, as_json=as_json)
         else:

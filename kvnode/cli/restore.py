@@ -42,23 +42,24 @@ def restore(
     A majority of the members is restored, all from the same sources; the others start with an empty directory. The new
     name sees to it that nobody takes members of the old cluster for new ones.
 
-    --until-… takes a backup with its log (--with-log), or a data directory.
+    --until-… takes a backup with its log (--with-log), or a data directory. The first entry left out is printed: check
+    that it is the one you expect. TIME is ISO 8601 (2026-12-25 10:06+01:00), @SECONDS of Unix time, or a timestamp from
+    `date`, systemd or a Redis log.
 
     Exit code 0 when DIR is made, 1 when it could not be, 2 when nothing was begun.
     """
     from kvnode.cli.moments import parse_moment
     from kvnode.cli.restoring import restore_member
-    from kvnode.log.backup.source import ALL, Until
+    from kvnode.log.record import SEQ_MAX
 
     try:
-        time_ms = ALL.time_ms if until_time is None else parse_moment(until_time)
+        time_ms = None if until_time is None else parse_moment(until_time)
     except ValueError as error:
         raise Refusal(f"--until-time: {error}") from None
-    given = {"--until-seq": until_seq, "--until-time": until_time, "--cluster": options["cluster"], "--config": file}
-    given["--cluster-name"] = options["cluster_name"]
+    given = {"--cluster": options["cluster"], "--config": file, "--cluster-name": options["cluster_name"]}
     again = [*sources, *(str(word) for item in given.items() if item[1] is not None for word in item)]
     try:
-        restore_member(sources, Until(until_seq or ALL.seq, time_ms), load(options, os.environ, file, warn), again)
+        restore_member(sources, until_seq or SEQ_MAX, time_ms, load(options, os.environ, file, warn), again)
     except KeyboardInterrupt:
         click.echo("kvnode: interrupted; nothing was made", err=True)
         sys.exit(INTERRUPTED)

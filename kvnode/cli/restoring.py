@@ -13,24 +13,27 @@ from kvnode.cli.backup_file import path_of, refuse_other_files
 from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar
+from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_at
 from kvnode.cli.surroundings import refuse_no_directory
 from kvnode.cli.views import count
 from kvnode.config import Config
 from kvnode.log.backup.copy import Copy, NoStateError, read_copy
 from kvnode.log.backup.file import read_backup
 from kvnode.log.backup.founding import found_member, refuse_filled
-from kvnode.log.backup.source import Source, Until, latest
+from kvnode.log.backup.source import Source, latest
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.directory import LOCK
 from kvnode.log.discard import DISCARDED
 from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import Identity, cluster_id
-from kvnode.log.record import BadRecord
+from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.node.checkpoints.backup import Summary, write_founding_state
 
 
-def restore_member(texts: Sequence[str], until: Until, config: Config, again: Sequence[str]) -> None:
+def restore_member(
+    texts: Sequence[str], until_seq: int, time_ms: int | None, config: Config, again: Sequence[str]
+) -> None:
     """`again`: the words with which the other members are restored. Raises Refusal where it cannot begin, Failure where
     it cannot end."""
     identity = Identity(cluster_id(config.member_ids, config.cluster_name), config.id, config.member_ids, may_vote=True)
@@ -38,8 +41,13 @@ def restore_member(texts: Sequence[str], until: Until, config: Config, again: Se
         raise Refusal("--cluster-name is missing: give the new cluster a name that the old one did not have")
     try:
         refuse_filled(REAL, config.data)
-        found = _read_all([path_of(text) for text in texts], until)
+        read = _read_all([path_of(text) for text in texts], until_seq, time_ms)
+        found = [each for each, _ in read]
         best = _best(found, identity.cluster_id)
+        seq = next(seq for each, seq in read if _source(each) is best)
+        left_out = first_left_out(best, seq)
+    except BadRecord as bad:
+        raise Failure(f"nothing was restored: {bad}") from None
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:
@@ -53,7 +61,7 @@ def restore_member(texts: Sequence[str], until: Until, config: Config, again: Se
                 REAL,
                 config.data,
                 identity,
-                lambda: write_founding_state(REAL, config.data, identity.cluster_id, best, until, report.add),
+                lambda: write_founding_state(REAL, config.data, identity.cluster_id, best, seq, report.add),
             )
     except LogError as error:
         raise Refusal(str(error)) from None
@@ -63,6 +71,10 @@ def restore_member(texts: Sequence[str], until: Until, config: Config, again: Se
         where = error.filename or config.data
         raise Failure(f"nothing was restored: {where}: {error.strerror or error}") from None
     click.echo("\n".join(_told(config, best, summary)))
+    if seq != SEQ_MAX:
+        report_restore_point(best, time_ms, left_out)
+        # The other members get the seq, because a time may be read differently on another machine.
+        again = [*again, "--until-seq", str(seq)]
     if copies:
         click.echo("\n".join(_unknown(copies, best, summary)))
     click.echo("\n".join(_next(config, again)))
@@ -88,13 +100,13 @@ def _nothing_stays(directory: Path) -> Iterator[None]:
         raise
 
 
-def _read_all(paths: Sequence[Path], until: Until) -> list[Source | Copy]:
+def _read_all(paths: Sequence[Path], until_seq: int, time_ms: int | None) -> list[tuple[Source | Copy, int]]:
     """Without copies that hold no state, unless nothing else is there."""
-    found: list[Source | Copy] = []
+    found: list[tuple[Source | Copy, int]] = []
     errors: list[NoStateError] = []
     for path in paths:
         try:
-            found.append(_read(path, until))
+            found.append(_read(path, until_seq, time_ms))
         except NoStateError as error:
             errors.append(error)
     if not found:
@@ -104,12 +116,22 @@ def _read_all(paths: Sequence[Path], until: Until) -> list[Source | Copy]:
     return found
 
 
-def _read(path: Path, until: Until) -> Source | Copy:
-    """Raises Refusal, LogError, OSError."""
+def _read(path: Path, until_seq: int, time_ms: int | None) -> tuple[Source | Copy, int]:
+    """Return the source and the seq at which to stop. Raises Refusal, LogError, BadRecord, OSError."""
+    found: Source | Copy | None = None
     if path.is_dir():
         refuse_no_directory(path)
+    else:
+        found = _read_file(path)
+    seq = until_seq if time_ms is None else seq_at(path, time_ms, until_seq)
+    if found is None:
         with Bar(f"reading {path}", 0) as report:
-            return read_copy(REAL, path, until, report.of)
+            found = read_copy(REAL, path, seq, report.of)
+    # If a copy has a gap before the requested time, it is restored up to the gap, which is reported.
+    return found, seq if seq == until_seq else min(seq, _source(found).end.seq)
+
+
+def _read_file(path: Path) -> Source:
     refuse_other_files(path)
     try:
         return read_backup(REAL, path)

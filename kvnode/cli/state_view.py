@@ -11,6 +11,7 @@ from pathlib import Path
 from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count, terminal_width, write
+from kvnode.log.backup.file import Backup
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, read_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
@@ -24,7 +25,7 @@ from kvnode.store.folding import Changes, fold
 def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> None:
     """One line for each key, in the order of their bytes. Raises LogError where the state cannot be had."""
     log = look_at(data)
-    if not log.is_directory:
+    if not (log.is_directory or log.backup):
         raise LogError(f"{data} is one file of a log: the state at a seq takes a data directory.")
     found, width = 0, terminal_width()
     with Bar("reading", log.size) as bar:
@@ -43,6 +44,8 @@ def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> Non
 
 def state_at(log: Listing, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
     """The log time of that entry, and the shortest log up to there."""
+    if log.backup:
+        return _state_in_backup(log, log.backup, seq, bar)
     seqs = [each for each in checkpoint_seqs(REAL, log.path) if each <= seq]
     reason = ""
     for from_seq in [*reversed(seqs), 0]:
@@ -57,6 +60,18 @@ def state_at(log: Listing, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
         except BadRecord as bad:
             reason = reason or bad.reason
     raise LogError(f"The state at seq {seq} can not be had from {log.path}: {reason}.")
+
+
+def _state_in_backup(log: Listing, backup: Backup, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
+    first_seq, problem = backup.state.end.seq, f"{log.path} does not have the state at seq {seq}"
+    if seq < first_seq:
+        raise LogError(f"{problem}: its earliest state is at seq {first_seq}.")
+    try:
+        time_ms, changes = _changes(log, first_seq, seq, bar)
+    except BadRecord as bad:
+        raise LogError(f"{problem}: {bad.reason}.") from None
+    before = () if changes.forgets_all else backup.entries(REAL)
+    return time_ms or backup.state.time_ms, fold(before, changes.in_order())
 
 
 def _changes(log: Listing, from_seq: int, to_seq: int, bar: Bar) -> tuple[int, Changes]:

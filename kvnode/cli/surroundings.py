@@ -94,7 +94,10 @@ def refuse_no_directory(path: Path) -> None:
         )
     if IDENTITY in names or (names and all(map(is_ours, names))):
         return
-    if not look_at(path).is_directory:  # which says of anything else what it is
+    log = look_at(path)  # which says of anything else what it is
+    if log.backup:
+        raise LogError(f"{path} is a backup or a checkpoint, not a data directory.")
+    if not log.is_directory:
         raise LogError(
             f"{path} is one segment of a log, not a data directory: give {path.parent}. "
             "`kvnode inspect-log` reads a single segment."

@@ -8,9 +8,9 @@ import pytest
 
 from kvnode.log.backup.copy import read_copy
 from kvnode.log.backup.founding import found_member
-from kvnode.log.backup.source import ALL
 from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
+from kvnode.log.record import SEQ_MAX
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.node.checkpoints.backup import Summary, write_founding_state
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log
@@ -23,7 +23,7 @@ SOURCE = read_copy(make_log(RECORDS), DIRECTORY).source
 
 def restore(disk: MemoryDisk) -> Summary:
     return found_member(
-        disk, DIRECTORY, NEW, lambda: write_founding_state(disk, DIRECTORY, NEW.cluster_id, SOURCE, ALL)
+        disk, DIRECTORY, NEW, lambda: write_founding_state(disk, DIRECTORY, NEW.cluster_id, SOURCE, SEQ_MAX)
     )
 
 

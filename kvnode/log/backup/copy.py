@@ -14,16 +14,16 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.log.backup.source import ALL, Source, Until
+from kvnode.log.backup.source import Source
 from kvnode.log.checkpoint import RECEIVED, WHOLE, Checkpoint, blocks, checkpoint_path, checkpoint_seqs, read_checkpoint
 from kvnode.log.damage import entries
 from kvnode.log.errors import LogError
-from kvnode.log.files import Files
+from kvnode.log.files import Files, read_piece
 from kvnode.log.healing.origin import Origin
 from kvnode.log.healing.runs import Link, Run, SegmentRuns
 from kvnode.log.healing.survey import Notes, Survey, judge, read_segments
 from kvnode.log.mark import BEGINNING, Mark
-from kvnode.log.record import BadRecord, Record
+from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode
 from kvnode.log.segment import segment_name
 from kvnode.log.window import Window
 
@@ -54,17 +54,17 @@ class Copy:
 def read_copy(
     files: Files,
     directory: Path,
-    until: Until = ALL,
+    until_seq: int = SEQ_MAX,
     progress: Progress | None = None,
     *,
     from_oldest: bool = False,
 ) -> Copy:
-    """Look at all of it. It begins with the newest state that `until` covers; `from_oldest`: with the oldest that has a
+    """Look at all of it. It begins with the newest state up to `until_seq`; `from_oldest`: with the oldest that has a
     log up to the same end. Raises LogError where there is none, OSError."""
     notes = Notes(files, directory)
     whose = notes.whose(None, None)
     origins = list(_origins(files, directory, whose[0]))
-    chosen = [each for each in origins if until.covers(each.base, each.checkpoint.time_ms if each.checkpoint else 0)]
+    chosen = [each for each in origins if each.base.seq <= until_seq]
     if not chosen:
         what = "an earlier state" if origins else "a state that its log continues"
         raise NoStateError(f"{directory} does not hold {what}{_since(origins)}.")
@@ -92,7 +92,7 @@ def read_copy(
             origin.base,
             begin_ms,
             end,
-            max([begin_ms, *(run.time_ms for run in runs)]),
+            _last_time_ms(files, runs, begin_ms),
             sum(run.end - run.start for run in runs) + (origin.checkpoint.size if origin.checkpoint else 0),
             has_log=True,
             blocks=lambda: iter(()) if origin.checkpoint is None else blocks(files, origin.checkpoint.path),
@@ -144,6 +144,15 @@ def _up_to_the_gap(found: Survey) -> list[Run]:
 
 def _end(origin: Origin, runs: Sequence[Run]) -> Mark:
     return runs[-1].mark if runs else origin.base
+
+
+def _last_time_ms(files: Files, runs: Sequence[Run], default: int) -> int:
+    """Return the time of the last record, which may be lower than that of earlier records."""
+    for run in reversed(runs):
+        if run.ends:
+            start = run.ends[-2] if len(run.ends) > 1 else run.start
+            return decode(read_piece(files, run.path, start, run.end - start)).time_ms
+    return default
 
 
 def _why(found: Survey, end: Mark) -> str:

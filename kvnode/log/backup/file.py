@@ -9,8 +9,9 @@ record record …                          as they stand in segments
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
@@ -34,7 +35,8 @@ START: Final = len(HEAD)
 """Where the checkpoint begins in a backup with a log."""
 
 
-def _tail(end: Mark) -> bytes:
+def trailer(end: Mark) -> bytes:
+    """Return the last frame of a backup whose log ends at `end`."""
     return frame(_packing.pack(["kvnode backup ends", end.seq, end.term, end.checksum]))[0]
 
 
@@ -47,10 +49,33 @@ def is_backup(files: Files, path: Path) -> bool:
     return type(head) is list and head[:1] in ([MAGIC], [CHECKPOINT])
 
 
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """A backup file whose checkpoint, `state`, has been verified. `start` is the offset of that checkpoint."""
+
+    state: Checkpoint
+    start: int
+
+    @property
+    def has_log(self) -> bool:
+        return self.start > 0
+
+    def entries(self, files: Files) -> Iterator[Any]:
+        """Yield the entries of the checkpoint."""
+        for block in blocks(files, self.state.path, self.start):
+            yield from block
+
+
+def open_backup(files: Files, path: Path) -> Backup:
+    """Verify the checkpoint without reading the log. Raises the same errors as `read_backup`."""
+    start = _start_of(files, path)
+    return Backup(read_checkpoint(files, path, start=start), start)
+
+
 def read_backup(files: Files, path: Path) -> Source:
     """Read and verify all of it. Raises BadRecord, ForeignLogError for a later format, OSError."""
-    start = _start_of(files, path)
-    found = read_checkpoint(files, path, start=start)
+    backup = open_backup(files, path)
+    start, found = backup.start, backup.state
     end, end_ms = found.end, found.time_ms
     if start:
         for record in _records(files, path, found):
@@ -88,7 +113,7 @@ def _records(files: Files, path: Path, state: Checkpoint) -> Iterator[Record]:
     try:
         size, offset, end = files.size(fd), START + state.size, state.end
         window = Window(files, fd, size)
-        while size - offset > HEAD_BYTES_MAX or files.pread(fd, size - offset, offset) != _tail(end):
+        while size - offset > HEAD_BYTES_MAX or files.pread(fd, size - offset, offset) != trailer(end):
             if offset == size:
                 raise BadRecord("the file was cut short", offset)
             record = window.record_at(offset)
@@ -125,7 +150,7 @@ class BackupWriter:
 
     def finish(self, end: Mark) -> None:
         """`end`: of the last record."""
-        self.add(_tail(end))
+        self.add(trailer(end))
 
     def add(self, data: bytes) -> None:
         """The next piece of a checkpoint, as it stands in its file, or records that follow it."""

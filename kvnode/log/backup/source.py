@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from kvnode.log.mark import Mark
-from kvnode.log.record import SEQ_MAX, Record
+from kvnode.log.record import Record
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,18 +36,3 @@ def latest(sources: Iterable[Source]) -> Source:
     """**S** The one whose log ends with the highest (term, seq), as in an election: of a majority of the members it has
     all that was committed."""
     return max(sources, key=lambda source: (source.end.term, source.end.seq))
-
-
-@dataclass(frozen=True, slots=True)
-class Until:
-    """Up to where entries are wanted, the one at `seq` and those at `time_ms` included."""
-
-    seq: int = SEQ_MAX
-    time_ms: int = SEQ_MAX
-
-    def covers(self, end: Mark, time_ms: int) -> bool:
-        """Whether a state that stands there holds nothing later."""
-        return end.seq <= self.seq and time_ms <= self.time_ms
-
-
-ALL: Final = Until()

@@ -65,6 +65,8 @@ def compare(one: Listing, other: Listing, report: Report | None = None) -> Compa
         parted = left[1], right[1]
         is_equal = left[0] == right[0]
         if None in parted and not is_equal:
+            if one.backup or other.backup:
+                raise LogError(f"{one.path} and {other.path} differ at seq {after_seq}, where one of them ends.")
             raise LogError(CUT)
         if parted[0] is None or parted[1] is None or parted[0].record.raw != parted[1].record.raw:
             break

@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.log import directory
+from kvnode.log.backup.file import Backup, is_backup, open_backup
 from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.errors import LogError
-from kvnode.log.files import REAL, Files
+from kvnode.log.files import REAL, Files, file_size
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.mark import Mark
 from kvnode.log.record import SEQ_MAX, BadRecord
@@ -37,7 +38,9 @@ class SegmentFile:
 @dataclass(frozen=True, slots=True)
 class Listing:
     """`whose`: (cluster id, node id). `segments`: in order of seq. `mark`: None when it cannot be read, or for a single
-    file. `is_whole`: it should begin with the entry 1, for no checkpoint stands for any."""
+    file. `is_whole`: it should begin with the entry 1, for no checkpoint stands for any.
+
+    `backup` is set for a backup or checkpoint file, which is listed as a single segment."""
 
     path: Path
     is_directory: bool
@@ -45,6 +48,7 @@ class Listing:
     mark: Mark | None
     segments: tuple[SegmentFile, ...]
     is_whole: bool = False
+    backup: Backup | None = None
 
     @property
     def size(self) -> int:
@@ -67,7 +71,7 @@ def look_at(path: Path | str, files: Files = REAL) -> Listing:
         if kind == "directory":
             return _look_at_directory(files, path)
         if kind == "file":
-            return _look_at_file(files, path)
+            return _look_at_backup(files, path) if is_backup(files, path) else _look_at_file(files, path)
     except OSError as error:
         raise LogError(f"can not read {error.filename or path}: {error.strerror}.") from error
     reason = "there is no such file or directory" if kind is None else "it is neither a file nor a directory"
@@ -112,6 +116,15 @@ def _whose(files: Files, path: Path) -> tuple[str, str]:
     for whose in directory.owners(files, path):
         return whose
     raise LogError(f"{path} can not be read as a data directory: there is no identity, and no header says whose it is.")
+
+
+def _look_at_backup(files: Files, path: Path) -> Listing:
+    try:
+        backup = open_backup(files, path)
+    except BadRecord as bad:
+        raise LogError(f"cannot read {path}: its checkpoint is corrupt: {bad}.") from None
+    segment = SegmentFile(path, backup.state.end.seq + 1, file_size(files, path))
+    return Listing(path, False, (backup.state.cluster_id, "backup"), None, (segment,), backup=backup)
 
 
 def _look_at_file(files: Files, path: Path) -> Listing:

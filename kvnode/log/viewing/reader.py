@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode.log.backup.file import HEAD_BYTES_MAX, Backup, trailer
 from kvnode.log.damage import entries
 from kvnode.log.files import REAL, Files
 from kvnode.log.healing.runs import Problem, Run, SegmentRuns, read_runs
@@ -117,7 +118,7 @@ class Reader:
     def read(self, progress: Callable[[int], None] | None = None) -> Iterator[Item]:
         """Iterate, and tell `progress` of each number of bytes read, of `bytes_to_read` and what comes meanwhile."""
         self._progress = progress
-        return self._read(self._to_seq)
+        return self._read_backup(self.log.backup) if self.log.backup else self._read(self._to_seq)
 
     def read_on(self, mark: Mark) -> Iterator[Item]:
         """What has become durable since the last call or iteration: the records up to `mark`, read just now."""
@@ -147,6 +148,39 @@ class Reader:
             else:
                 self._doubted = doubt
                 yield from self._look_again(to_seq)
+
+    def _read_backup(self, backup: Backup) -> Iterator[Item]:
+        """Read the records between a backup's checkpoint and its trailer, skipping over corrupt ranges."""
+        self.end = backup.state.end
+        files, path, offset = self._files, self.log.path, backup.start + backup.state.size
+        fd = files.open_read(path)
+        try:
+            window = Window(files, fd, files.size(fd), self._progress)
+            while backup.has_log and self.end.seq < self._to_seq:
+                end, left = self.end, window.size - offset
+                if left <= HEAD_BYTES_MAX and files.pread(fd, left, offset) == trailer(end):
+                    return
+                try:
+                    record = window.record_at(offset)
+                    reason = why_not_next(record, end.seq, end.term, end.checksum)
+                except BadRecord as bad:
+                    reason = bad.reason if left else "the file is truncated"
+                if reason is not None:
+                    following = window.find(offset, end.seq + 1, SEQ_MAX)
+                    if following is None:
+                        yield Fault(path, offset, left, reason, end.seq + 1)
+                        return
+                    start, record = following
+                    missing = (end.seq + 1, record.first_seq - 1) if record.first_seq > end.seq + 1 else (None, None)
+                    if record.first_seq > self._from_seq or missing[0] is None:
+                        yield Fault(path, offset, start - offset, reason, *missing)
+                    offset = start
+                self.end = Mark(record.last_seq, record.term, record.checksum)
+                if record.last_seq >= self._from_seq and record.first_seq <= self._to_seq:
+                    yield Found(record, path, offset)
+                offset += record.size
+        finally:
+            files.close(fd)
 
     def _read_good(self, to_seq: int) -> Generator[Found, None, bool]:
         """The records that continue what was read. True when that is all there is, False when something is wrong."""

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.log.backup.file import BackupWriter, read_backup
-from kvnode.log.backup.source import ALL, Source, Until
+from kvnode.log.backup.source import Source
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.checkpoint import write_checkpoint, write_state
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, Mark
-from kvnode.log.record import BadRecord
+from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.digest import digest_of_log
 from kvnode.store.effects import Entry
@@ -29,31 +29,33 @@ def _nobody(count: int) -> None:
 class State:
     """`end`: of the last record of which it has anything; `time_ms`: that record's log time."""
 
-    def __init__(self, files: Files, source: Source, place: Path, until: Until = ALL, report: Report = _nobody) -> None:
+    def __init__(
+        self, files: Files, source: Source, place: Path, until_seq: int = SEQ_MAX, report: Report = _nobody
+    ) -> None:
         """Reads the log of the source. What does not fit into memory is put beside `place`, and left there. `report` is
         told of each number of bytes that is done.
 
         Raises LogError where the source does not reach so far, or begins later; BadRecord, OSError."""
-        if not until.covers(source.begin, source.begin_ms):
+        if until_seq < source.begin.seq:
             raise LogError(
                 f"{source.path} holds nothing earlier than the state at seq {source.begin.seq}"
                 + ("." if source.has_log else ": it was made without its log (kvnode backup --with-log).")
             )
-        if until.seq != ALL.seq and until.seq > source.end.seq:
-            raise LogError(f"{source.path} ends at seq {source.end.seq}: there is no seq {until.seq} in it.")
+        if until_seq != SEQ_MAX and until_seq > source.end.seq:
+            raise LogError(f"{source.path} ends at seq {source.end.seq}: there is no seq {until_seq} in it.")
         self.end, self.time_ms = source.begin, source.begin_ms
         self._source = source
         self._report = report
         self._folding = Folding(files, place)
         for record in source.records():
-            if record.first_seq > until.seq or record.time_ms > until.time_ms:
+            if record.first_seq > until_seq:
                 break
             report(record.size)
-            last_seq = min(record.last_seq, until.seq)
+            last_seq = min(record.last_seq, until_seq)
             self._folding.add(record.entries[: last_seq + 1 - record.first_seq], record.size)
             self.end, self.time_ms = Mark(last_seq, record.term, record.checksum), record.time_ms
         if self.end == BEGINNING:
-            raise LogError(f"{source.path}: nothing was written{' so early' * (until != ALL)}.")
+            raise LogError(f"{source.path}: nothing was written.")
 
     def entries(self) -> Iterator[Entry]:
         """The shortest log that makes it."""
@@ -115,12 +117,12 @@ def write_backup(files: Files, path: Path, source: Source, *, with_log: bool, re
 
 
 def write_founding_state(
-    files: Files, directory: Path, cluster_id: str, source: Source, until: Until, report: Report = _nobody
+    files: Files, directory: Path, cluster_id: str, source: Source, until_seq: int, report: Report = _nobody
 ) -> Summary:
     """The checkpoint of a new data directory. Raises as State does, and BadRecord where the disk does not hold it."""
     place = directory / CHECKPOINTS
     make_directories(files, place)
-    state = State(files, source, place / "restore", until, report)
+    state = State(files, source, place / "restore", until_seq, report)
     made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, state.entries())
     for name in files.listdir(place):
         if name.endswith(".tmp"):

@@ -94,7 +94,7 @@ def test_any_moment_of_a_log() -> None:
     there = ("--data", "new")
     assert "ends at seq 80" in refused("restore", "full", *NEW, *there, "--until-seq", "81")
     assert "is not a time (like 2026" in refused("restore", "full", *NEW, *there, "--until-time", "yesterday")
-    assert "nothing was written so early" in refused("restore", "full", *NEW, *there, "--until-time", "1970-01-01")
+    assert "it starts with seq 1 at " in refused("restore", "full", *NEW, *there, "--until-time", "1970-01-01")
 
 
 def test_a_backup_without_log_is_one_moment() -> None:
@@ -295,7 +295,7 @@ def test_a_link_to_a_backup_is_one() -> None:
     digest = digest_in(done("backup", "A", "monday"))
     Path("latest").symlink_to("monday")
     assert digest_in(done("verify", "latest")) == digest_in(done("restore", "latest", *NEW, "--data", "new")) == digest
-    assert "is a backup" in refused("inspect-log", "latest")
+    assert "at seq 80" in done("inspect-log", "latest", "--state-at", "80")
 
 
 @pytest.mark.parametrize("name", ["-", "new/", "~nobody-of-that-name/x", "x" * 300, "mine"])

@@ -8,7 +8,6 @@ import pytest
 
 from kvnode.log.backup.copy import read_copy
 from kvnode.log.backup.file import HEAD, is_backup, read_backup
-from kvnode.log.backup.source import ALL, Until
 from kvnode.log.errors import ForeignLogError, LogError
 from kvnode.log.record import BadRecord, frame
 from kvnode.node.checkpoints.backup import State, Summary, summarize, write_backup
@@ -71,21 +70,17 @@ def test_a_later_format_is_told_from_damage() -> None:
 @pytest.mark.parametrize("seq", [1, 2, 3, 20, 35, 36])
 def test_any_moment_of_a_log_can_be_had(seq: int) -> None:
     disk = made(with_log=True)
-    state = State(disk, read_backup(disk, FILE), FILE, Until(seq=seq))
+    state = State(disk, read_backup(disk, FILE), FILE, seq)
     assert len(list(state.entries())) == state.end.seq == seq
-    record = next(record for record in RECORDS if record.last_seq >= seq)
-    by_time = State(disk, read_backup(disk, FILE), FILE, Until(time_ms=record.time_ms))
-    assert by_time.end == end_of(record)
 
 
 def test_what_a_backup_does_not_reach_is_refused() -> None:
     disk = made(with_log=False)
     with pytest.raises(LogError, match="--with-log"):
-        State(disk, read_backup(disk, FILE), FILE, Until(seq=5))
+        State(disk, read_backup(disk, FILE), FILE, 5)
     disk = made(with_log=True)
     with pytest.raises(LogError, match="ends at seq 36"):
-        State(disk, read_backup(disk, FILE), FILE, Until(seq=37))
-    assert State(disk, read_backup(disk, FILE), FILE, Until(time_ms=ALL.time_ms - 1)).end.seq == 36
+        State(disk, read_backup(disk, FILE), FILE, 37)
 
 
 def test_other_files_are_none() -> None:

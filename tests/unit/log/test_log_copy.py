@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.log.backup.copy import read_copy
-from kvnode.log.backup.source import Until, latest
+from kvnode.log.backup.source import latest
 from kvnode.log.checkpoint import checkpoint_path, write_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.identity import cluster_id
@@ -78,10 +78,9 @@ def test_it_begins_with_the_newest_checkpoint_or_the_oldest() -> None:
     assert read_copy(disk, DIRECTORY, from_oldest=True).source.begin.seq == 0
     disk.remove(segment_paths(disk)[0])
     assert read_copy(disk, DIRECTORY, from_oldest=True).source.begin == end_of(older)
-    assert read_copy(disk, DIRECTORY, Until(seq=newer.last_seq - 1)).source.begin == end_of(older)
-    assert read_copy(disk, DIRECTORY, Until(time_ms=older.time_ms)).source.begin == end_of(older)
+    assert read_copy(disk, DIRECTORY, newer.last_seq - 1).source.begin == end_of(older)
     with pytest.raises(LogError, match="an earlier state: the oldest is that at seq"):
-        read_copy(disk, DIRECTORY, Until(seq=1))
+        read_copy(disk, DIRECTORY, 1)
 
 
 def test_a_history_with_a_gap_is_no_beginning() -> None:
