@@ -16,7 +16,7 @@ from pathlib import Path
 from setuptools import Extension, setup
 
 COMPILED = {
-    "kvnode": "invariant packing record_head reply",
+    "kvnode": "invariant packing record_head reply versions",
     "kvnode/log": "checkpoint files mark notes operations packed record recovery segment stored wal watched window",
     "kvnode/log/healing": "runs",
     "kvnode/net": "frames replies requests shapes",
@@ -28,7 +28,7 @@ COMPILED = {
     "kvnode/runtime": "connections disk loop writing",
     "kvnode/scripting": "known scripts texts",
     "kvnode/store": "before committed contents deadlines evaluation folding keyspace limits partitions scan_order "
-    "slices snapshot values watches",
+    "script_sources slices snapshot values watches",
     "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",
     "kvnode/store/types": "hashes interface strings table",
 }

@@ -1,3 +1,3 @@
 """kvnode: a replicated key-value store with a write-ahead log."""
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"

@@ -28,6 +28,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.members import (
     DEFAULT_CLUSTER,
     PEER_PORT_OFFSET,
@@ -86,6 +87,9 @@ class Config:
     members: tuple[Member, ...]
 
     cluster_name: str = _key("", "told apart from other clusters with the same member ids; part of the cluster's id")
+    cluster_version_max: int = _key(
+        versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
+    )
     listen: str = _key("", "host to bind both ports to, e.g. 0.0.0.0 or ::; empty: the member's own hosts")
     log_level: str = _key("info", "what to log: " + ", ".join(LOG_LEVELS))
     log_format: str = _key("auto", "how to log: " + ", ".join(LOG_FORMATS) + "; auto: text on a terminal")

@@ -49,6 +49,8 @@ _OPERANDS = {
     "NOOP": (),
     "CHECKPOINT": (),
     "LEVEL": ("level",),
+    "SCRIPTLOAD": ("source",),
+    "SCRIPTFLUSH": (),
 }
 _HASH_VERBS = ("HSET", "HDEL")
 

@@ -12,7 +12,7 @@ from kvnode.cli.common import INTERRUPTED, Failure, Refusal
 
 VERBS = (
     *("SET", "UPD", "APPEND", "SETRANGE", "HSET", "HDEL", "EXPIREAT", "PERSIST", "DEL", "FLUSHALL"),
-    *("NOOP", "CHECKPOINT", "LEVEL", "TX"),
+    *("NOOP", "CHECKPOINT", "LEVEL", "SCRIPTLOAD", "SCRIPTFLUSH", "TX"),
 )
 EXCLUDED = {
     "--diff": ("--records", "--segments", "--follow", "--from", "--to", "--last", "--key", "--verb", "--term"),
@@ -51,7 +51,7 @@ def timestamp(text: str) -> int:
 
 
 @click.command("inspect-log", short_help="Show the entries in the log of a data directory or a backup.")
-@click.argument("data", type=click.Path(path_type=Path), nargs=-1, required=True, metavar="DATA")
+@click.argument("data", type=click.Path(path_type=Path, readable=False), nargs=-1, required=True, metavar="DATA")
 @click.option("--from", "from_seq", type=click.IntRange(1), metavar="SEQ", help="First entry to show.")
 @click.option("--to", "to_seq", type=click.IntRange(1), metavar="SEQ", help="Last entry to show.")
 @click.option("--from-time", type=timestamp, metavar="TIME", help="Only entries from this time on (default zone: UTC).")

@@ -12,7 +12,7 @@ from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count, terminal_width, write
 from kvnode.log.backup.file import Backup
-from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, read_checkpoint
+from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, read_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
@@ -56,7 +56,7 @@ def state_at(log: Listing, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
                 found = read_checkpoint(REAL, path)  # before any of it is shown
                 time_ms = time_ms or found.time_ms
             before = chain.from_iterable(blocks(REAL, path) if from_seq else ())
-            return time_ms, fold(() if changes.forgets_all else before, changes.in_order())
+            return time_ms, fold(() if changes.forgets_all else key_entries(before), changes.in_order())
         except BadRecord as bad:
             reason = reason or bad.reason
     raise LogError(f"The state at seq {seq} can not be had from {log.path}: {reason}.")

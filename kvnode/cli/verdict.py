@@ -18,7 +18,7 @@ from typing import Any
 from kvnode.cli.common import styled
 from kvnode.cli.surroundings import Surroundings, look_around, named
 from kvnode.cli.views import count
-from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs
+from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries
 from kvnode.log.damage import FAILURE, WARNING, Damage
 from kvnode.log.directory import refuse_strange_kinds
 from kvnode.log.errors import LogError
@@ -228,7 +228,7 @@ def _judge_checkpoints(survey: Survey) -> Judged:
         path = checkpoint_path(directory, seq)
         try:
             entries = chain.from_iterable(blocks(REAL, path))
-            keys = sum(1 for _ in groupby(entries, key=itemgetter(1)))
+            keys = sum(1 for _ in groupby(key_entries(entries), key=itemgetter(1)))
         except (BadRecord, OSError) as error:
             bad[path] = str(error)
     newest = origin.checkpoint

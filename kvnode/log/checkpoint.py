@@ -7,6 +7,9 @@
                                                                           to BLOCK_BYTES; keys in order of their bytes
     ["end", blocks, entries, digest]                                      BLAKE2b, 16 bytes, of all before
 
+From cluster version 2 on, the format number is 2 and the header ends with the cluster version. Callers see that field
+as a first entry ["LEVEL", version]. SCRIPTLOAD entries follow it, before the first key.
+
 Each is a frame of record.py. The bytes are a function of the log up to that seq: members compare digests, and one can
 go on with a file that another has begun to send.
 """
@@ -14,15 +17,17 @@ go on with a file that another has begun to send.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any, Final
 
 import msgpack
 
+from kvnode import versions
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.files import Files, file_size, make_directories, read_piece, replacing
 from kvnode.log.mark import Mark
@@ -31,7 +36,10 @@ from kvnode.packing import Packing
 
 DIRECTORY: Final = "checkpoints"
 MAGIC: Final = "kvnode checkpoint"
-VERSION: Final = 1
+HEADER_TYPES: Final = {1: [str, int, int, int, int], 2: [str, int, int, int, int, int]}
+"""The types of the header's fields for each format number."""
+PREAMBLE: Final = ("LEVEL", "SCRIPTLOAD")
+"""The entries before the first key."""
 BLOCK_BYTES: Final = 64 * 1024
 DIGEST_BYTES: Final = 16
 WHOLE: Final = ".checkpoint"
@@ -97,8 +105,16 @@ def write_state(
 ) -> Checkpoint:
     """Write one into an open file, from the offset `start` on."""
     writer = _Writer(files, fd, start)
-    writer.write(writer.pack([MAGIC, VERSION, cluster_id, end.seq, end.term, end.checksum, time_ms]))
-    for entry in entries:
+    fields = [cluster_id, end.seq, end.term, end.checksum, time_ms]
+    rest = iter(entries)
+    first = next(rest, None)
+    if first is not None and first[0] == "LEVEL":
+        writer.write(writer.pack([MAGIC, 2, *fields, first[1]]))
+    else:
+        writer.write(writer.pack([MAGIC, 1, *fields]))
+        if first is not None:
+            writer.add(first)
+    for entry in rest:
         writer.add(entry)
     writer.end_block()
     digest = writer.digest.digest()
@@ -177,10 +193,15 @@ def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any],
         head, data = _read_frame(files, fd, start)
         if head[0] != MAGIC:
             raise BadRecord("this is not a checkpoint")
-        if head[1:2] != (VERSION,):
-            raise ForeignLogError(f"{path} has format version {head[1:2]}; this program knows version {VERSION}.")
-        if [type(field) for field in head[2:7]] != [str, int, int, int, int]:
+        if head[1:2] not in ((1,), (2,)):
+            raise ForeignLogError(f"{path} has format version {head[1:2]}; this program knows versions 1 and 2.")
+        types = HEADER_TYPES[head[1]]
+        if [type(field) for field in head[2 : 2 + len(types)]] != types:
             raise BadRecord("a field of the checkpoint's head is missing or has the wrong type")
+        if head[1] == 2:
+            if head[7] > versions.SUPPORTED:
+                raise ForeignLogError(f"{path} needs cluster version {head[7]}. Use a newer release of kvnode.")
+            yield (("LEVEL", head[7]),)
         digest = blake2b(digest_size=DIGEST_BYTES)
         size = count = entries = 0
         while True:
@@ -203,6 +224,11 @@ def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any],
         files.close(fd)
 
 
+def key_entries(entries: Iterable[Any]) -> Iterator[Any]:
+    """Skip the cluster version and the scripts at the start of a checkpoint's entries."""
+    return dropwhile(lambda entry: entry[0] in PREAMBLE, entries)
+
+
 def log_time(files: Files, path: Path) -> int:
     """Of the moment whose state it is, in milliseconds. Raises as `blocks` does."""
     fd = files.open_read(path)
@@ -218,8 +244,8 @@ def find_key(files: Files, path: Path, key: bytes) -> list[Any]:
     """The entries that make it, none where there is no such key. Raises as `blocks` does, as far as it has to read."""
     found: list[Any] = []
     for block in blocks(files, path):
-        if block[-1][1] >= key:
-            found += [entry for entry in block if entry[1] == key]
+        if block[-1][0] not in PREAMBLE and block[-1][1] >= key:
+            found += [entry for entry in key_entries(block) if entry[1] == key]
             if block[-1][1] > key:
                 break
     return found

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 
+from kvnode import versions
 from kvnode.invariant import InvariantError, invariant
 from kvnode.log.record import Record
 from kvnode.node.turn import Turn
@@ -14,6 +15,7 @@ from kvnode.raft import Raft
 from kvnode.store.commands.running import evaluation_of
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.script_sources import LoadedScripts
 
 ENTRIES_PER_TURN = 20_000
 """About 10 ms of work."""
@@ -57,7 +59,8 @@ class Applier:
     def begin_state(self, seq: int) -> Callable[[Sequence[Entry]], None]:
         """With nothing, at the seq of a checkpoint; what is returned takes its entries."""
         self.applied_seq = seq
-        self.keyspace.apply((("FLUSHALL",), ("LEVEL", 1)))  # else there would be no checkpoint
+        self.keyspace.apply((("FLUSHALL",), ("LEVEL", versions.CHECKPOINTS)))
+        self.keyspace.scripts = LoadedScripts()
         return self.keyspace.apply
 
     def recover(self, record: Record) -> None:
@@ -112,6 +115,8 @@ class Applier:
         self.applied_seq = record.last_seq
         if is_checkpoint(record):
             self.checkpoint_seq = record.last_seq
+        elif record.entries[0][0] == "LEVEL":
+            self.keyspace.take(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
 
     def _next_effects(self, record: Record) -> Sequence[Entry]:
         """As many as the budget allows; an entry on many keys is taken apart."""

@@ -101,7 +101,8 @@ class Links:
         told = sum(len(text.encode()) + 5 for text in [name, *self._members])
         self._told = [self._members, name] if told <= TOLD_BYTES_MAX else [None, None]
         self.levels: dict[str, int] = {}
-        """What each member that has greeted this node knows (wire.LEVEL)."""
+        """The highest cluster version that each member allowed in its last handshake."""
+        self._level = config.cluster_version_max
         self._differences: dict[tuple[str, str], tuple[str, float]] = {}  # who -> what was told of it, and when
         self._node_id = config.id
         self._peers = [peer.id for peer in config.peers]
@@ -133,7 +134,7 @@ class Links:
     def on_dialed(self, link_id: int, peer: str, channel: str, address: str) -> None:
         self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
         who = self._cluster_id, self._node_id, peer, channel
-        hello = [wire.MAGIC, wire.VERSION, *who, *self._told, wire.LEVEL, int(self._turn.wall_ms)]
+        hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._level, int(self._turn.wall_ms)]
         self._turn.outputs.link_writes.append((link_id, frame(hello)))
 
     def on_accepted(self, link_id: int, address: str) -> None:

@@ -21,13 +21,13 @@ from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.transfer import Receiving
 from kvnode.node.clocks import Clocks, LogTime
+from kvnode.node.cluster_version import ClusterVersion
 from kvnode.node.command_stats import CommandStats
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
 from kvnode.node.follower_service import FollowerService
 from kvnode.node.leader_service import LeaderService
 from kvnode.node.leaving import INTERVAL_MS, Leaving
-from kvnode.node.levels import Levels
 from kvnode.node.links import Link, Message
 from kvnode.node.peers import Peers
 from kvnode.node.reads import Reads
@@ -120,7 +120,7 @@ class Node:
         self.scrubbing = Scrubber(config, turn, self.peers, self.tail, first_fetch)
         self.receiving = Receiving(turn, self.peers.links, raft.peers, first_part)
         self.records = RecordServer(turn, self.peers, self.scrubbing, self.receiving)
-        self.checkpoints = Checkpoints(config, turn, self.peers, self.records, applier, recovered.checkpoint)
+        self.checkpoints = Checkpoints(config, turn, self.peers, self.records, applier, self.disk, recovered)
         self.comparing = Comparing(turn, self.peers, self._set_aside, first_comparison)
         self.status = NodeStatus(
             config,
@@ -140,7 +140,7 @@ class Node:
         self.reads = Reads(self.sessions, self.late_applier, self.slow_log)
         commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status)
         around = self.reads, self.waits, commands, Transactions(self.sessions, commands, first_request)
-        self.levels = Levels(turn, self.peers, applier)
+        self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
         self.leading = LeaderService(self.sessions, self.batches, self.slow_log, *around)
         self.following = FollowerService(self.sessions, self.peers, self.leading.free, first_request, *around)
         self.scheduler = Scheduler(self.sessions, self.leading, self.following, self.peers)
@@ -183,11 +183,7 @@ class Node:
             "on_part_found": self.receiving.on_part_found,
             "on_piece_saved": self.receiving.on_piece_saved,
             "on_received": self.leaving.on_received,
-            "on_sealed": lambda: None,
-            "on_checkpoint": self.checkpoints.on_made,
-            "on_no_checkpoint": self.checkpoints.on_not_made,
-            "on_forgotten": self.checkpoints.on_forgotten,
-            "on_history": self.checkpoints.on_history,
+            **self.checkpoints.handlers(),
             "on_set_aside": self.leaving.on_set_aside,
             "on_shutdown": self.sessions.drain,
         }
@@ -291,7 +287,7 @@ class Node:
         self.comparing.void()
         if self.raft.leading:
             self._led_term = self.applier.led_term = self.raft.term
-            self.batches.propose_alone(("NOOP",))
+            self.batches.propose_alone(self.cluster_version.first_entry())
         self.sessions.retry_waiting()
 
     def _has_followed(self) -> bool:
@@ -353,7 +349,7 @@ class Node:
         for sweep in self._sweeps:
             sweep()
         if self.leading.halfway is None:
-            self.levels.maybe_log(self.batches.propose_alone)
+            self.cluster_version.maybe_log(self.batches.propose_alone)
             self.checkpoints.maybe_log(self.batches.propose_alone, self.leading.take_freed())
         if self.sessions.has_drained_long():
             for session in self.sessions.clients.values():

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from kvnode import versions
 from kvnode.config import Config
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
@@ -75,12 +76,8 @@ class Peers:
         self.links.expire()
         if self._clocks.is_to_be_told():
             for peer in self.raft.peers:
-                if self.links.levels.get(peer, 0) >= wire.LEVEL:
+                if self.links.levels.get(peer, 0) >= versions.CLOCK_READINGS:
                     self.send(peer, wire.ClockReading(int(self._turn.wall_ms)))
-
-    def strangers(self) -> list[str]:
-        """Members that have not said that they know all that this node does."""
-        return [peer for peer in self.raft.peers if self.links.levels.get(peer, 0) < wire.LEVEL]
 
     def drop(self, peer: str, reason: str) -> None:
         """What came from the member cannot be trusted: close what it dialed. It will dial again."""

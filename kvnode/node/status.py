@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from kvnode import __version__
 from kvnode.config import Config
 from kvnode.node import info
 from kvnode.node.catch_up import CatchUp
@@ -117,6 +118,9 @@ class NodeStatus:
         yield "applied_seq", applied_seq
         yield "log_checksum", f"{raft.index.checksum_at(applied_seq):08x}"
         yield "may_vote", int(raft.may_vote)
+        yield "kvnode_version", __version__
+        yield "cluster_version", self._applier.keyspace.level
+        yield "cluster_version_max", self.config.cluster_version_max
         yield "histories_differ", self._comparing.told()
         yield "strays", raft.strays or ""
         yield "state", self.state()

@@ -29,9 +29,6 @@ lost."""
 
 MAGIC: Final = "kvnode peer"
 VERSION: Final = 1
-LEVEL: Final = 1
-"""What a member knows beyond that, told in its greeting: 1, checkpoints, deadlines and hashes. **S** Entries and
-messages of a level are used when all members have told it: a cluster is upgraded member by member."""
 CONTROL_BYTES_MAX: Final = 4096
 """A frame on the control channel, and a question on the records channel."""
 ENVELOPE_BYTES_MAX: Final = 1024 * 1024

@@ -13,8 +13,9 @@
     ["TX", [effect, …]]        several of the above at once, for one command on several keys; never nested
     ["NOOP"]                   nothing; the first entry of a leader's term
     ["CHECKPOINT"]             nothing, in a record of its own: members make a checkpoint of all up to there
-    ["LEVEL", 1]               nothing: all members know what version 0.1.0 did not (all from SETRANGE to PERSIST, and
-                               CHECKPOINT). It is logged before the first of these, or is one of them
+    ["LEVEL", n]               raise the cluster version to n, in a record of its own
+    ["SCRIPTLOAD", source]     add a script to those that every member knows; may be part of a TX
+    ["SCRIPTFLUSH"]            remove all of those scripts; may be part of a TX
 
 Verbs are text, keys, values and operands binary. An entry is a tuple, where it is made and where it was decoded.
 An effect says what happened, not what was asked: `INCR n` is logged as `["SET", "n", "42"]`, and a failed `UPD` not at

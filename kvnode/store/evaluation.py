@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.reply import CommandError, Reply, Undone
 from kvnode.store.before import Before
 from kvnode.store.contents import Aside
@@ -157,7 +158,7 @@ class Evaluation:
         size = len(key) + EFFECT_BYTES
         self.bytes += size + len(value)
         if deadline_ms:
-            keyspace.level = 1
+            keyspace.raise_level(versions.HASHES_AND_EXPIRY)
             self.bytes += size
             self.effects.append(("EXPIREAT", key, deadline_ms))
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
+from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.invariant import InvariantError
 from kvnode.store.effects import Entry
-from kvnode.store.keyspace import KEY_EFFECTS, MARKERS, KeySpace
+from kvnode.store.keyspace import KEY_EFFECTS, MARKERS, SCRIPT_EFFECTS, KeySpace
 from kvnode.store.types.table import effects_of
 
 Change = tuple[bytes, Any]
@@ -24,10 +26,48 @@ _AFRESH: Final = ("SET", "DEL")
 _LAST_COUNTS: Final = frozenset(("UPD", "EXPIREAT"))
 
 
-class Changes:
-    """What a run of entries does to each key. `forgets_all`: nothing that was there before it is left."""
+class Preamble:
+    """What entries do to the state that belongs to no key: the cluster version and the loaded scripts."""
 
     def __init__(self) -> None:
+        self._level = 0
+        self._scripts: set[bytes] = set()
+        self._flushed_scripts = False
+
+    def add(self, entry: Entry) -> None:
+        if entry[0] == "LEVEL":
+            self._level = max(self._level, entry[1])
+        elif entry[0] == "SCRIPTLOAD":
+            self._scripts.add(entry[1])
+        else:
+            self._scripts.clear()
+            self._flushed_scripts = True
+
+    def fold(self, before: Iterator[Entry]) -> tuple[list[Entry], Iterator[Entry]]:
+        """Read the start of the previous checkpoint. Return the new preamble and that checkpoint's keys.
+
+        Safety: below version 2 there is no preamble, because members compare checkpoint digests with release 0.2.0."""
+        level, scripts = self._level, set(self._scripts)
+        keys: Iterator[Entry] = iter(())
+        for entry in before:
+            if entry[0] == "LEVEL":
+                level = max(level, entry[1])
+            elif entry[0] != "SCRIPTLOAD":
+                keys = chain([entry], before)
+                break
+            elif not self._flushed_scripts:
+                scripts.add(entry[1])
+        preamble: list[Entry] = [("LEVEL", level)] if level >= versions.VERSIONED_CHECKPOINTS else []
+        preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]
+        return preamble, keys
+
+
+class Changes:
+    """What a run of entries does to each key. `forgets_all`: no key that was there before it is left."""
+
+    def __init__(self, preamble: Preamble | None = None) -> None:
+        """Runs that follow each other share one `preamble`."""
+        self.preamble = preamble or Preamble()
         self.forgets_all = False
         self._values: dict[bytes, Any] = {}
 
@@ -50,6 +90,8 @@ class Changes:
             elif verb == "FLUSHALL":
                 self.forgets_all = True
                 values.clear()
+            elif verb == "LEVEL" or verb in SCRIPT_EFFECTS:
+                self.preamble.add(entry)
             elif verb not in MARKERS:
                 raise InvariantError(f"an entry that cannot be folded: {entry!r:.200}")
 

@@ -7,21 +7,34 @@ who replay the log.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from kvnode import versions
 from kvnode.invariant import InvariantError
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Entry
+from kvnode.store.limits import DEFAULT_LIMITS, Limits
+from kvnode.store.script_sources import LoadedScripts
 from kvnode.store.types.interface import Effect, existing
 from kvnode.store.types.table import TYPES
 
 
 class KeySpace(Contents):
-    """Changed by effects alone. `level`: 1 when it has seen one that version 0.1.0 does not know: **S** it was logged
-    when all members had said that they do."""
+    """The replicated state, which only effects change.
 
-    level = 0
+    `level` is the cluster version. `scripts` holds the scripts of SCRIPT LOAD. FLUSHALL changes neither."""
+
+    def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
+        super().__init__(limits)
+        self.level = 0
+        self.scripts = LoadedScripts()
+        self.on_script_flush: Callable[[], None] = lambda: None
+
+    def raise_level(self, level: int) -> None:
+        """Safety: the cluster version never decreases."""
+        if level > self.level:
+            self.level = level
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply the effects of `entries` in order.
@@ -60,7 +73,7 @@ class KeySpace(Contents):
                     continue
                 if verb == "EXPIREAT" and key in dict_:
                     deadline_ms: int = entry[2]
-                    self.level = 1
+                    self.raise_level(versions.HASHES_AND_EXPIRY)
                     self.deadlines.put(key, deadline_ms)
                     continue
             self.take(entry)
@@ -70,8 +83,7 @@ class KeySpace(Contents):
         effect = EFFECTS.get(entry[0])
         if effect is None:
             raise InvariantError(f"an entry that cannot be applied: {entry!r:.200}")
-        if effect.level > self.level:
-            self.level = effect.level
+        self.raise_level(effect.level)
         effect.apply(self, entry)
 
 
@@ -111,7 +123,21 @@ def _nothing(keyspace: KeySpace, entry: Entry) -> None:
 
 
 def _level(keyspace: KeySpace, entry: Entry) -> None:
-    _, keyspace.level = entry
+    _, level = entry
+    if level > versions.SUPPORTED:
+        raise InvariantError(f"the data needs cluster version {level}, which only a newer kvnode release supports")
+    keyspace.raise_level(level)
+
+
+def _script_load(keyspace: KeySpace, entry: Entry) -> None:
+    _, source = entry
+    keyspace.scripts.add(source)
+
+
+def _script_flush(keyspace: KeySpace, entry: Entry) -> None:
+    (_,) = entry
+    keyspace.scripts = LoadedScripts()
+    keyspace.on_script_flush()
 
 
 KEY_EFFECTS: Final[dict[str, Effect]] = {
@@ -127,4 +153,14 @@ MARKERS: Final[dict[str, Effect]] = {
     "LEVEL": Effect(_level, "n", level=1),
 }
 """They change no key, and are in no TX."""
-EFFECTS: Final[dict[str, Effect]] = {**KEY_EFFECTS, "FLUSHALL": Effect(_flushall, ""), **MARKERS, "TX": Effect(_tx, "")}
+SCRIPT_EFFECTS: Final[dict[str, Effect]] = {
+    "SCRIPTLOAD": Effect(_script_load, "b", level=versions.SHARED_SCRIPTS),
+    "SCRIPTFLUSH": Effect(_script_flush, "", level=versions.SHARED_SCRIPTS),
+}
+EFFECTS: Final[dict[str, Effect]] = {
+    **KEY_EFFECTS,
+    **SCRIPT_EFFECTS,
+    "FLUSHALL": Effect(_flushall, ""),
+    **MARKERS,
+    "TX": Effect(_tx, ""),
+}

@@ -178,10 +178,14 @@ def _is_said(entry: Sequence[Any]) -> bool:
     """An entry is one command's, or one transaction's."""
     if entry[0] == "TX":
         return all(map(_is_said, entry[1]))
+    if entry[0].startswith("SCRIPT"):
+        return True
     return len(entry) > 1 and isinstance(entry[1], bytes) and not ASKED.fullmatch(entry[1])
 
 
 def _keys_of(entry: Sequence[Any]) -> set[bytes]:
+    if entry[0].startswith("SCRIPT"):
+        return set()
     return set().union(*map(_keys_of, entry[1])) if entry[0] == "TX" else {entry[1]}
 
 

@@ -188,7 +188,11 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
         assert not linearizable.check(stale).is_linearizable
     # A write that nobody was told of is no promise, and no loss.
     untold = [operation.argument for operation in history if operation.status is not OK and may_write(operation)]
-    told = [place for place, (_, entry) in enumerate(entries) if entry[0] != "NOOP" and entry[-1] not in untold]
+    told = [
+        place
+        for place, (_, entry) in enumerate(entries)
+        if entry[0] not in ("NOOP", "LEVEL") and entry[-1] not in untold
+    ]
     for seed in range(20):
         lost = Random(seed).choice(told)
         with pytest.raises(Violation, match="C1"):

@@ -48,6 +48,7 @@ RANKS = {
     "record_head": 0,
     "reply": 0,
     "values": 0,
+    "versions": 0,
     "__init__": 0,
 }
 ASYNC_AND_SOCKETS = {"asyncio", "uvloop", "socket", "socketserver", "selectors", "select", "ssl"}

@@ -10,7 +10,7 @@ from pathlib import Path
 from kvnode.log.backup.file import BackupWriter, read_backup
 from kvnode.log.backup.source import Source
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
-from kvnode.log.checkpoint import write_checkpoint, write_state
+from kvnode.log.checkpoint import key_entries, write_checkpoint, write_state
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories
 from kvnode.log.mark import BEGINNING, Mark
@@ -91,7 +91,7 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _nobody) -
     finally:
         files.close(fd)
     source = read_backup(files, path)
-    keys, digest = digest_of_log(State(files, source, place, report=report).entries())
+    keys, digest = digest_of_log(key_entries(State(files, source, place, report=report).entries()))
     log = (source.begin.seq + 1, source.end.seq) if source.has_log else None
     return Summary(path, source.cluster_id, source.end, source.end_ms, keys, size, digest, log)
 

@@ -16,16 +16,19 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
+from kvnode import versions
 from kvnode.config import Config
 from kvnode.log.checkpoint import Checkpoint
 from kvnode.log.healing.runs import Run
 from kvnode.log.mark import Mark
+from kvnode.log.recovery import Recovered
 from kvnode.node.applying import Applier
+from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import ForgetFront, MakeCheckpoint, ReadHistory
 from kvnode.node.peers import Peers
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.turn import Turn
-from kvnode.node.wire import LEVEL, Behind, CheckpointMade, CheckpointWanted
+from kvnode.node.wire import Behind, CheckpointMade, CheckpointWanted
 from kvnode.store.effects import Entry
 
 CHECKPOINTS_KEPT: Final = 2
@@ -43,9 +46,10 @@ class Checkpoints:
         peers: Peers,
         records: RecordServer,
         applier: Applier,
-        newest: Checkpoint | None,
+        disk: DiskHealth,
+        recovered: Recovered,
     ) -> None:
-        self.newest = newest
+        self.newest = newest = recovered.checkpoint
         self.is_folding = False
         self.folded_wall_ms = float(newest.time_ms) if newest else turn.wall_ms
         self._has_read_history = peers.raft.index.base_seq == 0
@@ -55,6 +59,7 @@ class Checkpoints:
         self._records = records
         self._raft = peers.raft
         self._applier = applier
+        self._disk = disk
         self._is_wanted = self._has_freed = False
         self._logged = 0, 0
         self._logged_ms = -inf
@@ -72,6 +77,16 @@ class Checkpoints:
     @property
     def seq(self) -> int:
         return self.newest.end.seq if self.newest else 0
+
+    def handlers(self) -> dict[str, Callable[..., object]]:
+        """Return the handlers of the disk events that concern checkpoints."""
+        return {
+            "on_sealed": lambda: None,
+            "on_checkpoint": self.on_made,
+            "on_no_checkpoint": self.on_not_made,
+            "on_forgotten": self.on_forgotten,
+            "on_history": self.on_history,
+        }
 
     def fields(self) -> Iterable[tuple[str, object]]:
         """For INFO; the last three by Redis's names."""
@@ -94,7 +109,7 @@ class Checkpoints:
             return self._applier.evaluation.why_not_new() or None
         if self._raft.leader is None:
             return "there is no leader that could log it"
-        if self._peers.links.levels.get(self._raft.leader, 0) < LEVEL:
+        if self._peers.links.levels.get(self._raft.leader, 0) < versions.CHECKPOINTS:
             return "the leader is of an earlier version, which makes no checkpoints"
         self._peers.send(self._raft.leader, CheckpointWanted(self._raft.term))
         return None

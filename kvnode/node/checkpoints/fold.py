@@ -10,6 +10,7 @@ each in the order of the keys, and these are merged.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -144,12 +145,13 @@ class Folding:
             self._runs.clear()
         if self._size >= RUN_BYTES:
             self._write_run(changes)
-            self._changes, self._size = Changes(), 0
+            self._changes, self._size = Changes(changes.preamble), 0
 
     def entries(self, before: Iterator[Entry]) -> Iterator[Entry]:
         """`before`: the shortest log of the state that was there before what was added."""
         runs = [*map(self._read_run, self._runs), self._changes.in_order()]
-        return fold(iter(()) if self._forgets_all else before, joined(runs))
+        preamble, keys = self._changes.preamble.fold(before)
+        return chain(preamble, fold(iter(()) if self._forgets_all else keys, joined(runs)))
 
     def _write_run(self, changes: Changes) -> None:
         path = self._place.with_name(f"{self._place.name}.{len(self._runs)}.run.tmp")

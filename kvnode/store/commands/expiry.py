@@ -60,6 +60,8 @@ def _expire(store: Evaluation, args: list[bytes], unit: bytes, command: str) -> 
     elif deadline != before:
         store.allow_new()
         store.do("EXPIREAT", key, deadline)
+    else:
+        store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
     return 1
 
 

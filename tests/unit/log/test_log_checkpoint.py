@@ -77,8 +77,8 @@ def test_blocks_that_are_exchanged_or_left_out_are_noticed() -> None:
 def test_a_later_format_is_refused() -> None:
     disk = MemoryDisk()
     path = write(disk).path
-    disk.put(path, frame(msgpack.packb(["kvnode checkpoint", 2]))[0])
-    with pytest.raises(ForeignLogError, match="version 1"):
+    disk.put(path, frame(msgpack.packb(["kvnode checkpoint", 3]))[0])
+    with pytest.raises(ForeignLogError, match="versions 1 and 2"):
         read_checkpoint(disk, path)
 
 

@@ -57,15 +57,15 @@ def test_members_make_the_same_and_the_log_gets_shorter() -> None:
 
 
 def test_it_is_not_logged_before_all_members_know_what_it_is() -> None:
-    cluster = small()
-    links = cluster["A"].peers.links
-    cluster["B"].peers.links.levels["A"] = 0
+    cluster = led_by("A", checkpoint_min_bytes=2000, cluster_version_max=0)
     assert "earlier version" in str(cluster.client("B").ask("BGSAVE"))
-    links.levels["C"] = 0  # of an earlier version
     assert "earlier version" in str(cluster.client("A").ask("BGSAVE"))
     write(cluster, 60)
     assert not seqs(cluster.hosts["A"])
-    links.levels["C"] = wire.LEVEL
+    cluster.settings["cluster_version_max"] = 1
+    cluster.crash(*"ABC")
+    cluster.start(*"ABC")
+    cluster.elect("A")
     write(cluster, 1)
     assert seqs(cluster.hosts["A"])
 

@@ -53,9 +53,15 @@ def test_a_read_of_all_keys_shows_what_the_log_has() -> None:
     assert cluster.client("B").ask("OBJECT ENCODING k") == b"embstr"
 
 
-def test_what_an_earlier_version_does_not_know_is_refused() -> None:
-    cluster = led_by("A")
+def with_c_at_version_0():
+    cluster = Cluster()
     cluster["A"].peers.links.levels["C"] = 0
+    cluster.elect("A")
+    return cluster
+
+
+def test_what_an_earlier_version_does_not_know_is_refused() -> None:
+    cluster = with_c_at_version_0()
     client = cluster.client("A").send("HSET h f v")
     cluster.run(5_000)
     assert "earlier version" in str(client.take())
@@ -118,13 +124,11 @@ def test_local_reads_do_not_show_what_is_past() -> None:
 
 def test_a_member_that_has_not_greeted_yet_is_waited_for() -> None:
     """It may be of an earlier version, which does not know deadlines."""
-    cluster = led_by("A")
-    levels = cluster["A"].peers.links.levels
-    known = levels.pop("C")
+    cluster = with_c_at_version_0()
     client = cluster.client("A").send("SET k v EX 10")
     cluster.run(500)
     assert client.take() == []
-    levels["C"] = known
+    cluster["A"].peers.links.levels["C"] = 1
     cluster.run(100)
     assert client.take() == [b"OK"]
 
@@ -132,9 +136,7 @@ def test_a_member_that_has_not_greeted_yet_is_waited_for() -> None:
 @pytest.mark.parametrize("at", ["A", "B"])
 def test_a_transaction_or_a_script_waits_whole_for_a_member_that_has_not_greeted_yet(at: str) -> None:
     """Nothing of it is done before."""
-    cluster = led_by("A")
-    levels = cluster["A"].peers.links.levels
-    known = levels.pop("C")
+    cluster = with_c_at_version_0()
     transaction = cluster.client(at)
     assert transaction.ask("WATCH a") == b"OK"
     transaction.send("MULTI", "SET a 1", "SET k v EX 10", "EXEC")
@@ -142,14 +144,13 @@ def test_a_transaction_or_a_script_waits_whole_for_a_member_that_has_not_greeted
     other = cluster.client(at).send([b"EVAL", script, b"2", b"b", b"h"])
     cluster.run(500)
     assert (transaction.take(), other.take(), cluster.log("A")) == ([], [], [("NOOP",)])
-    levels["C"] = known
+    cluster["A"].peers.links.levels["C"] = 1
     cluster.run(100)
     assert (transaction.take()[-1], other.take()) == ([b"OK", b"OK"], [1])
 
 
 def test_nothing_new_is_logged_while_a_member_may_not_know_it() -> None:
-    cluster = led_by("A")
-    del cluster["A"].peers.links.levels["C"]
+    cluster = with_c_at_version_0()
     client = cluster.client("B").send("SET k v EX 10", "SET k v", "HSET h f v")
     cluster.run(9_000)
     refused, done, also_refused = client.take()

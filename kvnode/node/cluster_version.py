@@ -1,0 +1,79 @@
+"""Decides when the leader raises the cluster version, which enables new kinds of entries and messages.
+
+The version is part of the replicated state and only grows. A LEVEL entry raises it when the entry commits. Version 1
+is also implied by any entry that needs it, so a command does not have to wait for the LEVEL entry.
+
+Safety: the version rises only while every member is connected and advertises it. A member that is down may have been
+stopped for a rollback, whatever it advertised before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvnode import versions
+from kvnode.config import Config
+from kvnode.node.applying import Applier
+from kvnode.node.peers import Peers
+from kvnode.node.turn import Turn
+from kvnode.node.wire import CONTROL
+from kvnode.store.effects import Entry
+
+RAISE_DELAY_MS: Final = 60_000.0
+"""How long all members must stay connected after an upgrade before the version rises."""
+
+
+class ClusterVersion:
+    def __init__(self, config: Config, turn: Turn, peers: Peers, applier: Applier) -> None:
+        self._config = config
+        self._turn = turn
+        self._peers = peers
+        self._raft = peers.raft
+        self._keyspace = applier.keyspace
+        self._reported = self._keyspace.level
+        self._target = 0  # the version that all members have advertised since `_target_since_ms`
+        self._target_since_ms = turn.now_ms
+        applier.evaluation.why_not_new = self.why_not_version_1
+        if self._reported > config.cluster_version_max:
+            event = "cluster_version_max has no effect: the cluster version is already higher"
+            turn.log_event("warning", event, {"version": self._reported})
+
+    def _advertised(self) -> dict[str, int]:
+        """Return the version that each member allows now. A disconnected or silent member allows none."""
+        links = self._peers.links
+        silent_before_ms = self._turn.now_ms - self._config.election_timeout_max_ms
+        advertised = {self._config.id: self._config.cluster_version_max}
+        for peer in self._raft.peers:
+            is_connected = (peer, CONTROL) in links.accepted and links.heard_ms(peer) >= silent_before_ms
+            advertised[peer] = links.levels.get(peer, 0) if is_connected else 0
+        return advertised
+
+    def why_not_version_1(self) -> str:
+        """Return why entries that need version 1 cannot be logged yet, or "" if they can."""
+        needed = versions.HASHES_AND_EXPIRY
+        if self._keyspace.level >= needed:
+            return ""
+        names = ", ".join(member for member, version in self._advertised().items() if version < needed)
+        return names and f"not all members are known to understand it yet: {names} may be of an earlier version"
+
+    def first_entry(self) -> Entry:
+        """Return the entry that opens a leader's term. A new cluster starts at the highest common version."""
+        version = 0 if self._raft.index.last_seq else min(self._advertised().values())
+        return ("LEVEL", version) if version else ("NOOP",)
+
+    def maybe_log(self, propose: Callable[[Entry], None]) -> None:
+        """Report a new version and, on the leader, propose the next one when it is due. Call this periodically."""
+        version, leader, now_ms = self._keyspace.level, self._raft.leading, self._turn.now_ms
+        if version > self._reported:
+            self._turn.log_event("info", "cluster version raised", {"previous": self._reported, "version": version})
+            self._reported = version
+        if version >= versions.SUPPORTED:
+            return
+        can_propose = leader is not None and leader.has_committed and not leader.is_handing_over
+        target = min(self._advertised().values()) if can_propose else 0
+        if target != self._target:
+            self._target, self._target_since_ms = target, now_ms
+        elif target > version and now_ms >= self._target_since_ms + RAISE_DELAY_MS:
+            self._target_since_ms = now_ms
+            propose(("LEVEL", target))

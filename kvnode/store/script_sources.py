@@ -1,0 +1,67 @@
+"""Collections of script sources, by the SHA1 that EVALSHA names."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import OrderedDict
+from typing import Final
+
+LOADED_SCRIPTS_MAX: Final = 10_000
+LOADED_BYTES_MAX: Final = 16 * 1024 * 1024
+RECENT_BYTES_MAX = 8 * 1024 * 1024
+OVERHEAD_BYTES: Final = 200
+"""The memory that a script takes in addition to its source."""
+
+
+def sha_of(source: bytes) -> bytes:
+    return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+class LoadedScripts:
+    """The scripts of SCRIPT LOAD. They are replicated and never evicted; the leader enforces the limits."""
+
+    def __init__(self) -> None:
+        self.sources: dict[bytes, bytes] = {}
+        self._size = 0
+
+    def has_space_for(self, source: bytes) -> bool:
+        return len(self.sources) < LOADED_SCRIPTS_MAX and self._size + len(source) <= LOADED_BYTES_MAX
+
+    def add(self, source: bytes) -> None:
+        self.sources[sha_of(source)] = source
+        self._size += len(source)
+
+    def copy(self) -> LoadedScripts:
+        copy = LoadedScripts()
+        copy.sources, copy._size = self.sources.copy(), self._size
+        return copy
+
+
+class RecentScripts:
+    """The scripts that one connection has used. Past RECENT_BYTES_MAX, the least recently used one is evicted."""
+
+    def __init__(self, *, is_bounded: bool = True) -> None:
+        self.sources: OrderedDict[bytes, bytes] = OrderedDict()
+        self.has_evicted = False
+        self._is_bounded = is_bounded
+        self._size = 0
+
+    def get(self, sha: bytes) -> bytes | None:
+        source = self.sources.get(sha)
+        if source is not None:
+            self.sources.move_to_end(sha)
+        return source
+
+    def add(self, sha: bytes, source: bytes) -> None:
+        if self.get(sha) is not None:
+            return
+        self.sources[sha] = source
+        self._size += len(source) + OVERHEAD_BYTES
+        while self._is_bounded and self._size > RECENT_BYTES_MAX:
+            self._size -= len(self.sources.popitem(last=False)[1]) + OVERHEAD_BYTES
+            self.has_evicted = True
+
+    def clear(self) -> None:
+        self.sources.clear()
+        self.has_evicted = False
+        self._size = 0

@@ -1,0 +1,16 @@
+"""The cluster version that each feature needs. The log and the handshake call this number the level.
+
+Safety: a feature is used only when every member supports its version (node/cluster_version.py).
+"""
+
+from typing import Final
+
+CHECKPOINTS: Final = 1
+CLOCK_READINGS: Final = 1
+HASHES_AND_EXPIRY: Final = 1
+
+VERSIONED_CHECKPOINTS: Final = 2
+SHARED_SCRIPTS: Final = 2
+
+SUPPORTED: Final = 2
+"""The highest cluster version that this release supports."""
