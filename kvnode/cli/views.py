@@ -19,7 +19,7 @@ from kvnode.cli import entries
 from kvnode.cli.choose import Choice
 from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
-from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, find_key, log_time
+from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, find_key, key_entries, log_time
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
@@ -81,12 +81,18 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_o
 def _in_checkpoint(log: Listing, choice: Choice, *, as_json: bool) -> Iterator[str]:
     """What the oldest checkpoint says of the key, where the log no longer begins with the first entry."""
     seqs = checkpoint_seqs(REAL, log.path) if log.is_directory and log.segments[0].first_seq > 1 else []
+    if log.backup and log.backup.state.end.seq:
+        seqs = [log.backup.state.end.seq]
     if not seqs or choice.key is None or (choice.from_seq or 0) > seqs[0]:
         return
     try:
-        path = checkpoint_path(log.path, seqs[0])
-        found = find_key(REAL, path, choice.key)
-        time_ms = log_time(REAL, path)
+        if log.backup:
+            found = [entry for entry in key_entries(log.backup.entries(REAL)) if entry[1] == choice.key]
+            time_ms = log.backup.state.time_ms
+        else:
+            path = checkpoint_path(log.path, seqs[0])
+            found = find_key(REAL, path, choice.key)
+            time_ms = log_time(REAL, path)
     except (BadRecord, OSError):
         return  # `kvnode verify` says so
     if as_json:
@@ -225,6 +231,12 @@ def fault_text(fault: Fault) -> str:
 def describe(log: Listing) -> str:
     """Whose log this is, in one line."""
     cluster_id, node_id = log.whose
+    if log.backup:
+        seq = log.backup.state.end.seq
+        content = f"with its log from seq {seq + 1}"
+        if not log.backup.has_log:
+            content = f"at seq {seq}, without a log (--state-at {seq} lists its keys)"
+        return f"{log.path}: backup of cluster {cluster_id} {content}, {count(log.size, 'byte')}"
     return (
         f"{log.path}: node {node_id} of cluster {cluster_id}, {count(len(log.segments), 'segment')} "
         f"from seq {log.segments[0].first_seq} on, {count(log.size, 'byte')}"
