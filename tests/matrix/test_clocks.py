@@ -129,6 +129,7 @@ def test_c01_wall_clock_jumps(make_cluster: MakeCluster) -> None:
     assert times.read() == {}
 
 
+@pytest.mark.root
 def test_c02_monotonic_clocks_begin_elsewhere(make_cluster: MakeCluster) -> None:
     """As after a boot of each machine; also of a node that is started again, and of whoever leads."""
     cluster = make_cluster("c02", is_started=False, **USUAL)
