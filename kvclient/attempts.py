@@ -11,6 +11,8 @@ that cannot apply a command twice:
     -UNKNOWN                               a read                          next node
                                            anything else                   Unknown
     any other error reply                                                  CommandError, or NotApplied (-MISCONF)
+
+Errors from scripts never reach this module (see `_frame` in calls.py).
 """
 
 from __future__ import annotations

@@ -16,13 +16,14 @@ from typing import Any, TypeVar
 
 from kvclient import requests
 from kvclient.attempts import Attempts
-from kvclient.errors import KVError
+from kvclient.errors import KVError, from_result
 from kvclient.nodes import Node, default_nodes, parse_nodes
 from kvclient.replies import ErrorReply
 from kvclient.requests import Fields, Request
 from kvclient.wire import FAILURES, Link, Timeouts, pack, reason_of
 
 MULTI = pack((b"MULTI",))
+EXEC = pack((b"EXEC",))
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -73,14 +74,17 @@ class Calls:
         nodes = self._nodes if only is None else parse_nodes(only)
         first = self._current if nodes is self._nodes else 0
         attempts = Attempts(nodes, first, is_read=request.reads, deadline=deadline)
-        commands = [*(request.queued or ()), request.args]
-        data = b"".join(map(pack, commands))
+        preamble, commands = _frame(request)
+        data = b"".join(commands)
         connecting: dict[Node, Link] = {}
         try:
             while True:
                 link = await self._connect(attempts, connecting)
                 node = link.node
-                if request.queued is not None and (problem := await self._begin(link)):
+                if preamble and (problem := await self._begin(link, preamble, attempts)):
+                    if request.is_script and isinstance(problem, ErrorReply):
+                        attempts.error_reply(node, problem)
+                        continue
                     self._move_on(node)
                     attempts.not_applied(node, problem)
                     continue
@@ -101,7 +105,7 @@ class Calls:
                     continue
                 if nodes is self._nodes:
                     self._current = nodes.index(node)
-                return request.decode(reply)
+                return request.decode(_script_result(reply) if preamble and request.is_script else reply)
         finally:
             for link in connecting.values():
                 self.give_back(link, is_open=False)
@@ -127,12 +131,23 @@ class Calls:
                     self._move_on(node)
                     attempts.not_applied(node, problem)
 
-    async def _begin(self, link: Link) -> str:
-        """MULTI, and what went wrong. Who does not know it would carry out at once what follows."""
+    async def _begin(self, link: Link, preamble: list[bytes], attempts: Attempts) -> str:
+        """Open a transaction. Return "" on success, or else the reason for the failure; nothing was applied then.
+
+        Each reply is awaited before more is sent, because a node that refuses MULTI would execute what follows at
+        once. Also, a node that is shutting down can disconnect a client between requests only if it does not pipeline.
+        """
         problem = "interrupted"
         try:
-            reply = await self._ask(link, MULTI, self.timeouts.node_s)
-            problem = reply if isinstance(reply, ErrorReply) else ""
+            for command in preamble:
+                reply = await self._ask(link, command, attempts.time_left(monotonic(), self.timeouts.node_s))
+                if isinstance(reply, ErrorReply):
+                    problem = reply
+                    break
+                if not link.is_open():
+                    raise ConnectionError("connection closed by server")
+            else:
+                problem = ""
         except FAILURES as failure:
             problem = reason_of(failure)
         finally:
@@ -169,6 +184,32 @@ class Calls:
             return NodeStatus(str(node), fields, None)
         except KVError as error:
             return NodeStatus(str(node), None, error.text)
+
+
+def _frame(request: Request[Any]) -> tuple[list[bytes], list[bytes]]:
+    """Return the encoded commands that open a transaction, if one is needed, and those that execute the request.
+
+    Safety: a script can write and then return any error text, including an exact copy of a node's refusal. Each script
+    is therefore sent in a transaction of its own. Whatever it returns arrives inside the array that EXEC returns, so
+    an error outside that array comes from the node and can be trusted.
+    """
+    if request.is_script:
+        return [MULTI, pack(request.args)], [EXEC]
+    if request.queued is not None:
+        return [MULTI], [*map(pack, request.queued), EXEC]
+    return [], [pack(request.args)]
+
+
+def _script_result(exec_reply: Any) -> Any:
+    """Return the result of the only script in a transaction, or raise its error."""
+    match exec_reply:
+        case [ErrorReply() as error]:
+            raise from_result(error)
+        case [result]:
+            return result
+        case [seq, [result]]:  # The connection has CLIENT REPLYSEQ ON.
+            return [seq, result]
+    return exec_reply
 
 
 def described(method: F, request: Callable[..., Any]) -> F:

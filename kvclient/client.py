@@ -5,6 +5,7 @@ requests.py, and differ in how they wait.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
@@ -40,7 +41,7 @@ def _finish(call: Coroutine[Any, Any, T]) -> T:
 
 
 class KVClient(Calls):
-    """A client of a cluster, safe to share between threads.
+    """A client of a cluster, safe to share between threads and to use after a fork.
 
     `nodes`: "host:port", several of them, or one text with commas; None: KVCLIENT_NODES, else KVNODE_CLUSTER, else
     localhost 3000 to 3002.
@@ -135,11 +136,14 @@ def _async_method(request: Callable[P, Request[T]]) -> Callable[Concatenate[Asyn
 class AsyncKVClient(Calls):
     """As KVClient, for asyncio. For one event loop; any number of tasks may share it.
 
+    A forked child can use an inherited client in a new event loop.
+
     A cancelled call closes its connection: whether its command was applied is not known.
     """
 
     def __init__(self, nodes: str | Sequence[str] | None = None, *, timeouts: Timeouts | None = None) -> None:
         super().__init__(nodes, timeouts=timeouts)
+        self._pid = os.getpid()
         self._turns = asyncio.Semaphore(LINKS_MAX)
 
     async def _wait_for_one(self, openings: list[Future[str]], timeout_s: float) -> None:
@@ -156,6 +160,8 @@ class AsyncKVClient(Calls):
     async def execute(self, request: Request[T], *, only: str | None = None) -> T:
         """Carry out one request; with `only`, at that node or not at all."""
         deadline = monotonic() + self.timeouts.call_s
+        if self._pid != os.getpid():  # The parent's tasks will never release their slots in this process.
+            self._pid, self._turns = os.getpid(), asyncio.Semaphore(LINKS_MAX)
         turns = self._turns
         try:
             async with asyncio.timeout(self.timeouts.call_s if turns.locked() else None):

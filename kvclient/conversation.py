@@ -10,12 +10,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from kvclient.client import KVClient
-from kvclient.errors import NotApplied, Unknown, from_reply
+from kvclient.errors import NotApplied, Unknown, from_ambiguous_reply, from_reply
 from kvclient.replies import ErrorReply, Status
-from kvclient.requests import HOLDS, READS, Request
+from kvclient.requests import ENDS_TRANSACTION, HOLDS, READS, SCRIPTS, Request
 from kvclient.wire import FAILURES, Link, pack, reason_of
-
-_ENDS = frozenset((b"EXEC", b"DISCARD", b"RESET"))
 
 
 class Conversation:
@@ -30,7 +28,7 @@ class Conversation:
     def command(self, words: Sequence[bytes]) -> Any:
         """The reply. Raises KVError."""
         name = words[0].upper()
-        ends = name in _ENDS or (name == b"UNWATCH" and not self.is_collecting)
+        ends = name in ENDS_TRANSACTION or (name == b"UNWATCH" and not self.is_collecting)
         if self._what_is_lost:
             reply = self._refuse(name, ends=ends)
         elif self._link is not None:
@@ -40,6 +38,9 @@ class Conversation:
             if name in HOLDS:
                 self._link = self._client.hold()
         if isinstance(reply, ErrorReply):
+            if name in SCRIPTS and not self.is_collecting:
+                # The script was sent without a transaction of its own, because EXEC would have ended the WATCH.
+                raise from_ambiguous_reply(reply)
             raise from_reply(reply)
         self.is_collecting |= name == b"MULTI"
         return reply

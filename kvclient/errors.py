@@ -1,8 +1,8 @@
 """What a call of the client can end with, other than a reply.
 
 KVError
-├── CommandError     a node read the command and refused it; not applied. `text` is the error reply
-│   └── NoSuchKey    UPD of a key that does not exist
+├── CommandError     the command failed and changed nothing, except that a script keeps its writes up to the error
+│   └── NoSuchKey    UPD or RENAME of a key that does not exist
 ├── NotApplied       no node took the command: it was not applied and never will be; sending it again is safe
 └── Unknown          it may have been applied, or may yet be: only reading can tell
 """
@@ -25,11 +25,15 @@ class KVError(Exception):
 
 
 class CommandError(KVError):
-    """The node refused the command itself: wrong arguments, wrong type, too large."""
+    """The command failed, for example because of a wrong argument or type, or a script ended with an error.
+
+    An ordinary command changed nothing. A script keeps the writes that it made before the error, unless the node
+    aborted it for exceeding a limit. A script chooses its own `text` and `code`, so do not retry based on them.
+    """
 
 
 class NoSuchKey(CommandError):
-    """UPD of a key that does not exist."""
+    """UPD or RENAME of a key that does not exist."""
 
 
 class NotApplied(KVError):
@@ -47,6 +51,15 @@ ELSEWHERE_CODES = frozenset({"LOADING", "CLUSTERDOWN"})
 
 def from_reply(text: str) -> KVError:
     """The error that an error reply stands for. `text`: the reply without its leading '-'."""
-    if text == "ERR no such key":
-        return NoSuchKey(text)
-    return _KINDS.get(text.partition(" ")[0], CommandError)(text)
+    return _KINDS.get(text.partition(" ")[0], from_result)(text)
+
+
+def from_result(text: str) -> KVError:
+    """Return the exception for an error inside an EXEC reply. The command ran, whatever the text says."""
+    return NoSuchKey(text) if text == "ERR no such key" else CommandError(text)
+
+
+def from_ambiguous_reply(text: str) -> KVError:
+    """Return the exception for an error that could come from either the node or a script."""
+    error = from_reply(text)
+    return Unknown(text) if isinstance(error, NotApplied) else error

@@ -7,9 +7,9 @@ from inspect import isfunction
 from typing import Any
 
 from kvclient import requests
-from kvclient.errors import from_reply
+from kvclient.errors import CommandError, from_result
 from kvclient.replies import ErrorReply
-from kvclient.requests import Request
+from kvclient.requests import ENDS_TRANSACTION, Request
 
 _METHODS = {
     name: make
@@ -32,7 +32,12 @@ class Pipeline:
             raise AttributeError(f"a pipeline has no {name!r}")
 
         def add(*args: Any, **options: Any) -> Pipeline:
-            self._requests.append(_METHODS[name](*args, **options))
+            request = _METHODS[name](*args, **options)
+            command = request.args[0].upper()
+            if command in ENDS_TRANSACTION:
+                # Safety: later commands would run outside the transaction, and a retry could apply them twice.
+                raise CommandError(f"ERR {command.decode()} is not allowed in a pipeline")
+            self._requests.append(request)
             return self
 
         return add
@@ -44,8 +49,10 @@ class Pipeline:
         return len(self._requests)
 
     def execute(self) -> Any:
-        """Their results, in a list; to be awaited where the client is. In the place of a command that was refused
-        stands its CommandError: the others have taken effect."""
+        """Send the commands and return their results in a list. With AsyncKVClient, await the result.
+
+        A command that fails while it executes has a CommandError in the list, and the others are applied. If this
+        method raises CommandError or NotApplied, no write was applied. Unknown means that all or none were."""
         collected, self._requests = self._requests, []
         return self._execute(transaction(collected))
 
@@ -53,7 +60,7 @@ class Pipeline:
 def transaction(collected: Sequence[Request[Any]]) -> Request[list[Any]]:
     def decode(replies: Any) -> list[Any]:
         return [
-            from_reply(reply) if isinstance(reply, ErrorReply) else request.decode(reply)
+            from_result(reply) if isinstance(reply, ErrorReply) else request.decode(reply)
             for request, reply in zip(collected, replies, strict=True)
         ]
 

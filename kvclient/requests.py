@@ -24,6 +24,9 @@ READS = frozenset(
 )
 HOLDS = frozenset((b"MULTI", b"WATCH"))
 """What follows them has to come over the same connection."""
+ENDS_TRANSACTION = frozenset((b"EXEC", b"DISCARD", b"RESET"))
+SCRIPTS = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b"FCALL_RO"))
+"""Commands whose error replies can be chosen by user code."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +37,11 @@ class Request(Generic[T]):
     args: tuple[bytes, ...]
     decode: Callable[[Any], T]
     queued: tuple[tuple[bytes, ...], ...] | None = None
+
+    @property
+    def is_script(self) -> bool:
+        """Whether the command can run a script. Without a script and a key count it cannot."""
+        return len(self.args) >= 3 and self.args[0].upper() in SCRIPTS
 
     @property
     def reads(self) -> bool:
@@ -273,7 +281,9 @@ def rename(key: Argument, new_key: Argument) -> Request[None]:
 
 
 def eval(script: Argument, numkeys: int, *keys_and_args: Argument) -> Request[Any]:
-    """Run a script in Lua; what it returns. All that it changes is one entry of the log."""
+    """Run a Lua script and return its result. Its writes are committed as one log entry.
+
+    An error from the script raises CommandError. Writes that the script made before the error stay applied."""
     return _request(_same, "EVAL", script, numkeys, *keys_and_args)
 
 

@@ -7,13 +7,17 @@ in how they wait for a reply: `ask` blocks, `ask_async` lets others run.
 from __future__ import annotations
 
 import asyncio
+import encodings.idna  # noqa: F401 - or a connecting thread imports it, and a fork could inherit the held import lock
+import os
 import select
 import socket
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from threading import Thread
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 import hiredis
 from hiredis import ProtocolError
@@ -101,6 +105,21 @@ class Link:
         self._opening: Future[str] | None = None
         self._socket: Any = None
         self._reader: Reader
+        self._pid = os.getpid()
+        _links.add(self)
+
+    def drop_if_inherited(self) -> None:
+        """In a forked child, reset the link so that it connects again.
+
+        Safety: two processes that share a socket read each other's replies. Closing the child's descriptor does not
+        affect the parent. The future is dropped untouched, because a thread of the parent may have held its lock.
+        """
+        if self._pid != os.getpid():
+            self._pid = os.getpid()
+            self._opening = None
+            if self._socket is not None:
+                with suppress(OSError):
+                    self._socket.close()
 
     def open(self) -> Future[str]:
         """Connect, or go on with that: it goes on whether anybody waits for it or not. The result is what went wrong,
@@ -122,6 +141,7 @@ class Link:
     def is_open(self) -> bool:
         """Whether a command can be sent. The node may have closed the connection since the last one: a write into it
         would end with an unknown outcome for nothing. Unread bytes are answers to nobody, and as bad."""
+        self.drop_if_inherited()
         if self._opening is None or not self._opening.done():
             return False
         if not self._opening.result() and not self._reader.has_data():
@@ -161,6 +181,7 @@ class Link:
 
     def close(self) -> None:
         """One that is being opened is closed when that is over."""
+        self.drop_if_inherited()
         if self._opening is not None:
             self._opening.add_done_callback(self._shut)
             self._opening = None
@@ -170,3 +191,18 @@ class Link:
     def _shut(self, _: Future[str]) -> None:
         if self._socket is not None:
             self._socket.close()
+
+
+_links: WeakSet[Link] = WeakSet()
+
+
+def _drop_inherited_links() -> None:
+    """Close inherited sockets at once, before the child can reuse their descriptor numbers.
+
+    A fork made by C code may skip this hook, so each link also checks the process ID before use.
+    """
+    for link in list(_links):
+        link.drop_if_inherited()
+
+
+os.register_at_fork(after_in_child=_drop_inherited_links)

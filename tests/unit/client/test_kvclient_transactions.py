@@ -71,6 +71,24 @@ def test_what_needs_a_connection_is_refused(run: Run) -> None:
         assert node.received == []
 
 
+@pytest.mark.parametrize("reply", [b"", b"-LOADING\r\n"])
+@pytest.mark.parametrize("step", ["MULTI", "EVAL"])
+def test_script_fails_over_before_exec_is_sent(run: Run, step: str, reply: bytes) -> None:
+    with fake_node(answer(**{step: reply})) as a, fake_node(answer(EXEC=b"*1\r\n:7\r\n")) as b:
+        assert run([a.address, b.address], lambda client: client.eval("script", 0)) == [7]
+        assert a.received[-1][0] == step.encode()
+
+
+@pytest.mark.parametrize(
+    ("reply", "error"), [(b"", Unknown), (b"-UNKNOWN lost\r\n", Unknown), (b"-MISCONF full\r\n", NotApplied)]
+)
+def test_node_errors_keep_their_meaning_for_scripts(run: Run, reply: bytes, error: type[Exception]) -> None:
+    with fake_node(answer(EXEC=reply)) as a, fake_node(answer()) as b:
+        with pytest.raises(error):
+            run([a.address, b.address], lambda client: client.eval("script", 0))
+        assert b.received == []
+
+
 # As the shell does it
 
 
