@@ -1,13 +1,22 @@
-"""The libraries `bit` and `struct` of scripts. Their functions take and return strings and numbers."""
+"""The functions that Python provides to Lua, mainly the libraries `bit` and `struct`.
+
+They take and return strings and numbers. An argument of nil arrives as False, and one of any other type as True.
+"""
 
 from __future__ import annotations
 
+import hashlib
+import re
 import struct
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final, Literal
 
+from kvnode.scripting.texts import refusal
+
 FORMAT_MAX: Final = 1_000
-SIZES: Final = {"b": 1, "h": 2, "i": 4, "l": 8, "T": 8, "f": 4, "d": 8}
+SIZES: Final = {"b": 1, "B": 1, "h": 2, "H": 2, "l": 8, "L": 8, "T": 8, "f": 4, "d": 8}
+_OPTION: Final = re.compile(r"[!iIc][0-9]*|.", re.DOTALL)
 
 Value = bytes | int | float
 Order = Literal["little", "big"]
@@ -27,15 +36,26 @@ def _number(values: tuple[Value, ...], index: int) -> int | float:
     if index >= len(values):
         raise ArgumentError(index + 1, "number expected, got no value")
     value = values[index]
+    if isinstance(value, bool):
+        raise ArgumentError(index + 1, "number expected" if value else "number expected, got nil")
     if not isinstance(value, bytes):
         return value
-    try:
-        return float(value)
-    except ValueError:
-        raise ArgumentError(index + 1, "number expected, got string") from None
+    text = value.partition(b"\0")[0].lower()
+    if b"_" not in text:
+        with suppress(ValueError):
+            return float.fromhex(text.decode("ascii")) if b"x" in text else float(text)
+    raise ArgumentError(index + 1, "number expected, got string")
 
 
-def _text(value: Value) -> bytes:
+def _long(number: float) -> int:
+    """Convert to a 64-bit integer as C does on x86-64."""
+    return int(number) if -(2**63) <= number < 2**63 else -(2**63)
+
+
+def _text(values: tuple[Value, ...], index: int) -> bytes:
+    value = values[index] if index < len(values) else False
+    if isinstance(value, bool):
+        raise ArgumentError(index + 1, "string expected" if value else "string expected, got nil")
     return value if isinstance(value, bytes) else b"%.14g" % value
 
 
@@ -43,10 +63,8 @@ def _text(value: Value) -> bytes:
 
 
 def _unsigned(values: tuple[Value, ...], index: int) -> int:
-    number = _number(values, index)
-    if number != number or number in (float("inf"), float("-inf")):
-        return 0
-    return round(number) & 0xFFFFFFFF  # to the nearest, the even one of two
+    """As in LuaBitOp, the addition rounds the number and moves its low 32 bits to the end of the mantissa."""
+    return int.from_bytes(struct.pack("<d", _number(values, index) + 1.5 * 2**52)[:4], "little")
 
 
 def _signed(number: int) -> int:
@@ -66,7 +84,7 @@ def _shifted(values: tuple[Value, ...], shift: Callable[[int, int], int]) -> int
 
 
 def _hex(values: tuple[Value, ...]) -> bytes:
-    digits = round(_number(values, 1)) if len(values) > 1 else 8
+    digits = _signed(_unsigned(values, 1)) if len(values) > 1 else 8
     size = min(abs(digits), 8)
     text = b"%08x" % _unsigned(values, 0)
     return (text.upper() if digits < 0 else text)[8 - size :]
@@ -91,45 +109,40 @@ BITS: Final[dict[bytes, Callable[[tuple[Value, ...]], Value]]] = {
 # struct: https://github.com/redis/redis/blob/7.0/deps/lua/src/lua_struct.c says what the letters mean
 
 
-def _options(values: tuple[Value, ...]) -> Iterator[tuple[str, int, Order, int]]:
+def _options(values: tuple[Value, ...], *, skip_unknown: bool = False) -> Iterator[tuple[str, int, Order, int]]:
     """Each option of the format: its letter, size (-1: none given, of `c`), byte order, and alignment."""
-    text = _text(values[0] if values else b"")
+    text = _text(values, 0).partition(b"\0")[0]
     if len(text) > FORMAT_MAX:
         raise ArgumentError(1, "format too long")
     order: Order = "little"
     align = 1
-    form, at = text.decode("latin-1"), 0
-    while at < len(form):
-        letter = form[at]
-        start = at = at + 1
-        while at < len(form) and form[at].isdigit():
-            at += 1
-        count = int(form[start:at]) if at > start else -1
+    for option in _OPTION.findall(text.decode("latin-1")):
+        letter, count = option[0], int(option[1:] or -1)
+        if count >= 2**31:
+            raise ArgumentError(1, "integral size overflow")
         if letter in "<>=":
-            order, at = "big" if letter == ">" else "little", start
+            order = "big" if letter == ">" else "little"
         elif letter == "!":
-            align = count if count > 0 else 8
-            if align & (align - 1):
+            align = count if count >= 0 else 8
+            if align.bit_count() != 1:
                 raise ArgumentError(1, "alignment is not a power of 2")
         elif letter in "iI":
             if count > 32:
                 raise ArgumentError(1, f"integral size {count} is larger than limit of 32")
-            yield letter, count if count > 0 else 4, order, align
+            yield letter, count if count >= 0 else 4, order, align
         elif letter == "c":
             yield letter, count, order, 1
         elif letter in "xs":
             yield letter, 1, order, 1
-            at = start
-        elif letter in SIZES or letter.lower() in SIZES:
-            yield letter, SIZES.get(letter) or SIZES[letter.lower()], order, align
-            at = start
-        elif letter != " ":
+        elif letter in SIZES:
+            yield letter, SIZES[letter], order, align
+        elif letter != " " and not (skip_unknown and letter.isascii() and letter.isalnum()):
             raise ArgumentError(1, f"invalid format option '{letter}'")
 
 
 def _padding(position: int, size: int, align: int) -> int:
     size = min(size, align)
-    return -position % size if size > 1 and size & (size - 1) == 0 else 0
+    return (size - (position & (size - 1))) & (size - 1) if size else 0
 
 
 def _float(code: str, number: float) -> bytes:
@@ -149,7 +162,7 @@ def _pack(values: tuple[Value, ...]) -> bytes:
         if index >= len(values):
             raise ArgumentError(index + 1, f"{'string' if letter in 'cs' else 'number'} expected, got nil")
         if letter in "cs":
-            text = _text(values[index])
+            text = _text(values, index)
             size = len(text) if letter == "s" or size == 0 else abs(size)
             if len(text) < size:
                 raise ArgumentError(index + 1, "string too short")
@@ -160,14 +173,15 @@ def _pack(values: tuple[Value, ...]) -> bytes:
             if letter in "fd":
                 packed += _float((">" if order == "big" else "<") + letter, number)
             else:
-                packed += (int(number) & (1 << 8 * size) - 1).to_bytes(size, order)
+                bits = 0 if number >= 2**64 else int(number) if number >= 0 else _long(number) % 2**64
+                packed += (bits & (1 << 8 * size) - 1).to_bytes(size, order)
         index += 1
     return bytes(packed)
 
 
 def _unpack(values: tuple[Value, ...]) -> tuple[Value, ...]:
-    data = _text(values[1] if len(values) > 1 else b"")
-    at = int(_number(values, 2)) - 1 if len(values) > 2 else 0
+    data = _text(values, 1)
+    at = _long(_number(values, 2)) - 1 if len(values) > 2 and values[2] is not False else 0
     if at < 0:
         raise ArgumentError(3, "offset must be 1 or greater")
     found: list[Value] = []
@@ -180,9 +194,9 @@ def _unpack(values: tuple[Value, ...]) -> tuple[Value, ...]:
             at = end + 1
             continue
         if letter == "c" and size == 0:
-            if not found or type(found[-1]) is bytes:
+            if not found:
                 raise ArgumentError(1, "format 'c0' needs a previous size")
-            size = int(found.pop())
+            size = _long(_number((found.pop(),), 0)) % 2**64
         size = abs(size)
         at += _padding(at, size, align)
         if at + size > len(data):
@@ -194,17 +208,42 @@ def _unpack(values: tuple[Value, ...]) -> tuple[Value, ...]:
         elif letter in "fd":
             found.append(struct.unpack((">" if order == "big" else "<") + letter, piece)[0])
         elif letter != "x":
-            found.append(int.from_bytes(piece, order, signed=letter.islower()))
+            low = piece[:8] if order == "little" else piece[-8:]
+            found.append(int.from_bytes(low, order, signed=letter.islower()))
     return (*found, at + 1)
 
 
 def _size(values: tuple[Value, ...]) -> int:
     total = 0
-    for letter, size, _, align in _options(values):
+    for letter, size, _, align in _options(values, skip_unknown=True):
         if letter == "s" or (letter == "c" and size == 0):
             raise ArgumentError(1, "variable-size format in 'size'" if letter == "s" else "variable-length format")
         total += abs(size) + _padding(total, abs(size), align)
     return total
 
 
-STRUCTS: Final[dict[bytes, Callable[[tuple[Value, ...]], Any]]] = {b"pack": _pack, b"unpack": _unpack, b"size": _size}
+def _refusal(values: tuple[Value, ...]) -> bytes | None:
+    wrong = refusal(_text(values, 0))
+    return None if wrong is None else wrong.encode()
+
+
+_FUNCTIONS: Final[dict[bytes, Callable[[tuple[Value, ...]], Any]]] = {
+    **BITS,
+    b"pack": _pack,
+    b"unpack": _unpack,
+    b"size": _size,
+    b"sha1hex": lambda values: hashlib.sha1(_text(values, 0), usedforsecurity=False).hexdigest().encode(),
+    b"refusal": _refusal,
+}
+
+
+def call_function(name: bytes, arguments: tuple[Value, ...]) -> tuple[Any, ...]:
+    """Return True and the function's results, or False and an error message for the script."""
+    try:
+        found = _FUNCTIONS[name](arguments)
+    except ArgumentError as error:
+        return False, f"bad argument #{error.index} to '{name.decode()}' ({error.text})".encode()
+    except (ValueError, OverflowError) as error:
+        return False, f"{name.decode()}: {error}".encode()
+    # Lua's numbers are floats, and lupa raises for an integer of more than 64 bits.
+    return True, *[float(each) if type(each) is int else each for each in (found if type(found) is tuple else (found,))]

@@ -3,62 +3,100 @@
 -- A hook comes every so many instructions and raises an error. Whatever catches errors passes that one on (`caught`), or
 -- a loop around pcall would go on. The same holds for an overflow of the stack: where there is no room for one call more,
 -- there is none for the hook either, and what runs there would never be ended.
-local python, TIME, MEMORY, room = ...
+local python, TIME, MEMORY = ...
 local now, lone_return = python.now, python.lone_return
 local error, type, pcall, rawget, select = error, type, pcall, rawget, select
 local find, gsub, sub = string.find, string.gsub, string.sub
 local sethook, getinfo, collectgarbage = debug.sethook, debug.getinfo, collectgarbage
 local resume, create = coroutine.resume, coroutine.create
+local newproxy, load, loadstring, floor = newproxy, load, loadstring, math.floor
 
-local INSTRUCTIONS = 200
-local SMALL, LARGE = 4096, 16384   -- KiB. With more one instruction can take milliseconds, so the clock is looked at more often
+local INSTRUCTIONS = 200          -- between two memory checks
+local CLOCK_INSTRUCTIONS = 1000   -- between two clock checks, at most
+local WORK_MAX = 200000           -- instructions times KiB in use between two clock checks
+local PIECE_BYTES = 2048          -- of source that is compiled between two clock checks
 local NEVER = math.huge
 
 local guard = {}
-local deadline, ticks, ending = NEVER, 0, nil
+local deadline, ending = NEVER, nil
+local room, baseline = 0, 0       -- in KiB: the memory limit, and the memory that is not the script's
+local interval, since_clock, since_memory = INSTRUCTIONS, 0, 0
+local hook
 
 local function finish(reason)
   ending = reason
+  sethook(hook, "", INSTRUCTIONS)   -- This leaves enough instructions to reach guard.stop.
   error(reason, 0)
 end
 guard.finish = finish
 
-local hook
-local is_dense = false
-local function thicken()
-  is_dense = true
-  sethook(hook, "", 20)
-end
-
 -- For what has just spent time in C
 function guard.look()
   if now() > deadline then finish(TIME) end
-  if not is_dense and collectgarbage("count") > LARGE then thicken() end
 end
+
+-- A hook that runs once, before the next instruction, when a thread's interval may be too long.
+local function recheck()
+  sethook(hook, "", interval)
+  since_memory = since_memory - interval + 1
+  hook()
+end
+
+-- Safety: a few instructions can build a huge string, so the interval is recomputed whenever memory has doubled. That is
+-- when the collector runs a whole cycle, which finalizes an unreferenced copy of `sentinel`.
+local sentinel, is_armed = newproxy(true), false
+getmetatable(sentinel).__gc = function()
+  is_armed = false
+  if deadline ~= NEVER and not ending then sethook(recheck, "", 1) end
+end
+collectgarbage("setstepmul", 0)
+local function arm()
+  is_armed = true
+  newproxy(sentinel)
+end
+
+-- Safety: the finalizer can run while Python pushes a string, and an error must not unwind Python's frames. Call this
+-- first, so that a nearly full stack overflows here instead.
+local function descend() type(nil) end
+local probe = setmetatable({}, {__index = function() descend() end})
+local function check_stack() return probe.depth end
+guard.check_stack = check_stack
 
 function hook()
   if deadline == NEVER then return end
-  if ending then error(ending, 0) end
+  if ending then finish(ending) end
   local used = collectgarbage("count")
-  if used > room then
-    collectgarbage()
-    if collectgarbage("count") > room then finish(MEMORY) end
-  elseif used < SMALL and ticks > 0 then
-    ticks = ticks - 1
-    return
+  since_clock, since_memory = since_clock + interval, since_memory + interval
+  if since_memory >= INSTRUCTIONS then
+    since_memory = 0
+    if used > room then
+      collectgarbage()
+      used, since_clock = collectgarbage("count"), CLOCK_INSTRUCTIONS
+      if used > room then finish(MEMORY) end
+    end
   end
-  ticks = 4
+  if not is_armed then arm() end
+  -- Safety: one instruction, such as a string comparison, can take time in proportion to the memory in use.
+  used = used - baseline
+  if since_clock < CLOCK_INSTRUCTIONS and (since_clock + INSTRUCTIONS) * used < WORK_MAX then return end
+  since_clock = 0
   if now() > deadline then finish(TIME) end
-  if not is_dense and used > LARGE then thicken() end
-end
-sethook(hook, "", INSTRUCTIONS)
-
-function guard.start(limit)
-  deadline, ticks, ending = limit, 4, nil
-  if is_dense then
-    is_dense = false
-    sethook(hook, "", INSTRUCTIONS)
+  local wanted = used * INSTRUCTIONS <= WORK_MAX and INSTRUCTIONS or floor(WORK_MAX / used) + 1
+  if wanted ~= interval then
+    interval = wanted
+    sethook(hook, "", interval)
   end
+end
+
+function guard.set_baseline(kib) baseline = kib end
+
+-- Starts enforcing a deadline and a memory limit. Arguments do not count towards the limit. Sizes are in KiB.
+function guard.start(limit, memory, arguments)
+  sethook(hook, "", INSTRUCTIONS)
+  if not is_armed then arm() end
+  interval, since_clock, since_memory = INSTRUCTIONS, 0, 0
+  deadline, ending, room = limit, nil, baseline + memory + arguments
+  if arguments * INSTRUCTIONS > WORK_MAX then sethook(recheck, "", 1) end
 end
 function guard.stop()
   deadline = NEVER
@@ -73,7 +111,10 @@ local function place()
     if not at then return nil end
     if at.what == "tail" then
       local before = getinfo(level + 1, "S")
-      if not before or before.source ~= "=kvnode" then return lone_return(), "@user_script" end
+      if not before or before.source ~= "=kvnode" then
+        since_clock = CLOCK_INSTRUCTIONS      -- Python scans the whole source.
+        return lone_return(), "@user_script"
+      end
     elseif at.what ~= "C" and at.source ~= "=kvnode" then return at.currentline, at.source end
   end
 end
@@ -105,6 +146,17 @@ local function caught(f, ok, value, ...)
   return ok, value, ...
 end
 
+-- Like loadstring. Safety: compiling can take quadratic time, so the clock is checked between pieces of the source.
+function guard.compile(text, name)
+  if #text <= PIECE_BYTES then return caught(nil, loadstring(text, name)) end
+  local done = 0
+  return caught(nil, load(function()
+    guard.look()
+    done = done + PIECE_BYTES
+    return sub(text, done - PIECE_BYTES + 1, done)
+  end, name))
+end
+
 function guard.pcall(f, ...)
   return caught(type(f) == "function" and f or error, pcall(f, ...))
 end
@@ -113,24 +165,31 @@ end
 -- no hook comes, so that a handler could loop for ever.
 local function handled(handler, ok, ...)
   if ok then return ok, ... end
-  return false, handler(...)
+  return false, (handler(...))
 end
 function guard.xpcall(f, handler) return handled(handler, caught(nil, pcall(f))) end
 
 local threads = {yield = coroutine.yield, status = coroutine.status, running = coroutine.running}
-function threads.create(f)
-  local thread = create(f)
-  sethook(thread, hook, "", INSTRUCTIONS)        -- a new coroutine has none of its own
-  return thread
+threads.create = create
+
+-- Safety: each coroutine counts its own instructions, so the limits are checked at every switch. Otherwise a tree of
+-- short coroutines would never reach a hook.
+local function resumed(...)
+  sethook(recheck, "", 1)
+  return caught(nil, ...)
 end
-function threads.resume(...) return caught(nil, resume(...)) end
+function threads.resume(thread, ...)
+  check_stack()
+  if type(thread) == "thread" then sethook(thread, recheck, "", 1) end
+  return resumed(resume(thread, ...))
+end
 local function pass(ok, ...)
   if ok then return ... end
   error((...), 0)
 end
 function threads.wrap(f)
   local thread = threads.create(f)
-  return function(...) return pass(caught(nil, resume(thread, ...))) end
+  return function(...) return pass(threads.resume(thread, ...)) end
 end
 guard.coroutine = threads
 

@@ -107,7 +107,7 @@ end
 
 local function string_at(text, at)
   local start = at + 1
-  local stop = find(text, '["\\%z\1-\31]', start)
+  local stop = find(text, '["\\%z]', start)
   if stop and byte(text, stop) == 34 then return sub(text, start, stop - 1), stop + 1 end
   local parts = {}
   while stop do
@@ -116,7 +116,7 @@ local function string_at(text, at)
     if code == 34 then return concat(parts), stop + 1 end
     if code ~= 92 then break end
     parts[#parts + 1], start = escape(text, stop)
-    stop = find(text, '["\\%z\1-\31]', start)
+    stop = find(text, '["\\%z]', start)
   end
   error("Expected value but found unexpected end of string at character " .. (stop or #text + 1))
 end
@@ -124,6 +124,20 @@ end
 local function skip(text, at)
   local _, last = find(text, "^[ \t\r\n]*", at)
   return last + 1
+end
+
+-- cjson reads numbers with strtod, so it also accepts a plus sign, hexadecimal digits, "Infinity" and "NaN".
+local NUMBERS = {"^[+-]?0[xX][%x.]+[pP][+-]?%d+", "^[+-]?0[xX][%x.]+", "^[+-]?[iInN]%a+", "^[+-]?%d*%.?%d*[eE]?[+-]?%d*"}
+local function number_at(text, at)
+  local is_decimal = find(text, "^-?[1-9]", at)
+  if is_decimal or byte(text, at) ~= 46 then
+    for i = is_decimal and #NUMBERS or 1, #NUMBERS do
+      local _, last = find(text, NUMBERS[i], at)
+      local value = last and tonumber(sub(text, at, last))
+      if value then return value, last + 1 end
+    end
+  end
+  wrong("value", text, at)
 end
 
 local WORDS = {t = {"^true", true, 4}, f = {"^false", false, 5}, n = {"^null", null, 4}}
@@ -173,10 +187,8 @@ function value_at(text, at, depth)
   end
   local word = WORDS[letter]
   if word and find(text, word[1], at) then return word[2], at + word[3] end
-  local _, last = find(text, "^-?%d+%.?%d*[eE]?[+-]?%d*", at)
-  local value = last and tonumber(sub(text, at, last))
-  if not value then wrong("value", text, at) end
-  return value, last + 1
+  local value, after = number_at(text, at)
+  return value, after
 end
 
 local function decode(...)
@@ -184,9 +196,10 @@ local function decode(...)
   if select("#", ...) ~= 1 then error("bad argument #1 to 'decode' (expected 1 argument)") end
   if type(text) == "number" then text = text .. "" end
   if type(text) ~= "string" then error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")") end
+  if #text >= 2 and find(sub(text, 1, 2), "%z") then error("JSON parser does not support UTF-16 or UTF-32") end
   local value, at = value_at(text, skip(text, 1), 0)
   at = skip(text, at)
-  if at <= #text then wrong("the end", text, at) end
+  if (byte(text, at) or 0) ~= 0 then wrong("the end", text, at) end
   return value
 end
 

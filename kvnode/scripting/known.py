@@ -19,7 +19,7 @@ Call = Callable[[list[bytes]], Reply]
 BYTES_MAX: Final = 1_000
 KEYS_MAX: Final = 100  # with more, a script may take long, and Lua sees to that
 
-_WORDS: Final = re.compile(rb"--(?!\[)[^\n]*|'([a-zA-Z]+)'|\"([a-zA-Z]+)\"|(\w+|~=|==|[^\w\s])")
+_WORDS: Final = re.compile(rb"--(?!\[)[^\r\n]*|'([a-zA-Z]+)'|\"([a-zA-Z]+)\"|(\w+|~=|==|[^\w\s])")
 
 
 @contextmanager

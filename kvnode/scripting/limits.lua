@@ -1,22 +1,28 @@
 -- What is C in Lua's libraries and could run for long, or past its own stack, with the arguments that make it do so.
-local size_max, check_writable, look = ...
+local size_max, check_writable, look, arguments = ...
+local int, reject = arguments.int, arguments.reject
 local rep, upper, lower, reverse = string.rep, string.upper, string.lower, string.reverse
 local sort, concat, unpack = table.sort, table.concat, unpack
 local type, tonumber, error, select, next = type, tonumber, error, select, next
 local rawget, rawset, floor = rawget, rawset, math.floor
-local RESULTS_MAX = 7000
+local RESULTS_MAX = 8000
 local LONG = 1e5           -- bytes that take C some tenth of a millisecond: after that the clock is looked at
 
 local limited = {}
 
 function limited.rep(...)
   local text, count = ...
-  local size = (type(text) == "string" and #text > 0 and #text or 1) * (tonumber(count) or 0)
+  if type(text) == "number" then text = text .. "" end
+  if type(text) ~= "string" or not tonumber(count) then return rep(...) end
+  count = tonumber(count)
+  if not (count >= 1) then return "" end          -- Safety: C would wrap a negative count to a positive one.
+  local size = (#text > 0 and #text or 1) * count
   if size > size_max then error("resulting string too large") end
-  if size < LONG then return rep(...) end
+  if size < LONG then return rep(text, count) end
   look()
+  if count < 1000 then return rep(text, count) end
   -- C appends one after the other, a byte at a time if it must: so it gets blocks.
-  count = floor(tonumber(count))
+  count = floor(count)
   return rep(rep(text, 1000), floor(count / 1000)) .. rep(text, count % 1000)
 end
 
@@ -33,7 +39,7 @@ function limited.concat(...) return seen(concat(...)) end
 function limited.unpack(...)
   local list, first, last = ...
   if type(list) == "table" then
-    first, last = tonumber(first) or 1, tonumber(last) or #list
+    first, last = int(first, 2, "unpack", 1), int(last, 3, "unpack", #list)
     if not (last - first < RESULTS_MAX) then error("too many results to unpack") end
     return unpack(list, first, last)
   end
@@ -47,8 +53,7 @@ function limited.insert(...)
   check_writable(list)
   if count == 2 then rawset(list, #list + 1, place) return end
   if count ~= 3 then error("wrong number of arguments to 'insert'") end
-  if type(tonumber(place)) ~= "number" then error("bad argument #2 to 'insert' (number expected, got " .. type(place) .. ")") end
-  place = floor(tonumber(place))
+  place = int(place, 2, "insert")
   for i = #list, place, -1 do rawset(list, i + 1, rawget(list, i)) end
   rawset(list, place, value)
 end
@@ -57,7 +62,7 @@ function limited.remove(...)
   local list, place = ...
   if type(list) ~= "table" then error("bad argument #1 to 'remove' (table expected, got " .. type(list) .. ")") end
   local size = #list
-  place = floor(tonumber(place) or size)
+  place = place == nil and size or int(place, 2, "remove")
   if place < 1 or place > size then return end
   local value = rawget(list, place)
   for i = place, size - 1 do rawset(list, i, rawget(list, i + 1)) end
@@ -67,15 +72,14 @@ end
 
 -- With a comparison in Lua, in which the hook comes
 function limited.sort(list, is_less)
-  if is_less == nil then
-    if type(list) == "table" and #list > 50 then return sort(list, function(a, b) return a < b end) end
-    return sort(list)
-  end
+  if is_less == nil then return sort(list, function(a, b) return a < b end) end
   if type(is_less) ~= "function" then return sort(list, is_less) end
   return sort(list, function(a, b) return is_less(a, b) end)
 end
 
 function limited.foreach(list, visit)
+  if type(list) ~= "table" then reject(list, 1, "foreach", "table") end
+  if type(visit) ~= "function" then reject(visit, 2, "foreach", "function") end
   for key, value in next, list do
     local result = visit(key, value)
     if result ~= nil then return result end
@@ -83,6 +87,8 @@ function limited.foreach(list, visit)
 end
 
 function limited.foreachi(list, visit)
+  if type(list) ~= "table" then reject(list, 1, "foreachi", "table") end
+  if type(visit) ~= "function" then reject(visit, 2, "foreachi", "function") end
   for i = 1, #list do
     local result = visit(i, rawget(list, i))
     if result ~= nil then return result end

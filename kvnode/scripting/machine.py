@@ -9,7 +9,6 @@ here, before anything is handed over, whether there is enough (`_has_room`).
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from importlib.resources import files
 from typing import Any, Final
@@ -18,12 +17,26 @@ import msgpack
 
 from kvnode.reply import CommandError, Reply, Undone
 from kvnode.scripting import values
-from kvnode.scripting.functions import BITS, STRUCTS, ArgumentError
-from kvnode.scripting.texts import Text, compile_error, refusal
+from kvnode.scripting.functions import call_function
+from kvnode.scripting.texts import Text, compile_error
+
+# Safety: everything is loaded on import, because an upgrade may replace the installed files under a running node.
+try:
+    from lupa import lua51  # LuaJIT, which lupa prefers, runs loops where no hook comes.
+except ImportError:
+    lua51 = None
+_SOURCES: Final = {
+    file.name.encode(): file.read_bytes() for file in files("kvnode.scripting").iterdir() if file.name.endswith(".lua")
+}
 
 MISSING: Final = "ERR EVAL needs the Python package lupa, which is not installed at this node"
 WORDS_MAX: Final = 1_000  # keys and arguments that are handed over one by one
 MEMORY_MIN: Final = 4 * 1024 * 1024
+COMPILED_BYTES_MAX: Final = 8 * 1024 * 1024  # Beyond this, the oldest scripts are compiled again when they next run.
+GARBAGE_BYTES_MAX: Final = 2 * 1024 * 1024  # More than this is collected between scripts.
+COMPILE_MS: Final = 250  # The time limit for compiling a script: half of the default election timeout.
+UNPACK_MS: Final = 1_000  # The time limit for unpacking many arguments.
+INTERNING_MAX: Final = 10**10  # Arguments times their total size: Lua may compare each new string with all the others.
 
 TIME, MEMORY, BROKEN = 1, 2, 3  # why a script ended
 
@@ -34,7 +47,8 @@ class Machine:
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
         self._lua: Any = None
-        self._functions: dict[bytes, int] = {}
+        self._functions: dict[bytes, tuple[int, int]] = {}  # SHA1 -> number in Lua, bytes of memory
+        self._baseline = 0  # Bytes of libraries and compiled scripts, which no script is charged for.
         self._last_number = 0
         # Of the script that runs:
         self._script: Text | None = None
@@ -45,16 +59,35 @@ class Machine:
 
     def compile(self, script: Text) -> int:
         """The number that Lua has for the script. Raises CommandError where it does not compile."""
+        self.forget(script.sha)
+        if self._lua is not None:
+            while self._baseline > COMPILED_BYTES_MAX and self._functions:
+                self.forget(next(iter(self._functions)))
+            self._clean_up()
         if self._lua is None:
             self._start()
         if not self._has_room(len(script.code)):
             raise self._ended(MEMORY)
-        number = self._last_number + 1
-        wrong = self._compile(number, script.code)
-        if wrong is not None:
+        number = self._last_number = self._last_number + 1
+        before = self._lua.get_memory_used()
+        try:
+            wrong = self._compile(number, script.code, self._clock() + COMPILE_MS / 1000)
+        except lua51.LuaError:
+            wrong = self._abandon()
+        if wrong is None:
+            size = max(self._lua.get_memory_used() - before, len(script.code))
+            self._functions[script.sha] = number, size
+            self._add_to_baseline(size)
+            return number
+        self._clean_up()
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
+        if isinstance(wrong, bytes):
             raise compile_error(values.one_line(wrong))
-        self._last_number = self._functions[script.sha] = number
-        return number
+        if wrong == TIME:
+            raise compile_error(f"user_script: compiling took more than {COMPILE_MS} ms")
+        raise self._ended(MEMORY)
 
     def check_time(self) -> None:
         """For a command that takes long. Raises Undone when the script has had its time."""
@@ -62,36 +95,41 @@ class Machine:
             raise self._ended(TIME)
 
     def forget(self, sha: bytes) -> None:
-        number = self._functions.pop(sha, None)
-        if number is not None:
+        if sha in self._functions:
+            number, size = self._functions.pop(sha)
             self._forget(number)
+            self._add_to_baseline(-size)
 
     def run(self, script: Text, keys: list[bytes], args: list[bytes], call: Callable[[list[bytes]], Reply]) -> Reply:
         if self._script is not None:
             raise CommandError("ERR This Redis command is not allowed from script")
-        number = self._functions.get(script.sha)
-        if number is None:
-            number = self.compile(Text.checked(script.sha, script.text))
-        if not self._has_room(sum(map(len, keys)) + sum(map(len, args))):
+        compiled = self._functions.get(script.sha)
+        number = compiled[0] if compiled else self.compile(Text.checked(script.sha, script.text))
+        count = len(keys) + len(args)
+        size = sum(map(len, keys)) + sum(map(len, args)) + 60 * count
+        # After _clean_up there is always room for small arguments.
+        if size > 65536 and not self._has_room(size):
             raise self._ended(MEMORY)
         self._script = script
         self._call = call
-        self._deadline = deadline = self._clock() + self.time_max_ms / 1000
         try:
-            if len(keys) + len(args) <= WORDS_MAX:
-                result = self._run(number, deadline, len(keys), *keys, *args)
+            if count <= WORDS_MAX and count * size <= INTERNING_MAX:
+                self._deadline = self._clock() + self.time_max_ms / 1000
+                result = self._run(number, self._deadline, size, len(keys), *keys, *args)
             else:
-                result = self._run(number, deadline, -1, msgpack.packb([keys, args], use_bin_type=False))
-        except self._lua_error:  # the end came just before the script or after it, where nothing in Lua catches it
-            ending = self._stop()
-            result = (
-                (values.ENDED, ending or MEMORY) if type(ending) is not bytes else (values.FAILED, b"ERR " + ending)
-            )
+                packed = msgpack.packb([keys, args], use_bin_type=False)
+                self._unpack_arguments(packed, self._clock() + max(UNPACK_MS, self.time_max_ms) / 1000)
+                self._deadline = self._clock() + self.time_max_ms / 1000
+                result = self._run(number, self._deadline, size)
+        except lua51.LuaError:  # the end came just before the script or after it, where nothing in Lua catches it
+            ending = self._abandon()
+            result = (values.FAILED, b"ERR " + ending) if isinstance(ending, bytes) else (values.ENDED, ending)
         finally:
             self._script = None
             self._call = _no_call
             self._is_resp3 = False
             failure, self._failure = self._failure, None
+            self._clean_up()
         if failure is not None:
             raise failure
         if type(result) is not tuple:
@@ -111,8 +149,6 @@ class Machine:
         raise CommandError(text)
 
     def _ended(self, reason: int) -> CommandError:
-        if reason == MEMORY:
-            self._collect()  # now, not in the next script's time
         if reason == TIME:
             return Undone(f"ERR script ended: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)")
         return Undone(
@@ -120,12 +156,8 @@ class Machine:
         )
 
     def _start(self) -> None:
-        try:
-            # LuaJIT, which lupa prefers, runs loops where no hook comes.
-            from lupa import lua51
-        except ImportError:
-            raise CommandError(MISSING) from None
-        self._lua_error = lua51.LuaError
+        if lua51 is None:
+            raise CommandError(MISSING)
         self._lua = lua = lua51.LuaRuntime(
             encoding=None,
             unpack_returned_tuples=True,
@@ -136,37 +168,66 @@ class Machine:
         )
         border = lua.table_from(
             {
-                b"read": _read,
+                b"read": _SOURCES.get,
                 b"command": self._command,
                 b"wide_command": self._wide_command,
                 b"now": self._now,
                 b"lone_return": self._lone_return,
                 b"set_resp3": self._set_resp3,
-                b"refusal": _refusal,
-                b"sha1hex": _sha1hex,
-                b"bits": _bits,
-                b"structs": self._structs,
+                b"library": self._library,
             }
         )
         load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
         kinds = (values.STATUS, values.ERROR, values.LIST, values.PACKED, values.ENDED, values.FAILED)
-        self._compile, self._run, self._forget, self._stop = load(_read(b"world.lua"))(
-            border, self._memory_max, TIME, MEMORY, *kinds
-        )
+        exported = load(_SOURCES[b"world.lua"])(border, self._memory_max, TIME, MEMORY, *kinds)
+        self._compile, self._unpack_arguments, self._run, self._forget, self._stop, self._set_baseline = exported
+        lua.gccollect()
+        self._add_to_baseline(lua.get_memory_used())
+
+    def _add_to_baseline(self, size: int) -> None:
+        self._baseline += size
+        self._set_baseline(self._baseline / 1024)
+        if size > 0:  # A forgotten script takes memory until it is collected.
+            self._lua.set_max_memory(2 * (self._memory_max + self._baseline))
+
+    def _clean_up(self) -> None:
+        """Safety: no script may take memory from the next. A runtime that does not shrink again is replaced."""
+        if self._lua is None or self._lua.get_memory_used() - self._baseline <= GARBAGE_BYTES_MAX:
+            return
+        for _ in range(4):  # Each cycle only halves Lua's stack, string table and concatenation buffer.
+            self._collect()
+            if self._lua.get_memory_used() - self._baseline <= GARBAGE_BYTES_MAX // 2:
+                return
+        self._discard_runtime()
+
+    def _abandon(self) -> int | bytes:
+        """Discard the runtime after an error that Lua did not catch, and return the reason for that error."""
+        try:
+            return self._stop() or MEMORY
+        except lua51.LuaError:
+            return MEMORY
+        finally:
+            self._discard_runtime()
+
+    def _discard_runtime(self) -> None:
+        self._lua = None
+        del self._compile, self._unpack_arguments, self._run, self._forget, self._stop, self._set_baseline
+        self._functions.clear()
+        self._baseline = 0
 
     def _has_room(self, size: int) -> bool:
         """Whether Lua can take strings of so many bytes. Its table of strings may double then, and is up to 0.6 times
         as large as all that it holds."""
         lua = self._lua
-        if 1.6 * lua.get_memory_used() + size < 1.9 * self._memory_max:
+        if 1.6 * (lua.get_memory_used() - self._baseline) + size < 1.9 * self._memory_max:
             return True
         self._collect()
-        return bool(1.6 * lua.get_memory_used() + size < 1.9 * self._memory_max)
+        return bool(1.6 * (lua.get_memory_used() - self._baseline) + size < 1.9 * self._memory_max)
 
     def _collect(self) -> None:
         self._lua.set_max_memory(0)  # it takes some, too
         self._lua.gccollect()
-        self._lua.set_max_memory(2 * self._memory_max)
+        self._lua.set_max_memory(2 * (self._memory_max + self._baseline))
 
     # What Lua calls
 
@@ -209,41 +270,15 @@ class Machine:
     def _set_resp3(self, is_resp3: bool) -> None:
         self._is_resp3 = is_resp3
 
-    def _structs(self, name: bytes, *arguments: Any) -> tuple[Any, ...]:
-        size = sum([len(argument) for argument in arguments if type(argument) is bytes])
-        return _answer(STRUCTS, name, arguments) if self._has_room(size) else (False, b"not enough memory")
-
-
-def _answer(functions: dict[bytes, Any], name: bytes, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
-    try:
-        found = functions[name](arguments)
-        return True, *[_number(each) for each in (found if type(found) is tuple else (found,))]
-    except ArgumentError as error:
-        return False, f"bad argument #{error.index} to '{name.decode()}' ({error.text})".encode()
-    except (ValueError, OverflowError) as error:
-        return False, f"{name.decode()}: {error}".encode()
-
-
-def _number(value: Any) -> Any:
-    """Lua's are floats; lupa raises for an integer of more than 64 bits."""
-    return float(value) if type(value) is int else value
-
-
-def _bits(name: bytes, *arguments: Any) -> tuple[Any, ...]:
-    return _answer(BITS, name, arguments)
-
-
-def _sha1hex(text: bytes) -> bytes:
-    return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
-
-
-def _refusal(code: bytes) -> bytes | None:
-    wrong = refusal(code)
-    return None if wrong is None else wrong.encode()
-
-
-def _read(name: bytes) -> bytes:
-    return files("kvnode.scripting").joinpath(name.decode()).read_bytes()
+    def _library(self, name: bytes, *arguments: Any) -> tuple[Any, ...]:
+        """Return True and the results, False and an error message, or None and the reason to abort the script."""
+        try:
+            results = call_function(name, arguments)
+            size = values.size_of(results)
+            return results if self._has_room(size) else (None, MEMORY)
+        except BaseException as error:
+            self._failure = error
+            return None, BROKEN
 
 
 def _refuse_attribute(_object: object, _name: object, _is_setting: bool) -> object:

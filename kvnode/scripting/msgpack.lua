@@ -1,6 +1,6 @@
 -- cmsgpack: MessagePack as Redis's scripts have it. Tables cross the border to Python in it, too, since a script can be
 -- ended while it packs and unpacks, and cannot while Python does.
-local from_number, to_number = ...    -- (number) -> its code and bytes, (4 or 8 bytes) -> number
+local from_number, to_number, arguments = ...    -- (number) -> its code and bytes, (4 or 8 bytes) -> number
 local byte, char, sub, floor, concat = string.byte, string.char, string.sub, math.floor, table.concat
 local type, error, select, next, rawget, unpack = type, error, select, next, rawget, unpack
 local DEPTH_MAX = 16
@@ -74,7 +74,7 @@ function append(value, parts, depth)
     parts[#parts + 1] = head(#value, 160, 31, STRING)
     parts[#parts + 1] = value
   elseif kind == "number" then
-    local is_whole = value == floor(value) and value >= -2 ^ 63 and value < 2 ^ 64
+    local is_whole = value == floor(value) and value >= -2 ^ 63 and value < 2 ^ 63
     parts[#parts + 1] = is_whole and integer(value) or from_number(value)
   elseif kind == "boolean" then parts[#parts + 1] = value and "\195" or "\194"
   elseif kind == "table" and depth < DEPTH_MAX then append_table(value, parts, depth)
@@ -95,6 +95,7 @@ end
 
 local function unsigned(data, at, size)
   need(data, at, size)
+  if size == 8 then return unsigned(data, at, 4) * 2 ^ 32 + unsigned(data, at + 4, 4), at + 8 end   -- This rounds only once.
   local value = 0
   for i = at, at + size - 1 do value = value * 256 + byte(data, i) end
   return value, at + size
@@ -102,6 +103,7 @@ end
 
 local function signed(data, at, size)
   need(data, at, size)
+  if size == 8 then return signed(data, at, 4) * 2 ^ 32 + unsigned(data, at + 4, 4), at + 8 end
   local value = byte(data, at)
   if value > 127 then value = value - 256 end
   for i = at + 1, at + size - 1 do value = value * 256 + byte(data, i) end
@@ -174,9 +176,10 @@ local function checked(name, data, limit, offset)
 end
 
 local function several(name, data, limit, offset)
+  if type(data) == "number" then data = data .. "" end
   checked(name, data, limit, offset)
   local values, count, at = {}, 0, offset + 1
-  while at <= #data and (limit == 0 or count < limit) do
+  while at <= #data and (limit == 0 and offset == 0 or count < limit) do
     count = count + 1
     values[count], at = read(data, at)
   end
@@ -190,11 +193,13 @@ return {
     return unpack(values, 1, count)
   end,
   unpack_limit = function(data, limit, offset)
-    local values, count, after = several("unpack_limit", data, limit, offset or 0)
+    limit, offset = arguments.int(limit, 2, "unpack_limit"), arguments.int(offset, 3, "unpack_limit", 0)
+    local values, count, after = several("unpack_limit", data, limit, offset)
+    if limit == 0 and offset == 0 then return unpack(values, 1, count) end
     return after, unpack(values, 1, count)
   end,
   unpack_one = function(data, offset)
-    local values, count, after = several("unpack_one", data, 1, offset or 0)
+    local values, count, after = several("unpack_one", data, 1, arguments.int(offset, 2, "unpack_one", 0))
     return after, unpack(values, 1, count)
   end,
 }, {read = read, head = head, integer = integer, size = function(size) return big_endian(size, 4) end,

@@ -1,16 +1,17 @@
 -- find, match, gmatch and gsub that can be ended. Lua's own are C, where no hook comes, and some patterns take them years
 -- on a page of text. They do what is sure to be quick; the rest is done here, some thirty times as slowly, and correctly.
-local look = ...
+local look, arguments = ...
 local find, match, gmatch, gsub = string.find, string.match, string.gmatch, string.gsub
 local sub, byte, char, len = string.sub, string.byte, string.char, string.len
 local concat, floor, type, error = table.concat, math.floor, type, error
-local tostring, tonumber, unpack = tostring, tonumber, unpack
+local tostring, tonumber, unpack, getmetatable = tostring, tonumber, unpack, getmetatable
 
 local PATTERN_MAX = 1000    -- C's recursion is as deep as the pattern is long
 local STEPS_MAX = 2e7       -- of C at a time: some ten milliseconds
+local CAPTURES_MAX = 32
 
 -- A pattern as a list of items: {kind, set, repetition, …}; `set` says of each byte whether it belongs.
-local OPEN, CLOSE, PLACE, BALANCE, FRONTIER, SAME, END, SINGLE = 1, 2, 3, 4, 5, 6, 7, 8
+local OPEN, CLOSE, PLACE, BALANCE, FRONTIER, SAME, END, SINGLE, MALFORMED = 1, 2, 3, 4, 5, 6, 7, 8, 9
 
 local sets, set_count = {}, 0
 local function set_of(class)
@@ -18,7 +19,8 @@ local function set_of(class)
   if set then return set end
   if set_count > 100 then sets, set_count = {}, 0 end
   set = {}
-  for code = 0, 255 do set[code] = find(char(code), "^" .. class) ~= nil end
+  local pattern = "^" .. class .. "$"       -- The final anchor keeps a class of "$" literal.
+  for code = 0, 255 do set[code] = find(char(code), pattern) ~= nil end
   sets[class], set_count = set, set_count + 1
   return set
 end
@@ -37,7 +39,22 @@ local function class_end(p, at)
   return at
 end
 
+-- Lua 5.1 reads a pattern only up to its first NUL.
+local function before_nul(p)
+  local at = find(p, "\0", 1, true)
+  return at and sub(p, 1, at - 1) or p
+end
+
+local function is_literal(p) return not find(before_nul(p), "[%^$*+?.([%%-]") end
+
+-- As in Lua, a malformed item is an error only when the matcher reaches it.
+local function class_item(kind, p, first, last, repetition)
+  if last <= #p then return {kind, set_of(sub(p, first, last)), repetition} end
+  return {MALFORMED, sub(p, first, first) == "%" and "malformed pattern (ends with '%')" or "malformed pattern (missing ']')"}
+end
+
 local function parse(p)
+  p = before_nul(p)
   local items, at = {}, 1
   local is_anchored = sub(p, 1, 1) == "^"
   if is_anchored then at = 2 end
@@ -47,16 +64,18 @@ local function parse(p)
     if two == "()" then item, at = {PLACE}, at + 2
     elseif letter == "(" then item, at = {OPEN}, at + 1
     elseif letter == ")" then item, at = {CLOSE}, at + 1
+    elseif two == "%b" and at + 3 > #p then item, at = {MALFORMED, "unbalanced pattern"}, #p + 1
+    elseif two == "%f" and sub(p, at + 2, at + 2) ~= "[" then item, at = {MALFORMED, "missing '[' after '%f' in pattern"}, #p + 1
     elseif two == "%b" then item, at = {BALANCE, byte(p, at + 2), byte(p, at + 3)}, at + 4
     elseif two == "%f" then
       local last = class_end(p, at + 2)
-      item, at = {FRONTIER, set_of(sub(p, at + 2, last))}, last + 1
+      item, at = class_item(FRONTIER, p, at + 2, last), last + 1
     elseif find(two, "^%%%d") then item, at = {SAME, tonumber(sub(two, 2))}, at + 2
     elseif letter == "$" and at == #p then item, at = {END}, at + 1
     else
       local last = class_end(p, at)
       local repetition = match(p, "^[*+?-]", last + 1)
-      item, at = {SINGLE, set_of(sub(p, at, last)), repetition}, last + 1 + (repetition and 1 or 0)
+      item, at = class_item(SINGLE, p, at, last, repetition), last + 1 + (repetition and 1 or 0)
     end
     items[#items + 1] = item
   end
@@ -71,7 +90,9 @@ local function reach_of(p)
     local kind = items[i][1]
     if kind ~= CLOSE then
       power, pending = power + pending, 0
-      if items[i][3] or kind == SAME then pending = 1 end
+      -- Safety: %b and back references can scan the whole subject and then fail, even at the end of a pattern.
+      if kind == BALANCE or kind == SAME then power = power + 1
+      elseif items[i][3] then pending = 1 end
     end
   end
   return (STEPS_MAX / (#p + 1)) ^ (1 / (power > 1 and power or 1))
@@ -80,18 +101,18 @@ end
 local reaches, reach_count = {}, 0
 local function is_quick(s, p)
   if #s < 20 and #p < 12 then return true end
-  if #s > 1e5 then look() end
   local reach = reaches[p]
   if not reach then
     if #p > PATTERN_MAX then
-      if find(p, "[%^$*+?.()[%]%%-]") then error("pattern too complex") end
+      if not is_literal(p) then error("pattern too complex") end
+      look()
       return #s * #p < STEPS_MAX
     end
-    find("", p)                             -- raises where it is malformed
     reach = reach_of(p)
     if reach_count > 200 then reaches, reach_count = {}, 0 end
     reaches[p], reach_count = reach, reach_count + 1
   end
+  if #s * 16 > reach then look() end
   return #s <= reach
 end
 
@@ -139,13 +160,15 @@ local function match_at(s, at, items, i, caught)
         return nil
       end
     elseif kind == OPEN or kind == PLACE then
+      if #caught == CAPTURES_MAX then error("too many captures") end
       caught[#caught + 1] = {at, kind == OPEN and OPENED or POSITION}
       local stop = match_at(s, at, items, i + 1, caught)
       if not stop then caught[#caught] = nil end
       return stop
     elseif kind == CLOSE then
       local open = #caught
-      while caught[open][2] ~= OPENED do open = open - 1 end
+      while open > 0 and caught[open][2] ~= OPENED do open = open - 1 end
+      if open == 0 then error("invalid pattern capture") end
       caught[open][2] = at - caught[open][1]
       local stop = match_at(s, at, items, i + 1, caught)
       if not stop then caught[open][2] = OPENED end
@@ -162,12 +185,13 @@ local function match_at(s, at, items, i, caught)
       local text = sub(s, earlier[1], earlier[1] + earlier[2] - 1)
       if sub(s, at, at + #text - 1) ~= text then return nil end
       at = at + #text
+    elseif kind == MALFORMED then error(item[2])
     elseif at ~= #s + 1 then return nil end   -- END
     i = i + 1
   end
 end
 
--- The first match from `at` on: start, place after it, captures
+-- The first match from `at` on: start, place after it, captures. An unfinished capture is false.
 local function search(s, items, is_anchored, at)
   repeat
     local caught = {}
@@ -175,8 +199,7 @@ local function search(s, items, is_anchored, at)
     if stop then
       for i = 1, #caught do
         local start, size = caught[i][1], caught[i][2]
-        if size == OPENED then error("unfinished capture") end
-        caught[i] = size == POSITION and start or sub(s, start, start + size - 1)
+        caught[i] = size ~= OPENED and (size == POSITION and start or sub(s, start, start + size - 1))
       end
       return at, stop, caught
     end
@@ -184,16 +207,29 @@ local function search(s, items, is_anchored, at)
   until is_anchored or at > #s + 1
 end
 
-local function first_place(s, init)
-  init = tonumber(init) or 1
+local function all_captures(caught)
+  for i = 1, #caught do
+    if not caught[i] then error("unfinished capture") end
+  end
+  return unpack(caught)
+end
+
+local function one_capture(whole, caught, index)
+  if index <= #caught then return caught[index] or error("unfinished capture") end
+  return index == 1 and whole or error("invalid capture index")
+end
+
+local function first_place(s, init, name)
+  init = arguments.long(init, 3, name, 1)
   if init < 0 then init = #s + init + 1 end
-  return init < 1 and 1 or init > #s + 1 and #s + 1 or floor(init)
+  return init < 1 and 1 or init > #s + 1 and #s + 1 or init
 end
 
 -- Without magic: in pieces, between which the hook comes
 local function find_text(s, text, init)
-  local size = floor(STEPS_MAX / #text)
+  local size = floor(STEPS_MAX / #text) + 1
   for from = init, #s - #text + 1, size do
+    look()
     local at = find(sub(s, from, from + size + #text - 2), text, 1, true)
     if at then return from + at - 1, from + at + #text - 2 end
   end
@@ -203,45 +239,49 @@ end
 local slow = {}
 
 function slow.find(s, p, init, is_plain)
-  local place = first_place(s, init)
-  if p ~= "" and (is_plain or not find(p, "[%^$*+?.()[%]%%-]")) then return find_text(s, p, place) end
+  local place = first_place(s, init, "find")
+  if p ~= "" and (is_plain or is_literal(p)) then return find_text(s, p, place) end
   local items, is_anchored = parse(p)
   local start, stop, caught = search(s, items, is_anchored, place)
   if not start then return nil end
-  return start, stop - 1, unpack(caught)
+  return start, stop - 1, all_captures(caught)
 end
 
 function slow.match(s, p, init)
   local items, is_anchored = parse(p)
-  local start, stop, caught = search(s, items, is_anchored, first_place(s, init))
+  local start, stop, caught = search(s, items, is_anchored, first_place(s, init, "match"))
   if not start then return nil end
   if #caught == 0 then return sub(s, start, stop - 1) end
-  return unpack(caught)
+  return all_captures(caught)
 end
 
+-- In gmatch a leading "^" is not an anchor.
+local function unanchored(p) return sub(p, 1, 1) == "^" and "%" .. p or p end
+
 function slow.gmatch(s, p)
-  local items, at = parse(sub(p, 1, 1) == "^" and "%" .. p or p), 1   -- no anchor here
+  local items, at = parse(unanchored(p)), 1
   return function()
-    if at > #s + 1 then return nil end
+    if at > #s + 1 then return end
     local start, stop, caught = search(s, items, false, at)
-    if not start then at = #s + 2 return nil end
+    if not start then at = #s + 2 return end
     at = stop > start and stop or stop + 1
     if #caught == 0 then return sub(s, start, stop - 1) end
-    return unpack(caught)
+    return all_captures(caught)
   end
 end
 
 local function replacement(whole, caught, by)
-  local first, value = caught[1] or whole, nil
-  if type(by) == "table" then value = by[first]
+  local value
+  if type(by) == "table" then value = by[one_capture(whole, caught, 1)]
   elseif type(by) == "function" then
-    if #caught == 0 then value = by(whole) else value = by(unpack(caught)) end
+    if #caught == 0 then value = by(whole) else value = by(all_captures(caught)) end
   else
-    return (gsub(by, "%%(.)", function(letter)
+    return (gsub(by, "%%(.?)", function(letter)
+      if letter == "" then return "\0" end      -- C reads the terminator after a final "%".
       if letter == "0" then return whole end
       local index = tonumber(letter)
       if not index then return letter end
-      return caught[index] or index == 1 and whole or error("invalid capture index")
+      return one_capture(whole, caught, index)
     end))
   end
   if not value then return whole end
@@ -252,7 +292,8 @@ end
 function slow.gsub(s, p, by, most)
   local items, is_anchored = parse(p)
   local parts, at, count = {}, 1, 0
-  most = tonumber(most) or #s + 1
+  most = arguments.int(most, 4, "gsub", #s + 1)
+  gsub("", "x", by)                         -- This raises if `by` has the wrong type.
   while count < most do
     local start, stop, caught = search(s, items, is_anchored, at)
     if not start then break end
@@ -274,11 +315,11 @@ end
 local function keep(...) return ... end
 
 -- C does it, and raises what there is to raise, unless both are texts with which it would take long.
-local function choose(quick, slow_one)
+local function choose(quick, slow_one, is_bounded)
   return function(s, p, third, fourth)
     if type(s) == "number" then s = tostring(s) end
     if type(p) == "number" then p = tostring(p) end
-    if type(s) ~= "string" or type(p) ~= "string" or is_quick(s, p) then
+    if type(s) ~= "string" or type(p) ~= "string" or is_bounded(s, p, third, fourth) then
       if fourth ~= nil then return quick(s, p, third, fourth) end
       if third ~= nil then return quick(s, p, third) end
       return quick(s, p)
@@ -287,13 +328,46 @@ local function choose(quick, slow_one)
   end
 end
 
-return {find = choose(find, slow.find), match = choose(match, slow.match), gmatch = choose(gmatch, slow.gmatch),
-  gsub = choose(function(s, p, by, most)
-    -- A function in Lua around it: the hook comes there, and not in a function of C.
-    if type(by) == "function" then
-      local inner = by
-      by = function(...) return inner(...) end
-    end
-    if most ~= nil then return gsub(s, p, by, most) end
-    return gsub(s, p, by)
-  end, slow.gsub)}, slow
+local function is_quick_find(s, p, _, is_plain)
+  if not is_plain then return is_quick(s, p) end
+  if #s * #p * 16 > STEPS_MAX then look() end
+  return #s * #p < STEPS_MAX
+end
+
+local function is_quick_gmatch(s, p) return is_quick(s, unanchored(p)) end
+
+-- Safety: C scans the replacement once per match. With empty captures that takes time without taking memory.
+local function is_quick_gsub(s, p, by)
+  if type(by) == "string" and #s * #by * 16 > STEPS_MAX then
+    look()
+    local _, references = gsub(by, "%%%d", "")
+    if #s * references > STEPS_MAX then return false end
+  end
+  return is_quick(s, p)
+end
+
+-- A failing iterator repeats its whole search at every call, so the clock is checked then.
+local function checked_end(...)
+  if not ... then look() end
+  return ...
+end
+local function native_gmatch(s, p)
+  local iterator = gmatch(s, p)
+  if #tostring(s) < 20 and #tostring(p) < 12 then return iterator end
+  return function() return checked_end(iterator()) end
+end
+
+-- Safety: a callback or an __index metamethod may be a C function. It is called from Lua, where the hook runs.
+local function native_gsub(s, p, by, most)
+  local inner = by
+  if type(by) == "function" then by = function(...) return inner(...) end
+  elseif type(by) == "table" and getmetatable(by) ~= nil then by = function(key) return inner[key] end end
+  return gsub(s, p, by, most)
+end
+
+return {
+  find = choose(find, slow.find, is_quick_find),
+  match = choose(match, slow.match, is_quick),
+  gmatch = choose(native_gmatch, slow.gmatch, is_quick_gmatch),
+  gsub = choose(native_gsub, slow.gsub, is_quick_gsub),
+}, slow

@@ -1,11 +1,11 @@
 -- redis.*, and replies on their way into a script and out of it.
 --
 -- A command's reply comes as one string or number, or as nothing, a kind and what belongs to it.
-local python, guard, packing, kinds = ...
+local python, guard, packing, kinds, check_crossing, sha1hex = ...
 local command, wide_command = python.command, python.wide_command
 local error, type, select, rawget, next, unpack = error, type, select, rawget, next, unpack
-local floor, format = math.floor, string.format
-local concat, find, sub, char, tostring = table.concat, string.find, string.sub, string.char, tostring
+local floor, format, match = math.floor, string.format, string.match
+local concat, find, sub, char = table.concat, string.find, string.sub, string.char
 local STATUS, ERROR, LIST, PACKED, ENDED = kinds.STATUS, kinds.ERROR, kinds.LIST, kinds.PACKED, kinds.ENDED
 local WORDS_MAX = 30       -- as arguments of one call into Python, whose cost grows with their square
 local ITEMS_MAX = 200
@@ -48,19 +48,22 @@ local function wide(...)
     end
     sizes[i] = #word
   end
+  guard.check_stack()
   return wide_command(concat(words), concat(sizes, " "))
 end
 
 local function run(...)
   local count = select("#", ...)
   if count == 0 then return nil, "ERR Please specify at least one argument for this redis lib call" end
+  if count > WORDS_MAX then return answer(wide(...)) end
+  local size = 0
   for i = 1, count do
-    local kind = type((select(i, ...)))
-    if kind ~= "string" and kind ~= "number" then
-      return nil, NO_WORD
-    end
-    if i > WORDS_MAX then return answer(wide(...)) end
+    local word = select(i, ...)
+    local kind = type(word)
+    if kind == "string" then size = size + #word
+    elseif kind ~= "number" then return nil, NO_WORD end
   end
+  check_crossing(size)
   return answer(command(...))
 end
 
@@ -111,10 +114,12 @@ end
 function redis.error_reply(...)
   local text = ...
   if select("#", ...) ~= 1 or type(text) ~= "string" then return {err = "ERR wrong number or type of arguments"} end
-  local is_marked = sub(text, 1, 1) == "-"
-  if is_marked then text = sub(text, 2) end
-  if not find(text, " ", 1, true) then text = "ERR " .. text end
-  return {err = text}
+  -- As in Redis, the text ends at a NUL, and the message after the error code loses the line breaks around it.
+  text = match(text, "^%-?([^%z]*)")
+  local space = find(text, " ", 1, true) or 0
+  local first = find(text, "[^\r\n]", space + 1)
+  local message = first and match(text, "^.*[^\r\n]", first) or ""
+  return {err = (space > 0 and sub(text, 1, space) or "ERR ") .. message}
 end
 
 function redis.status_reply(...)
@@ -127,7 +132,8 @@ function redis.sha1hex(...)
   local text = ...
   if select("#", ...) ~= 1 then refuse("wrong number of arguments") end
   if type(text) == "number" then text = text .. "" end
-  return python.sha1hex(type(text) == "string" and text or "")
+  local digest = sha1hex(type(text) == "string" and text or "")
+  return digest
 end
 
 -- What a script returns, in MessagePack, with statuses and errors as extensions
@@ -146,7 +152,7 @@ local function append_map(map, parts, depth)
   parts[at] = ""
   for key, item in next, map do
     count = count + 1
-    append(type(key) == "table" and tostring(key) or key, parts, depth + 1)   -- Python's keys are no lists
+    append(key, parts, depth + 1)
     append(item, parts, depth + 1)
   end
   parts[at] = packing.head(count, 128, 15, packing.MAP)

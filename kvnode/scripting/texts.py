@@ -14,11 +14,13 @@ NAMED_MAX: Final = 3
 """Parameters before `...`: for each that a call leaves out, Lua 5.1 writes a place past the end of its stack, where
 there is room for this many (CVE-2014-5461)."""
 
+# Safety: these patterns take linear time. Once one has matched an opening token, it succeeds and consumes everything
+# that it scans, so that an unclosed construct is not scanned again from a later position.
 _NO_CODE: Final = re.compile(
-    rb"--\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\n]*|\[(=*)\[.*?(?:\]\2\]|\Z)|\"(?:\\.|[^\"\\])*\"|'(?:\\.|[^'\\])*'", re.DOTALL
+    rb"(?:--)?\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\r\n]*|\"[^\"\\]*(?:\\.[^\"\\]*)*\"?|'[^'\\]*(?:\\.[^'\\]*)*'?", re.DOTALL
 )
-_WITH_DOTS: Final = re.compile(rb"\bfunction\b([\s\w.:]*)\(([\w\s,]*),\s*\.\.\.\s*\)")
-_CALL_RETURNED: Final = re.compile(rb"\breturn\b[^\n;]*\(")
+_FUNCTION: Final = re.compile(rb"\bfunction\b([\s\w.:]*)\(?([\w\s,]*)(\.\.\.)?")
+_RETURN: Final = re.compile(rb"\breturn\b[^\n;(]*(\([^\n]*)?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +49,8 @@ class Text:
 
     def lone_return(self) -> int | None:
         """The line with `return f(…)`, if there is only one: of such a call Lua keeps no place."""
-        lines = {self.text.count(b"\n", 0, match.start()) + 1 for match in _CALL_RETURNED.finditer(self.text)}
-        return lines.pop() if len(lines) == 1 else None
+        calls = [match.start() for match in _RETURN.finditer(self.text) if match[1]]
+        return self.text.count(b"\n", 0, calls[0]) + 1 if len(calls) == 1 else None
 
 
 def compile_error(message: str) -> CommandError:
@@ -61,8 +63,8 @@ def refusal(code: bytes) -> str | None:
         return f"user_script: too long ({len(code)} bytes, the limit is {CODE_MAX})"
     if b"..." not in code:
         return None
-    for name, parameters in _WITH_DOTS.findall(_NO_CODE.sub(b" ", code)):
-        if 1 + parameters.count(b",") + name.count(b":") > NAMED_MAX:  # a method has `self`, too
+    for name, parameters, dots in _FUNCTION.findall(_NO_CODE.sub(b" ", code)):
+        if dots and parameters.count(b",") + name.count(b":") > NAMED_MAX:  # a method has `self`, too
             return f"user_script: more than {NAMED_MAX} named parameters before '...' are not supported"
     return None
 

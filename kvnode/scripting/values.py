@@ -5,6 +5,7 @@ One string, number or nothing crosses as it is. Anything else is nothing, a kind
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 import msgpack
@@ -19,6 +20,7 @@ ENDED: Final = 5  # the script is to end; the reason follows
 FAILED: Final = 6  # the script raised an error
 
 ITEMS_MAX: Final = 200  # that cross one by one
+ESCAPED_BYTES_MAX: Final = 256  # Escaping invalid UTF-8 is too slow for longer messages.
 EXACT_MAX: Final = 2**53
 INT64_MIN: Final = -(2**63)
 INT64_MAX: Final = 2**63 - 1
@@ -94,7 +96,13 @@ def out_of_lua(result: Any) -> Reply:
 
 def unpacked(data: bytes) -> Reply:
     """What a script returned, where that is a table."""
-    return msgpack.unpackb(data, raw=True, strict_map_key=False, ext_hook=_special)  # type: ignore[no-any-return]
+    reply: Reply = msgpack.unpackb(data, raw=True, strict_map_key=False, ext_hook=_special, object_pairs_hook=_map)
+    return reply
+
+
+def _map(pairs: Iterable[tuple[Reply, Reply]]) -> Reply:
+    """A dict would not do: keys may be arrays, and different Lua keys may convert to the same reply."""
+    return Pairs([part for pair in pairs for part in pair], is_map=True)
 
 
 def _special(kind: int, text: bytes) -> Reply:
@@ -103,7 +111,8 @@ def _special(kind: int, text: bytes) -> Reply:
 
 def one_line(text: bytes) -> str:
     """A status or an error as text; the bytes that are none stay visible."""
-    return text.decode("utf-8", "backslashreplace").replace("\r", " ").replace("\n", " ")
+    errors = "backslashreplace" if len(text) <= ESCAPED_BYTES_MAX else "replace"
+    return text.decode("utf-8", errors).replace("\r", " ").replace("\n", " ")
 
 
 def word(number: float) -> bytes:

@@ -8,7 +8,9 @@ local collectgarbage, pairs, unpack = collectgarbage, pairs, unpack
 
 local function part(name, ...) return assert(loadstring(python.read(name), "=kvnode"))(...) end
 local room = memory_max / 2048                      -- in KiB: the other half is for what comes between two hooks
-local guard = part("guard.lua", python, TIME, MEMORY, room)
+local UNLIMITED = math.huge
+local guard = part("guard.lua", python, TIME, MEMORY)
+local arguments = part("arguments.lua")
 guard.null = newproxy()
 
 -- Tables that scripts can read and not change: an empty one before each
@@ -23,39 +25,53 @@ local function sealed(source)
   return front
 end
 
--- What Python does: it gets strings and numbers, never a table or a function.
-local function foreign(call, name)
+-- Safety: Python gets its own copy of each argument, even if all are the same Lua string, so their total size is limited.
+local ARGUMENTS_MAX = 2000
+local function check_crossing(size)
+  if size > 2 * memory_max then guard.finish(MEMORY) end
+  guard.check_stack()
+end
+
+local function pass(ok, ...)
+  if ok == nil then guard.finish((...)) end
+  if not ok then error((...)) end
+  return ...
+end
+local function keep(...) return ... end              -- not a tail call, so that an error finds the line of the script
+
+-- What Python does: it gets strings and numbers, never a table or a function. nil crosses as false, and the rest as true.
+local function foreign(name)
   return function(...)
-    for i = 1, select("#", ...) do
-      local kind = type((select(i, ...)))
-      if kind ~= "string" and kind ~= "number" then
-        error("bad argument #" .. i .. " to '" .. name .. "' (number expected, got " .. kind .. ")")
-      end
+    local values, count, size = {...}, select("#", ...), 0
+    if count > ARGUMENTS_MAX then error("too many arguments to '" .. name .. "'") end
+    for i = 1, count do
+      local value = values[i]
+      local kind = type(value)
+      if kind == "string" then size = size + #value
+      elseif kind ~= "number" then values[i] = value ~= nil
+      elseif value == 0 and 1 / value < 0 then values[i] = "-0" end   -- lupa would drop the sign.
     end
-    local function pass(ok, ...)
-      if not ok then error((...)) end
-      return ...
-    end
-    local function keep(...) return ... end          -- not a tail call, so that an error finds the line of the script
-    return keep(pass(call(name, ...)))
+    check_crossing(size)
+    if size > 1e4 then guard.look() end
+    return keep(pass(python.library(name, unpack(values, 1, count))))
   end
 end
-local function foreigners(call, names)
+local function foreigners(names)
   local found = {}
-  for name in names:gmatch("%S+") do found[name] = foreign(call, name) end
+  for name in names:gmatch("%S+") do found[name] = foreign(name) end
   return found
 end
-local bit = foreigners(python.bits, "tobit bnot band bor bxor lshift rshift arshift rol ror bswap tohex")
-local struct = foreigners(python.structs, "pack unpack size")
+local bit = foreigners("tobit bnot band bor bxor lshift rshift arshift rol ror bswap tohex")
+local struct = foreigners("pack unpack size")
 
 local cmsgpack, packing = part("msgpack.lua",
   function(value)
     local short = struct.pack(">f", value)
     return struct.unpack(">f", short) == value and "\202" .. short or "\203" .. struct.pack(">d", value)
   end,
-  function(bytes) return (struct.unpack(#bytes == 4 and ">f" or ">d", bytes)) end)
+  function(bytes) return (struct.unpack(#bytes == 4 and ">f" or ">d", bytes)) end, arguments)
 local redis, pack_reply, reset = part("redis.lua", python, guard, packing,
-  {STATUS = STATUS, ERROR = ERROR, LIST = LIST, PACKED = PACKED, ENDED = ENDED})
+  {STATUS = STATUS, ERROR = ERROR, LIST = LIST, PACKED = PACKED, ENDED = ENDED}, check_crossing, foreign("sha1hex"))
 
 local function copy(source, changed)
   local target = {}
@@ -63,8 +79,8 @@ local function copy(source, changed)
   for name, value in pairs(changed) do target[name] = value end
   return target
 end
-local limited = part("limits.lua", memory_max / 2, check_writable, guard.look)
-local strings = copy(string, part("patterns.lua", guard.look))
+local limited = part("limits.lua", memory_max / 2, check_writable, guard.look, arguments)
+local strings = copy(string, part("patterns.lua", guard.look, arguments))
 strings.rep, strings.upper, strings.lower, strings.reverse = limited.rep, limited.upper, limited.lower, limited.reverse
 strings.gfind, strings.dump = strings.gmatch, nil
 getmetatable("").__index = strings
@@ -75,32 +91,35 @@ local high, low = 0x1234AB, 0xCD330E
 local high_before, low_before
 local function seed(value)
   if not high_before then high_before, low_before = high, low end
-  value = floor(tonumber(value) or 0) % 2 ^ 32
+  value = arguments.int(value, 1, "randomseed") % 2 ^ 32
   high, low = floor(value / 256), value % 256 * 65536 + 0x330E
 end
-local function random(first, last)
+local function random(...)
+  local count, first, last = select("#", ...), ...
   local product = low * 0xECE66D + 0xB
   high = (high * 0xECE66D + low * 0x5DE + floor(product / 2 ^ 24)) % 2 ^ 24
   low = product % 2 ^ 24
   local part_of_one = (high * 128 + floor(low / 2 ^ 17)) % 0x7FFFFFFF / 0x7FFFFFFF
-  if first == nil then return part_of_one end
-  first = floor(tonumber(first) or error("bad argument #1 to 'random' (number expected, got " .. type(first) .. ")"))
-  if last == nil then first, last = 1, first else last = floor(tonumber(last) or 0) end
-  if last < first then error("bad argument #" .. (first == 1 and 1 or 2) .. " to 'random' (interval is empty)") end
+  if count == 0 then return part_of_one end
+  if count > 2 then error("wrong number of arguments") end
+  first = arguments.int(first, 1, "random")
+  if count == 1 then first, last = 1, first else last = arguments.int(last, 2, "random") end
+  if last < first then error("bad argument #" .. count .. " to 'random' (interval is empty)") end
   return floor(part_of_one * (last - first + 1)) + first
 end
 
 local world
+local refusal = foreign("refusal")
 local function chunk(text, name)
   if type(text) ~= "string" then error("bad argument #1 to 'loadstring' (string expected, got " .. type(text) .. ")") end
   if sub(text, 1, 1) == "\27" then return nil, "bytecode is not loaded" end
-  local wrong = python.refusal(text)
+  local wrong = refusal(text)
   if wrong then return nil, wrong end
   -- Lua's parser keeps the name only up to the first NUL, and nothing else may hold that: here `name` does.
   name = match(type(name) == "string" and name or text, "^[^%z]*")
-  local f, complaint = loadstring(text, name)
-  if f then setfenv(f, world) end
-  return f, complaint
+  local f, complaint = guard.compile(text, name)
+  if f then return setfenv(f, world) end
+  return nil, complaint
 end
 
 local globals = {
@@ -141,8 +160,11 @@ end})
 
 -- Compiled scripts by their numbers: were they given to Python, each would be an object of Lua's there.
 local functions = {}
-local function compile(number, text)
-  local f, wrong = loadstring(text, "@user_script")
+local function compile(number, text, deadline)
+  guard.start(deadline, UNLIMITED, 0)
+  local ok, f, wrong = pcall(guard.compile, text, "@user_script")
+  guard.stop()
+  if not ok then return f end
   if not f then return wrong end
   functions[number] = setfenv(f, world)
 end
@@ -170,7 +192,10 @@ end
 local function failed(value)
   local ending = guard.stop()
   if type(ending) == "number" then return ENDED, ending end
-  if type(value) == "table" then value = tostring(rawget(value, "err"))
+  if type(value) == "table" then
+    -- Safety: the limits are off here, so no metamethod of the script, such as __tostring, may run.
+    value = rawget(value, "err")
+    value = (type(value) == "string" or type(value) == "number") and value .. "" or "ERR unknown error"
   elseif type(value) == "userdata" and value ~= guard.null then error(value, 0)   -- back into Python, whose it is
   else value = "ERR " .. tostring(guard.tidy(value, line)) end
   if sub(value, -17) == "not enough memory" then return ENDED, MEMORY end
@@ -182,18 +207,23 @@ local function finished(ok, ...)
   return ...
 end
 
-local function run(number, deadline, count, ...)
-  if count < 0 then                                -- more than fit into a call: two arrays
-    local both = packing.read((...), 1)
-    globals.KEYS, globals.ARGV = both[1], both[2]
-  else
-    globals.KEYS, globals.ARGV = split(count, ...)
-  end
+-- Sets KEYS and ARGV from two packed arrays, when there are too many for one call.
+local function unpack_arguments(packed, deadline)
+  guard.start(deadline, UNLIMITED, #packed / 1024)
+  local both = packing.read(packed, 1)
+  guard.stop()
+  globals.KEYS, globals.ARGV = both[1], both[2]
+end
+
+-- `size` is the memory that the arguments take, in bytes. `count` is the number of keys, or nil after unpack_arguments.
+local function run(number, deadline, size, count, ...)
+  if count then globals.KEYS, globals.ARGV = split(count, ...) end
   if high_before then high, low, high_before = high_before, low_before, nil end
-  line = nil
+  line, source = nil, nil
   reset()
-  guard.start(deadline)
+  guard.start(deadline, room, size / 1024)
   local ok, value = xpcall(functions[number], blame)
+  globals.KEYS, globals.ARGV = nil, nil
   local kind = type(value)
   if ok and kind == "table" then
     local text = rawget(value, "err")
@@ -207,4 +237,4 @@ local function run(number, deadline, count, ...)
 end
 
 for name in pairs(_G) do if name ~= "_G" then _G[name] = nil end end   -- also what C functions see
-return compile, run, forget, guard.stop
+return compile, unpack_arguments, run, forget, guard.stop, guard.set_baseline

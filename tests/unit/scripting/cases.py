@@ -182,6 +182,10 @@ return debug
 return rawset
 return collectgarbage('count') > 0
 return unpack({1,2,3})
+return {unpack({1,2,3}, 2^32 + 2, 2^32 + 3)}
+return #string.rep(string.rep('x', 2e5), 2)
+return {map = {a = {1, 'x'}}}
+return {map = {[{1}] = 2}}
 return select('#',1,2)
 ¶¶local x = redis.call('nosuch')
 ¶return redis.call('lpush','k','x')

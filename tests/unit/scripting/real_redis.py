@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import subprocess
@@ -73,7 +74,10 @@ def running(directory: Path) -> Iterator[RealRedis]:
     assert PROGRAM is not None
     path = directory / "redis"
     arguments = [PROGRAM, "--port", "0", "--unixsocket", str(path), "--save", "", "--dir", str(directory)]
-    with subprocess.Popen(arguments, stdout=subprocess.DEVNULL) as process, socket.socket(socket.AF_UNIX) as connection:
+    with (
+        subprocess.Popen(arguments, stdout=subprocess.DEVNULL, env={**os.environ, "LC_ALL": "C"}) as process,
+        socket.socket(socket.AF_UNIX) as connection,
+    ):
         try:
             deadline = time.monotonic() + 30
             while connection.connect_ex(str(path)) != 0:

@@ -11,7 +11,7 @@ import pytest
 from kvnode.net.replies import RESP2, encode
 from kvnode.reply import CommandError
 from kvnode.scripting.scripts import Scripts
-from tests.unit.scripting import real_redis
+from tests.unit.scripting import fuzzing, real_redis
 from tests.unit.scripting.cases import SAME
 from tests.unit.scripting.real_redis import RealRedis
 
@@ -23,6 +23,7 @@ DIFFERENT = {
     "return os.clock() < 100": "Redis 7.0 as Debian builds it has no os",
     "return os and 1 or 0": "Redis 7.0 as Debian builds it has no os",
     "return redis.acl_check_cmd('get','k')": "there are no rights yet",
+    r"return cmsgpack.unpack('\207\128\0\0\0\0\0\0\0') > 0": "Redis reads a uint64 as a signed integer",
     "return getmetatable('')": "nobody's to change",
     "#!lua flags=no-writes¶return redis.call('set','k',1)": "whoever has the commands sees to it: Scripts.flags_of",
 }
@@ -70,3 +71,8 @@ def test_replies_are_those_of_redis(redis: RealRedis, scripts: Scripts, case: st
 def test_the_list_of_differences_is_true(redis: RealRedis, scripts: Scripts, case: str) -> None:
     theirs, ours = both(redis, scripts, case)
     assert ours != theirs
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_fuzzed_library_calls_match_redis(redis: RealRedis, seed: int) -> None:
+    assert list(fuzzing.library_differences(redis, seed)) == []

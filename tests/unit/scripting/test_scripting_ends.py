@@ -94,6 +94,13 @@ def test_an_overflow_of_the_stack_ends_a_script(text: str) -> None:
     assert is_served(scripts)
 
 
+def test_the_clock_is_checked_more_often_as_soon_as_a_string_is_large() -> None:
+    """The whole script is shorter than the usual interval between hooks."""
+    source = f"local s = '{'x' * 1_000}' {'s = s .. s ' * 12} {'if s < s then end ' * 130}"
+    with pytest.raises(CommandError, match="ran for more than"):
+        run(source, scripts=Scripts(4, 16 * MIB, TickingClock()))
+
+
 def test_the_time_of_commands_counts() -> None:
     now = 0.0
 

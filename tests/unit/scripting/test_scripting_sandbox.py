@@ -126,7 +126,6 @@ def test_a_script_runs_no_script() -> None:
         ("return redis.call('MAP')[4][1] == false", 1),
         ("redis.setresp(3) return redis.call('MAP').map.f", 1),
         ("redis.setresp(3) return redis.call('GET', 'none') == nil", 1),
-        ("return {map = {a = {1, 'x'}}}", {b"a": [1, b"x"]}),
         ("return 0/0", -(2**63)),
         ("return {0/0, 2^63, -2^63, -1.5}", [-(2**63), -(2**63), -(2**63), -1]),
         ("return {1, false, 'x'}", [1, None, b"x"]),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import sys
 import time
 
 import pytest
@@ -46,7 +45,7 @@ def scripts() -> Scripts:
 
 @pytest.fixture
 def without_lupa(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "lupa", None)
+    monkeypatch.setattr("kvnode.scripting.machine.lua51", None)
 
 
 def test_a_script_is_kept_by_the_sha1_of_its_text(scripts: Scripts) -> None:
