@@ -43,3 +43,25 @@ def test_a_node_goes_on_with_it(directory: Path, make_cluster: MakeCluster) -> N
     cluster.restart("A")
     cluster.wait_for_leader()
     assert client.dbsize() == len(wanted["keys"]) + 1
+
+
+SAMPLES = HERE / "backup-1"
+CONTENTS = json.loads((SAMPLES / "contents.json").read_text())
+
+
+@pytest.mark.parametrize("name", ["state.backup", "with-log.backup"])
+def test_a_released_backup_is_restored(name: str, make_cluster: MakeCluster) -> None:
+    cluster, backup = make_cluster("A", {"cluster_name": "new"}), str(SAMPLES / name)
+    assert CONTENTS["digest"] in CliRunner().invoke(main, ["verify", backup]).stdout
+    shown = CliRunner().invoke(main, ["inspect-log", backup, "--json", "--state-at", str(CONTENTS["seq"])])
+    assert [json.loads(line) for line in shown.stdout.splitlines()] == CONTENTS["state"]
+    member = ["--cluster", cluster.spec, "--cluster-name", "new", "--id", "A", "--data", str(cluster.data("A"))]
+    assert CliRunner().invoke(main, ["restore", backup, *member]).exit_code == 0
+    assert started(cluster).digest("A") == CONTENTS["digest"]
+
+
+def test_released_dump_payloads_are_restored(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster("A"))
+    for dump in CONTENTS["dumps"]:
+        cluster.client("A").restore(dump["key"], dump["expires_ms"], bytes.fromhex(dump["payload"]), absttl=True)
+    assert cluster.digest("A") == CONTENTS["digest"]
