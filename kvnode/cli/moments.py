@@ -31,7 +31,7 @@ _MONTH = rf"(?P<month>{'|'.join(_MONTHS)})"
 _DAY = r"(?P<day>\d\d?)"
 _YEAR = r"(?P<year>\d{4})"
 _ISO_DATE = r"(?P<iso>\d{4}-\d\d-\d\d|\d{8}|\d{4}-W\d\d(?:-\d)?|\d{4}W\d{2,3})"
-_SECOND = r"(?P<second>\d\d)(?:[.,:](?P<fraction>\d+))?"
+_SECOND = r"(?P<second>\d\d)(?:(?:[.,:]|(?=\d{3}))(?P<fraction>\d+))?"
 _CLOCK = rf"(?P<hour>\d\d?):(?P<minute>\d\d)(?::{_SECOND})?(?: ?(?P<half>[AP]M))?"
 _ZONE = r"(?: ?(?P<zone>Z|[A-Z]{3,5}|[+-]\d\d(?::?[0-5]\d){0,2}))?"
 _LAYOUTS = (
