@@ -12,7 +12,7 @@ import click
 from kvclient import KVClient, KVError, Timeouts
 from kvclient.requests import command
 from kvnode.cli.backup_file import path_of, refuse_bad_target, told, unfinished
-from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info
+from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, warn
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import refuse_no_directory
 from kvnode.config import parse_address, parse_members
@@ -63,6 +63,11 @@ def back_up(source: str, file: str, *, with_log: bool) -> None:
     except OSError as error:
         raise Failure(f"no backup was made: {error.filename or target}: {error.strerror or error}") from None
     click.echo(told(summary, path_of(file)))
+    if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
+        warn(
+            f"the backup's history starts at seq {summary.log[0] - 1}, although {source} reported history from seq "
+            f"{node.restorable_seq}. If you need that history, try again or back up a data directory"
+        )
 
 
 # A data directory
@@ -101,6 +106,7 @@ class Node:
     target: Mark
     is_committed: bool
     has_all: bool
+    restorable_seq: int
 
 
 def _ask(text: str) -> Node:
@@ -137,6 +143,7 @@ def _ask(text: str) -> Node:
         target,
         not warning,
         fields["oldest_seq"] == 1,
+        int(fields.get("earliest_restorable_seq", 0)),
     )
 
 
@@ -193,7 +200,7 @@ def _fetch(node: Node, made: Path, fetched: Path, *, with_log: bool) -> None:
     try:
         with closing(Members(node.addresses, node.cluster_id)) as members, Bar("fetching", 0) as report:
             about = {"from_oldest": with_log, "has_all": node.has_all, "is_committed": node.is_committed}
-            fetch_backup(members, begin, node.target, report=report.of, **about)
+            fetch_backup(members, begin, node.target, restorable_seq=node.restorable_seq, report=report.of, **about)
         REAL.fsync(fd)
     finally:
         REAL.close(fd)

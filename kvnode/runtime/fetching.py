@@ -86,18 +86,21 @@ def fetch_backup(
     is_committed: bool,
     from_oldest: bool,
     has_all: bool,
+    restorable_seq: int,
     report: Callable[[int, int], None],
 ) -> None:
     """Write a backup with its log, up to `target` at least. `begin` gives an empty file each time that it is called.
 
     If `is_committed` is false, only the seq of `target` is used, and `members` must be the one node that reported it.
+    `restorable_seq` is the oldest checkpoint that the node's log continues, or 0 if the node does not report it.
 
     `from_oldest`: begin as early as possible; `has_all`: their logs begin with the first entry. `report` is called with
     (bytes done, bytes in all, as far as that is known). Raises RecordsError, OSError.
     """
     places: list[int | None] = [NEWEST] * BEGINNINGS_MAX
     if from_oldest:
-        places[:1] = [None, OLDEST] if has_all else [OLDEST]
+        # If the first choice is deleted meanwhile, the next oldest keeps more history than the newest.
+        places[:1] = [None if has_all else restorable_seq or OLDEST, OLDEST]
     reason = "checkpoints take each other's place faster than they can be fetched: try it again later"
     for place in places:
         writer = begin()

@@ -78,7 +78,12 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def fetch(
-    monkeypatch: pytest.MonkeyPatch, *givers: Giver, to_seq: int = 34, from_oldest: bool = False, has_all: bool = False
+    monkeypatch: pytest.MonkeyPatch,
+    *givers: Giver,
+    to_seq: int = 34,
+    from_oldest: bool = False,
+    has_all: bool = False,
+    restorable_seq: int = 0,
 ) -> tuple[int, list[Record]]:
     """Where the state of the backup stands, and the records after it."""
     by_port = dict(enumerate(givers))
@@ -99,7 +104,15 @@ def fetch(
     members = Members([Address("member", port) for port in by_port], CLUSTER)
     about = {"from_oldest": from_oldest, "has_all": has_all}
     target = next((end_of(record) for record in RECORDS if record.last_seq == to_seq), Mark(to_seq))
-    fetch_backup(members, begin, target, is_committed=True, report=lambda done, total: None, **about)
+    fetch_backup(
+        members,
+        begin,
+        target,
+        is_committed=True,
+        restorable_seq=restorable_seq,
+        report=lambda done, total: None,
+        **about,
+    )
     source = read_backup(disk, FILE)
     assert source.end.seq >= to_seq
     return source.begin.seq, list(source.records())
@@ -118,6 +131,12 @@ def test_with_the_log_it_begins_as_early_as_it_can(monkeypatch: pytest.MonkeyPat
     assert fetch(monkeypatch, Giver([4, 9]), from_oldest=True, has_all=True)[0] == 0
     assert fetch(monkeypatch, Giver([4, 9], first=3), from_oldest=True, has_all=True)[0] == 10
     assert fetch(monkeypatch, Giver([4, 9], first=7), from_oldest=True)[0] == 20
+
+
+def test_the_oldest_usable_of_three_checkpoints_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert fetch(monkeypatch, Giver([4, 9, 14], first=5), from_oldest=True, restorable_seq=10)[0] == 10
+    assert fetch(monkeypatch, Giver([4, 9, 14], first=7), from_oldest=True, restorable_seq=20)[0] == 20
+    assert fetch(monkeypatch, Giver([9, 14], first=10), from_oldest=True, restorable_seq=10)[0] == 20
 
 
 @pytest.mark.parametrize("answers", range(14))
