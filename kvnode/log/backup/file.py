@@ -17,7 +17,7 @@ import msgpack
 
 from kvnode.log.backup.source import Source
 from kvnode.log.checkpoint import MAGIC as CHECKPOINT
-from kvnode.log.checkpoint import Checkpoint, blocks, read_checkpoint, write_state
+from kvnode.log.checkpoint import Checkpoint, blocks, key_entries, read_checkpoint, write_state
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.files import Files, file_size, read_piece
 from kvnode.log.mark import Mark
@@ -61,9 +61,8 @@ class Backup:
         return self.start > 0
 
     def entries(self, files: Files) -> Iterator[Any]:
-        """Yield the entries of the checkpoint."""
-        for block in blocks(files, self.state.path, self.start):
-            yield from block
+        """Return the checkpoint's entries for keys."""
+        return key_entries(entry for block in blocks(files, self.state.path, self.start) for entry in block)
 
 
 def open_backup(files: Files, path: Path) -> Backup:

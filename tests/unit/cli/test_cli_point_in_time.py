@@ -110,7 +110,17 @@ def test_time_filters_do_not_assume_increasing_timestamps(source):
 
 
 @pytest.mark.parametrize(
-    "view", ["", "--last 3", "--from 6 --to 9", "--verb set --term 1", "--state-at 4", "--state-at 7"]
+    "view",
+    [
+        "",
+        "--last 3",
+        "--from 6 --to 9",
+        "--verb set --term 1",
+        "--state-at 4",
+        "--state-at 7",
+        "--key key2",
+        "--key key7",
+    ],
 )
 def test_inspect_log_shows_a_backup_like_its_directory(view):
     make(checkpoints=[4, 8], deleted=[1, 3])
@@ -131,6 +141,8 @@ def test_records_segments_and_diff_of_a_backup():
 def test_inspect_a_backup_without_a_log():
     make()
     assert done("inspect-log", "plain", "--state-at", "12") == done("inspect-log", "A", "--state-at", "12")
+    assert "without a log (--state-at 12 " in done("inspect-log", "plain")
+    assert "seq 12: key3 vvv" in done("inspect-log", "plain", "--key", "key3")
     assert "earliest state is at seq 12" in refused("inspect-log", "plain", "--state-at", "11")
     assert "ends at seq 12" in refused("inspect-log", "plain", "--state-at", "13")
 
