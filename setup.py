@@ -21,7 +21,7 @@ COMPILED = {
     "kvnode/log/healing": "runs",
     "kvnode/net": "frames replies requests shapes",
     "kvnode/node": "applying batches catch_up clocks command_stats disk_health disk_ops follower_service "
-    "foreign_records leader_service links node peers reads storage tail turn voter_admission wire",
+    "foreign_records forwarded_scripts leader_service links node peers reads storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "fold",
     "kvnode/node/sessions": "clients scheduler session sessions transactions waits",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",

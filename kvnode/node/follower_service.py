@@ -17,6 +17,7 @@ from math import inf
 from typing import Any, Final
 
 from kvnode.net.refused import Refused
+from kvnode.node.forwarded_scripts import ForwardedScripts
 from kvnode.node.peers import Peers
 from kvnode.node.reads import Reads
 from kvnode.node.sessions.node_commands import NodeCommands
@@ -25,15 +26,18 @@ from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.sessions.transactions import COMMANDS as OF_TRANSACTIONS
 from kvnode.node.sessions.transactions import Transactions
 from kvnode.node.sessions.waits import Waits
-from kvnode.node.wire import Forward, ForwardReplies
+from kvnode.node.wire import Forward, ForwardReplies, ForwardScripts
 from kvnode.reply import CommandError
-from kvnode.store.commands.scripts import bring_text
+from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import CommandSpec, Kind
 from kvnode.store.commands.table import resolve
 
 FORWARD_BYTES_MAX = 1024 * 1024
 """A Forward is closed at this size, or at one request."""
 NOT_APPLIED: Final = "The command was not applied"
+TOO_LONG: Final = f"ERR the request and its scripts are too long to forward to the leader. {NOT_APPLIED}"
+WORD_BYTES: Final = 5
+"""The most that msgpack adds to an argument."""
 LEFT_MS_MAX: Final = 2**40
 """What `milliseconds left` says of a request without a deadline."""
 
@@ -60,6 +64,7 @@ class FollowerService:
         self._transactions = transactions
         self._peers = peers
         self._free = free
+        self._scripts = ForwardedScripts(sessions.applier.evaluation)
         # An outcome for an earlier incarnation of this process must never be taken for one of this.
         self._request_id = first_request_id
         self._forwards: dict[int, tuple[str, PendingReply]] = {}  # request id -> (leader, pending reply)
@@ -104,7 +109,10 @@ class FollowerService:
     def _run(self, session: Session, batch: RequestBatch, command: Command, spec: CommandSpec) -> bool:
         """Begin a run of commands of one kind. False: it has to wait for a leader."""
         if spec.kind is Kind.SESSION and spec.name != "WAIT":
-            self._session_commands.run(self._sessions.start(session, batch), spec)
+            is_version_known = self._sessions.applier.applied_seq > 0
+            if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
+                return False  # The cluster version decides whether SCRIPT LOAD is replicated.
+            self._session_commands.run(session, batch, spec)
             return True
         if spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command):
             return self._read(session, batch)
@@ -116,9 +124,9 @@ class FollowerService:
         if spec.name == "WAIT":
             pending = self._sessions.start(session, batch)
             pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
+            self._forward(leader, pending, may_run_scripts=False)
         else:
-            pending = self._sessions.start(session, batch, self._count_writes(session, batch))
-        self._forward(leader, pending)
+            self._forward_writes(leader, session, batch)
         return True
 
     def _end_of_wait_ms(self, command: Command) -> float:
@@ -159,28 +167,49 @@ class FollowerService:
             self._reads.add(pending, ticket)
         return True
 
-    def _count_writes(self, session: Session, batch: RequestBatch) -> int:
-        reads_too = not session.reads_locally
-        scripts = self._sessions.applier.evaluation.scripts
-
-        def fits(spec: CommandSpec, command: Command) -> bool:
-            if spec.group == "scripting":
-                bring_text(scripts, command)
-            return spec.kind is Kind.WRITE or (reads_too and spec.kind is Kind.READ and not spec.whole)
-
-        return _count(session, batch, fits)
-
     # Forwarding
 
-    def _forward(self, leader: str, pending: PendingReply) -> None:
-        session = pending.session
+    def _forward_writes(self, leader: str, session: Session, batch: RequestBatch) -> None:
+        reads_too = not session.reads_locally
+        may_run_scripts, inlined_bytes = False, 0
+
+        def fits(spec: CommandSpec, command: Command) -> bool:
+            nonlocal may_run_scripts, inlined_bytes
+            if inlined_bytes >= FORWARD_BYTES_MAX:
+                return False
+            if spec.kind is Kind.SESSION and spec.name == "SCRIPT|LOAD":  # A pipeline of these takes one round trip.
+                command[:] = self._session_commands.script_commands.replicated(session, spec.name, command) or command
+                return command[0] == scripts.LOAD
+            if spec.group == "scripting" or spec.name == "EXEC":
+                may_run_scripts = True
+                inlined_bytes += self._scripts.inlined_bytes(session, command)
+            return spec.kind is Kind.WRITE or (reads_too and spec.kind is Kind.READ and not spec.whole)
+
+        pending = self._sessions.start(session, batch, _count(session, batch, fits))
+        self._forward(leader, pending, may_run_scripts=may_run_scripts)
+
+    def _forward(self, leader: str, pending: PendingReply, *, may_run_scripts: bool) -> None:
+        session, commands = pending.session, pending.commands
+        listed: list[list[Any]] = []
+        if may_run_scripts:
+            commands, listed = self._scripts.attach(session, commands)
+        size = sum(sum(map(len, command)) + WORD_BYTES * len(command) for command in commands)
+        for sha, source in listed:
+            size += len(sha) + 2 * WORD_BYTES + (len(source) if type(source) is bytes else 0)
+        if size >= FORWARD_BYTES_MAX:
+            if size > self._sessions.config.record_bytes_max:
+                self._sessions.answer_refused(pending, TOO_LONG)
+                return
+            self.flush()
         pending.is_logged = True
         self._request_id += 1
         self._forwards[self._request_id] = (leader, pending)
         left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
         mode = [session.protocol, session.tells_seq, session.last_write_seq]
-        self._requests.append([self._request_id, *mode, left_ms, pending.commands])
-        self._requests_bytes += sum(sum(map(len, command)) for command in pending.commands)
+        self._requests.append([self._request_id, *mode, left_ms, commands])
+        if listed:
+            self._requests[-1].append(listed)
+        self._requests_bytes += size
         if self._requests_bytes >= FORWARD_BYTES_MAX:
             self.flush()
 
@@ -216,8 +245,19 @@ class FollowerService:
             else:
                 self._sessions.enqueue(session)
 
+    def on_scripts(self, peer: str, reply: ForwardScripts) -> None:
+        leader, pending = self._forwards.get(reply.request_id, (None, None))
+        if pending is None or leader != peer:
+            return
+        self._scripts.on_reply(pending.session, reply)
+        if reply.is_refused:
+            del self._forwards[reply.request_id]
+            if pending.conditions:
+                self._sessions.run_again(pending)
+
     def on_change(self) -> None:
         """Another term or leader: requests that have not left yet go to nobody."""
+        self._scripts.reset()
         for request in self._requests:
             _, pending = self._forwards.pop(request[0])
             if pending.conditions:
@@ -238,7 +278,7 @@ class FollowerService:
                 del self._forwards[request_id]
                 if not pending.conditions or pending.session.is_gone:
                     continue
-                if reads_again and not any(map(may_write, pending.commands)):
+                if reads_again and all(map(_is_repeatable, pending.commands)):
                     self._sessions.run_again(pending)
                 else:
                     self._sessions.answer_unknown(pending)
@@ -251,8 +291,13 @@ class FollowerService:
             for request in forward.requests:
                 self._sessions.outcome(peer, [request[0], 0, b"", 0])
             return
-        for request_id, protocol, tells_seq, last_write_seq, left_ms, commands in forward.requests:
+        for request_id, protocol, tells_seq, last_write_seq, left_ms, commands, *listed in forward.requests:
             session = RemoteSession(peer, request_id, forward.term, self._turn.now_ms)
+            reply = self._scripts.resolve(session, listed[0]) if listed else None
+            if reply is not None:
+                self._peers.send(peer, reply)
+                if reply.is_refused:
+                    continue
             session.protocol = protocol
             session.tells_seq = tells_seq
             session.last_write_seq = last_write_seq
@@ -260,6 +305,10 @@ class FollowerService:
             session.batches.append(RequestBatch(commands, self._turn.now_ms + left_ms, size))
             session.queued_bytes = size
             self._sessions.take_remote(session)
+
+
+def _is_repeatable(command: Command) -> bool:
+    return command[0] == scripts.LOAD or not may_write(command)
 
 
 def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, Command], bool]) -> int:

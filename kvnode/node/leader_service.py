@@ -37,6 +37,7 @@ from kvnode.store.commands.running import run_in_slices
 from kvnode.store.commands.spec import CommandSpec, Kind, Reading
 from kvnode.store.commands.strings import set_
 from kvnode.store.commands.table import GET, SET, resolve
+from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.evaluation import OPEN, NotYet, TakesLong
 
 FREE_ROOM: Final = frozenset(("DEL", "UNLINK", "HDEL", "FLUSHALL", "FLUSHDB"))
@@ -160,6 +161,7 @@ class LeaderService:
         reply_bytes = misses = 0
         effects = evaluation.effects  # a new list only when a batch is proposed
         evaluation.seen = 0
+        evaluation.caller_scripts = session.scripts
         skips_reply = session.skips_reply  # CLIENT REPLY SKIP: the next command is run alone
         end = start + 1 if skips_reply else min(len(commands), start + min(self._turn.budget, count_max))
         spec, name, count = self._last_spec, self._last_name, self._last_count
@@ -309,11 +311,12 @@ class LeaderService:
             return False
         if spec.name in OF_TRANSACTIONS and spec.kind is SESSION:
             return self._transactions.run(session, batch)
+        if spec.kind is SESSION and spec.name != "WAIT":
+            self._session_commands.run(session, batch, spec)
+            return True
         pending = self._sessions.start(session, batch)
         if spec.name == "WAIT":
             self._waits.start(pending)
-        elif spec.kind is SESSION:
-            self._session_commands.run(pending, spec)
         elif spec.kind is WRITE:
             self._wide.append(pending)
         elif session.reads_locally:
@@ -357,6 +360,7 @@ class LeaderService:
                 if evaluation.effects:
                     self._batches.propose()
                 evaluation.seen = 0
+                evaluation.caller_scripts = pending.session.scripts
                 self.halfway = self._slow_log.timed(pending.session, pending.commands[0], self._slices_of(pending))
             if not turn.has_time():
                 return
@@ -366,6 +370,7 @@ class LeaderService:
             except StopIteration as stop:
                 self._finish_wide(pending, stop.value)
             except CommandError as error:
+                remember_scripts(evaluation, pending.session.scripts, pending.commands[0])
                 evaluation.take_back()
                 evaluation.seen = min(evaluation.seen, self.raft.index.last_seq)
                 self._finish_wide(pending, error)

@@ -190,6 +190,7 @@ class Node:
         self._message_handlers: dict[type, Callable[..., object]] = {  # all others are for consensus
             wire.Forward: self._on_forward,
             wire.ForwardReplies: self.following.on_replies,
+            wire.ForwardScripts: self.following.on_scripts,
             wire.AdmissionQuestion: self.admission.on_question,
             wire.AdmissionAnswer: self.admission.on_answer,
             wire.AdmissionTarget: self.admission.on_target,

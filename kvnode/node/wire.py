@@ -63,7 +63,9 @@ class AdmissionTarget:
 @dataclass(frozen=True, slots=True)
 class Forward:
     """For the leader of `term` and nobody else: requests as [request id, protocol, tells seq, last write seq,
-    milliseconds left, commands]. I send nothing later of their sessions before they are resolved."""
+    milliseconds left, commands]. I send nothing later of their sessions before they are resolved.
+
+    From cluster version 2 on, a request may end with the list of its scripts (forwarded_scripts.py)."""
 
     term: int
     requests: list[list[Any]]
@@ -74,6 +76,16 @@ class ForwardReplies:
     """Outcomes as [request id, commands done, replies, last write seq]. What is not done never will be, by me."""
 
     outcomes: list[list[Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class ForwardScripts:
+    """The leader's answer to a request's list of scripts. If `is_refused`, it lacks a source and ran no command.
+    Otherwise `sources` are the scripts that only its cache had."""
+
+    request_id: int
+    is_refused: bool
+    sources: list[bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +204,7 @@ PeerMessage = (
     | AdmissionTarget
     | Forward
     | ForwardReplies
+    | ForwardScripts
     | ComparingMessage
     | Behind
     | CheckpointWanted
@@ -236,6 +249,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     FetchCheckpoint,
     CheckpointPiece,
     ClockReading,
+    ForwardScripts,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -287,18 +301,19 @@ def _row(*rules: Rule) -> Rule:
 _is_number: Final = _number()
 _is_checksum: Final = _number(bits=32)
 _COMMANDS: Final = _some(_some(_a(bytes), 1), 1)
+_REQUEST: Final[list[Rule]] = [
+    _number(1),
+    lambda value: type(value) is int and value in (2, 3),
+    _a(bool),
+    _is_number,
+    _is_number,
+    _COMMANDS,
+]
+_is_request: Final = _row(*_REQUEST)
+_is_script_request: Final = _row(*_REQUEST, _some(_row(_a(bytes), lambda value: type(value) in (bytes, bool)), 1))
 _BY_NAME: Final[dict[str, Rule]] = {
-    "requests": _some(
-        _row(
-            _number(1),
-            lambda value: type(value) is int and value in (2, 3),
-            _a(bool),
-            _is_number,
-            _is_number,
-            _COMMANDS,
-        ),
-        most=REQUESTS_MAX,
-    ),
+    "requests": _some(lambda value: _is_request(value) or _is_script_request(value), most=REQUESTS_MAX),
+    "sources": _some(_a(bytes)),
     "outcomes": _some(_row(_is_number, _is_number, _a(bytes), _is_number)),
     "seqs": _some(_is_number, 1, COMPARED_SEQS_MAX),
     "checksums": _some(lambda value: value is None or _is_checksum(value), 1, COMPARED_SEQS_MAX),
@@ -321,7 +336,7 @@ _RULES: Final = {
 
 
 def channel_of(message: PeerMessage | RecordsMessage) -> str:
-    if isinstance(message, (m.Append, Forward, ForwardReplies)):
+    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts)):
         return DATA
     return RECORDS if isinstance(message, RECORDS_MESSAGES) else CONTROL
 

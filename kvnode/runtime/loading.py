@@ -19,9 +19,11 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.node.sessions.session_commands import NOTHING, Here, SessionCommands
 from kvnode.node.sessions.transactions import ABORTED, Queue
 from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.commands.scripts import is_eval
 from kvnode.store.commands.session_commands import NEED_DATA
 from kvnode.store.commands.spec import Kind, finish
 from kvnode.store.commands.table import resolve
+from kvnode.store.script_sources import sha_of
 
 READING: Final = "this node is reading its log"
 SET_ASIDE: Final = "this node is set aside: it heals its log with the records of other members"
@@ -108,6 +110,8 @@ class LoadingClient(SessionCommands):
             if isinstance(command, Refused):
                 raise CommandError(command.text)
             spec = resolve(command)
+            if is_eval(command):  # The client may send only the SHA1 from now on.
+                self.session.scripts.add(sha_of(command[1]), command[1])
             if spec.name in ("MULTI", "EXEC", "DISCARD") or (queue is not None and spec.name not in ("RESET", "QUIT")):
                 return self._transact(queue, spec.name, refusal)
             if spec.kind is not Kind.SESSION or spec.name in NEED_DATA:

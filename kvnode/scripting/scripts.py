@@ -26,7 +26,7 @@ class Scripts:
         self._bytes_max = memory_max // 32
         self._bytes = 0
         self._texts: OrderedDict[bytes, Text] = OrderedDict()
-        self._shas: dict[bytes, bytes] = {}  # of these texts: a follower forwards EVALSHA with the text each time
+        self._shas: dict[bytes, bytes] = {}  # by source, so that each is hashed once
         self._known: dict[bytes, Known] = {}
 
     def load(self, text: bytes) -> bytes:

@@ -17,6 +17,7 @@ from kvnode.store.before import Before
 from kvnode.store.evaluation import Layer
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.partitions import Partitions
+from kvnode.store.script_sources import LoadedScripts
 from kvnode.store.snapshot import Snapshot
 from kvnode.store.values import string_of
 
@@ -35,6 +36,9 @@ class Committed:
     @property
     def now_ms(self) -> int:
         return self.keyspace.now_ms
+
+    def loaded_scripts(self) -> LoadedScripts:
+        return next((layer.scripts for layer in self._layers if layer.scripts is not None), self.keyspace.scripts)
 
     # Some keys
 

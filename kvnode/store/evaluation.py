@@ -25,6 +25,7 @@ from kvnode.store.before import Before
 from kvnode.store.contents import Aside
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.script_sources import LoadedScripts, RecentScripts
 from kvnode.store.values import string_of
 from kvnode.store.watches import Watches
 
@@ -40,6 +41,7 @@ class Layer(Before):
         super().__init__()
         self.last_seq = OPEN
         self.aside = aside
+        self.scripts: LoadedScripts | None = None  # before this layer, if it changed them
 
 
 Part = tuple[Layer, int, int]
@@ -79,6 +81,8 @@ class Evaluation:
         """Seconds, by which a transaction pauses."""
         self.scripts: Any = None
         """Who keeps and runs them."""
+        self.caller_scripts = RecentScripts()
+        """The scripts of the connection whose command is being evaluated."""
         self.watches = Watches()
         self.layers: list[Layer] = []  # the oldest first
         self._leaving: list[Layer] = []  # those that the key space goes back by, the newest first
@@ -122,6 +126,13 @@ class Evaluation:
     def deadline(self, key: bytes) -> int:
         """When a key that is there goes, in log time; 0: it stays."""
         return self.keyspace.deadlines.get(key)
+
+    def loaded_scripts(self) -> LoadedScripts:
+        """Return the replicated scripts, and raise `seen` to their last change."""
+        for layer in self.layers:
+            if layer.scripts is not None:
+                self.seen = max(self.seen, layer.last_seq)
+        return self.keyspace.scripts
 
     # Changing: each call is one effect
 
@@ -187,6 +198,16 @@ class Evaluation:
         self._open(Layer(self.keyspace.put_aside()))
         self.effects.append(("FLUSHALL",))
 
+    def change_scripts(self, effect: Entry) -> None:
+        keyspace = self.keyspace
+        if keyspace.undo is None:
+            self._open(Layer())
+        if self.layers[-1].scripts is None:
+            self.layers[-1].scripts, keyspace.scripts = keyspace.scripts, keyspace.scripts.copy()
+        keyspace.take(effect)
+        self.effects.append(effect)
+        self.bytes += EFFECT_BYTES + len(effect[-1])
+
     def expire(self, keys: Iterable[bytes]) -> None:
         """**S** Before anybody looks at a key whose time is up, it goes by an entry of its own."""
         keyspace = self.keyspace
@@ -222,6 +243,7 @@ class Evaluation:
         layers, first = self.layers, part[0]
         is_small = layers[-1] is first and len(first.values) <= BACK_AT_ONCE_MAX
         if is_small and len(layers) > 1 and layers[-2].last_seq == OPEN:
+            layers[-2].scripts = layers[-2].scripts or first.scripts
             layers[-2].absorb(layers.pop())
             self.keyspace.undo = layers[-1]
 
@@ -288,6 +310,8 @@ class Evaluation:
         return False
 
     def _go_back(self, layer: Layer, count: int) -> bool:
+        if layer.scripts is not None:
+            self.keyspace.scripts = layer.scripts
         if layer.aside is None:
             return self.keyspace.go_back(layer, count)
         self.keyspace.bring_back(layer.aside)

@@ -53,7 +53,7 @@ class RecentScripts:
         return source
 
     def add(self, sha: bytes, source: bytes) -> None:
-        if self.get(sha) is not None:
+        if self.get(sha) is not None or len(source) > RECENT_BYTES_MAX:
             return
         self.sources[sha] = source
         self._size += len(source) + OVERHEAD_BYTES

@@ -57,7 +57,7 @@ PIECES_PER_SECOND = 50
 
 _LENGTH = struct.Struct(">I")
 _RESET = struct.pack("ii", 1, 0)
-_FORWARDS = {wire._TYPES.index(kind) for kind in (wire.Forward, wire.ForwardReplies)}
+_FORWARDS = {wire._TYPES.index(kind) for kind in (wire.Forward, wire.ForwardReplies, wire.ForwardScripts)}
 
 
 @dataclass(frozen=True, slots=True)

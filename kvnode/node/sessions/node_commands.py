@@ -7,7 +7,8 @@ from typing import Any, ClassVar, Final
 
 from kvnode.node import info
 from kvnode.node.reads import Reads
-from kvnode.node.sessions.session import Command, PendingReply, Session
+from kvnode.node.sessions.script_commands import ScriptCommands
+from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.session_commands import NOTHING, Handler, Here, SessionCommands
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
@@ -32,6 +33,8 @@ class NodeCommands(SessionCommands):
         config = sessions.config
         self._scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, sessions.stats.clock)
         sessions.applier.evaluation.scripts = self._scripts
+        sessions.applier.keyspace.on_script_flush = self._scripts.flush
+        self.script_commands = ScriptCommands(sessions)
 
     def here(self) -> Here:
         return Here(self._sessions.config, self._turn.now_ms, self._turn.wall_ms, self._status.standing())
@@ -47,9 +50,14 @@ class NodeCommands(SessionCommands):
         if session.is_backed_up:
             self._turn.outputs.client_aborts += (session.id,)
 
-    def run(self, pending: PendingReply, spec: CommandSpec) -> None:
-        """Evaluate one command."""
-        session, (command,) = pending.session, pending.commands
+    def run(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> None:
+        """Evaluate the batch's next command, or replace it with an internal one for the caller to run."""
+        command = batch.commands[batch.position]
+        replicated = self.script_commands.replicated(session, spec.name, command)
+        if replicated is not None:
+            batch.commands[batch.position] = replicated
+            return
+        pending = self._sessions.start(session, batch)
         stats, cost = self._sessions.stats, COSTS.get(spec.name, 0)
         self._turn.budget -= cost
         began = stats.clock() if cost else 0.0
@@ -84,12 +92,6 @@ class NodeCommands(SessionCommands):
         self._scripts.set_time_max(self._sessions.config.script_time_max_ms)
         return reply
 
-    def _flush_scripts(self, session: Session, args: Command) -> Reply:
-        if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"ASYNC", b"SYNC")):
-            raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-        self._scripts.flush()
-        return OK
-
     def _memory_stats(self, session: Session, args: Command) -> Reply:
         """Of what Redis tells there, what is known here."""
         memory: dict[str, Any] = dict(info.memory())
@@ -115,9 +117,9 @@ class NodeCommands(SessionCommands):
         "LATENCY|LATEST": lambda self, session, args: self._slow_log.latest(),
         "LATENCY|RESET": lambda self, session, args: self._slow_log.forget(args),
         "MEMORY|STATS": _memory_stats,
-        "SCRIPT|EXISTS": lambda self, session, args: [int(self._scripts.has(sha)) for sha in args[2:]],
-        "SCRIPT|FLUSH": _flush_scripts,
-        "SCRIPT|LOAD": lambda self, session, args: self._scripts.load(args[2]),
+        "SCRIPT|EXISTS": lambda self, session, args: self.script_commands.exists(session, args),
+        "SCRIPT|FLUSH": lambda self, session, args: self.script_commands.flush(session, args),
+        "SCRIPT|LOAD": lambda self, session, args: self.script_commands.load(session, args),
         "SLOWLOG|GET": lambda self, session, args: self._slow_log.get(args),
         "SLOWLOG|LEN": lambda self, session, args: self._slow_log.length(),
         "SLOWLOG|RESET": lambda self, session, args: self._slow_log.reset(),

@@ -17,6 +17,7 @@ from typing import Any, Final
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
 from kvnode.reply import Reply
+from kvnode.store.script_sources import RecentScripts
 
 Command = list[bytes]
 
@@ -121,6 +122,7 @@ class Session:
         self.told_seq = 0  # the highest that a reply of this term of leadership told of
         self.name = b""
         self.library: dict[bytes, bytes] = {}
+        self.scripts = RecentScripts()
         self.reset()
 
     def reset(self) -> None:

@@ -28,6 +28,7 @@ from kvnode.raft import Raft
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.spec import CommandSpec, Kind
 from kvnode.store.commands.table import resolve
+from kvnode.store.commands.transactions import remember_scripts
 
 SESSION_QUEUE_BYTES_MAX = 1024 * 1024
 """A client that has sent more than this ahead of its replies is not read from until they have caught up."""
@@ -178,6 +179,8 @@ class Sessions:
 
     def answer(self, pending: PendingReply, reply: Reply) -> None:
         """Complete a pending reply of one command."""
+        if isinstance(reply, CommandError):
+            remember_scripts(self.applier.evaluation, pending.session.scripts, pending.commands[0])
         pending.replies = [pending.session.encode(reply, self.known_seq)]
         pending.conditions = 0
         self.release(pending.session)
@@ -204,8 +207,8 @@ class Sessions:
         pending.session.told_seq = 0  # it was told nothing about this
         self._answer_all(pending, lambda command: UNKNOWN if may_write(command) else NO_LEADER)
 
-    def answer_refused(self, pending: PendingReply) -> None:
-        self._answer_all(pending, lambda command: NO_LEADER)
+    def answer_refused(self, pending: PendingReply, error: str = NO_LEADER) -> None:
+        self._answer_all(pending, lambda command: error)
 
     def refuse_expired(self, session: Session, batch: RequestBatch, spec: CommandSpec | None = None) -> bool:
         """Refuse the next command if its time is up and it needs a leader; it was never logged or sent."""

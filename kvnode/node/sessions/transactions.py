@@ -9,7 +9,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from typing import Final
 
 from kvnode.net.refused import Refused
@@ -19,16 +19,21 @@ from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.session_commands import MODE_COMMANDS
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
-from kvnode.store.commands.scripts import bring_text
-from kvnode.store.commands.spec import Kind, finish
+from kvnode.store.commands.scripts import as_eval, find_source, is_eval, sha_in
+from kvnode.store.commands.spec import CommandSpec, Kind, finish
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack
+from kvnode.store.script_sources import sha_of
 
 COMMANDS: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"))
 NOT_QUEUED: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "RESET", "QUIT"))
 REFUSED: Final = MODE_COMMANDS | {"WAIT", "BGSAVE", "DEBUG|DIGEST"}
 QUEUED: Final = Encoded(b"+QUEUED\r\n")
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
+SCRIPT_EVICTED: Final = (
+    "EXECABORT Transaction discarded because this connection has used too many scripts, and one that EVALSHA names may "
+    "have been evicted. Use EVAL or SCRIPT LOAD."
+)
 WORDS_MAX: Final = 1024 * 1024
 
 
@@ -73,6 +78,7 @@ class Transactions:
         self._session_commands = session_commands
         self._prefix = f"{sessions.config.id}.{nonce}.".encode()
         self._last_watch = 0
+        self._store = sessions.applier.evaluation
 
     def run(self, session: Session, batch: RequestBatch) -> bool:
         """Take what comes next: one of COMMANDS, or anything where there is a queue. False: not before what is pending
@@ -141,7 +147,7 @@ class Transactions:
                 if name == "EXEC":
                     if queue.fault:
                         raise CommandError(queue.fault)
-                    commands = self._answered(session, queue.commands) if queue.needs_node else queue.commands
+                    commands = self._prepare(session, queue.commands) if queue.needs_node else queue.commands
                     batch.commands[batch.position] = pack(watch, commands)
                     return
         except CommandError as error:
@@ -155,21 +161,42 @@ class Transactions:
             session.watch = b"%b%d" % (self._prefix, self._last_watch)
         return [WATCH, session.watch, b"%d" % is_first, *keys]
 
-    def _answered(self, session: Session, commands: list[Command]) -> Iterator[Command]:
-        """What only this node can answer is answered here; the leader puts that where it belongs."""
+    def _prepare(self, session: Session, commands: list[Command]) -> list[Command]:
+        """Return the commands as the leader needs them. Raises CommandError if the transaction must not run."""
+        if session.scripts.has_evicted and any(self._lacks_script(session, command) for command in commands):
+            raise CommandError(SCRIPT_EVICTED)
+        prepared: list[Command] = []
+        inlined = 0
         for command in commands:
             spec = resolve(command)
-            if spec.kind is not Kind.SESSION:
-                if spec.name.startswith("EVALSHA"):
-                    bring_text(self._sessions.applier.evaluation.scripts, command)
-                yield command
-                continue
-            try:
-                reply = self._session_commands.reply(session, spec, command)
-                reply = finish(reply) if isinstance(reply, Generator) else reply
-            except CommandError as error:
-                reply = error
-            yield [ANSWERED, encode(reply, session.protocol)]
+            if spec.name == "SCRIPT|FLUSH":  # This node flushes its scripts now, before the earlier commands run.
+                prepared[inlined:] = [self._with_source(session, earlier) for earlier in prepared[inlined:]]
+                inlined = len(prepared)
+            prepared.append(self._run_locally(session, spec, command) if spec.kind is Kind.SESSION else command)
+        return prepared
+
+    def _lacks_script(self, session: Session, command: Command) -> bool:
+        if is_eval(command):
+            session.scripts.add(sha_of(command[1]), command[1])
+        sha = sha_in(command)
+        is_needed = sha != b"" and sha not in self._store.keyspace.scripts.sources
+        return is_needed and find_source(self._store, session.scripts, sha) is None
+
+    def _with_source(self, session: Session, command: Command) -> Command:
+        source = find_source(self._store, session.scripts, sha_in(command))
+        return command if source is None else as_eval(command, source)
+
+    def _run_locally(self, session: Session, spec: CommandSpec, command: Command) -> Command:
+        """Return an internal command that stands for a session command. Most carry only this node's reply."""
+        replicated = self._session_commands.script_commands.replicated(session, spec.name, command)
+        if replicated is not None:
+            return replicated
+        try:
+            reply = self._session_commands.reply(session, spec, command)
+            reply = finish(reply) if isinstance(reply, Generator) else reply
+        except CommandError as error:
+            reply = error
+        return [ANSWERED, encode(reply, session.protocol)]
 
 
 def _name(command: Command) -> str:

@@ -1,44 +1,45 @@
-"""EVAL and its kin: a script is one command, and its effects one entry of the log.
+"""EVAL, EVALSHA and the replicated forms of the SCRIPT subcommands.
 
-Effects are logged, not scripts: other members need not come to the same result. What a script has done before it fails
-stays, as in Redis; where it is ended for its time or memory, nothing of it does.
+A script is one command, and its effects are one log entry, so other members never run it. If a script fails, its
+earlier writes stay, as in Redis. If it exceeds the time or memory limit, they are rolled back.
+
+EVALSHA looks for the source in three places: the scripts that the connection has used, the replicated scripts of
+SCRIPT LOAD, and the node's cache of compiled scripts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final, Protocol
+from typing import Final
 
-from kvnode.reply import CommandError, Reply, Undone
+from kvnode import versions
+from kvnode.reply import OK, CommandError, Reply, Undone
 from kvnode.store.commands.arguments import parse_int64
 from kvnode.store.commands.spec import Arg, CommandSpec, Kind, Reading, finish
+from kvnode.store.committed import Committed
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.script_sources import LOADED_BYTES_MAX, LOADED_SCRIPTS_MAX, RecentScripts, sha_of
 
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 SHA_BYTES: Final = 40
 NO_WRITES: Final = b"no-writes"
+BY_SOURCE: Final = (b"EVAL", b"EVAL_RO")
+BY_SHA: Final = (b"EVALSHA", b"EVALSHA_RO")
 
-
-class Keeper(Protocol):
-    """Who keeps scripts and runs them (kvnode/scripting)."""
-
-    def load(self, text: bytes) -> bytes: ...
-    def text_of(self, sha: bytes) -> bytes | None: ...
-    def flags_of(self, sha: bytes) -> frozenset[bytes]: ...
+LOAD: Final = b"\0SCRIPTLOAD"
+FLUSH: Final = b"\0SCRIPTFLUSH"
+EXISTS: Final = b"\0SCRIPTEXISTS"
+"""From cluster version 2 on, the client's node turns SCRIPT subcommands into these internal commands."""
 
 
 def eval_(store: Evaluation, args: list[bytes]) -> Reply:
-    """EVAL, EVAL_RO, and by the SHA1 of the script EVALSHA, EVALSHA_RO."""
-    is_by_sha = b"SHA" in args[0].upper()
+    """Run EVAL, EVAL_RO, EVALSHA or EVALSHA_RO."""
+    is_by_sha = args[0].upper() in BY_SHA
     if is_by_sha and len(args[1]) != SHA_BYTES:
         raise CommandError(NO_SCRIPT)
-    count = parse_int64(args[2])
-    if count < 0:
-        raise CommandError("ERR Number of keys can't be negative")
-    if count > len(args) - 3:
-        raise CommandError("ERR Number of keys can't be greater than number of args")
+    count = key_count(args)
     scripts = store.scripts
-    sha = args[1] if is_by_sha else scripts.load(args[1])
+    sha = _compile_by_sha(store, args[1].lower()) if is_by_sha else remember(store, store.caller_scripts, args[1])
     may_write = not args[0].upper().endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
 
     def call(command: list[bytes]) -> Reply:
@@ -58,19 +59,96 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     return reply
 
 
-def bring_text(scripts: Keeper, command: list[bytes]) -> None:
-    """Let a command that names a script by its SHA1 have the text in its place, where it is known: the leader may never
-    have heard of it."""
-    try:
-        if command[0].upper().startswith(b"EVALSHA"):
-            text = scripts.text_of(command[1])
-            if text is not None:
-                command[0], command[1] = command[0].upper().replace(b"SHA", b""), text
-        else:
-            scripts.load(command[1])
-    except CommandError:
-        pass  # the leader will say what is wrong
+def key_count(args: list[bytes]) -> int:
+    count = parse_int64(args[2])
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    if count > len(args) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    return count
 
+
+def _compile_by_sha(store: Evaluation, sha: bytes) -> bytes:
+    source = find_source(store, store.caller_scripts, sha)
+    if source is None:
+        source = store.loaded_scripts().sources.get(sha)
+    if source is None:
+        raise CommandError(NO_SCRIPT)
+    store.scripts.load(source)
+    return sha
+
+
+def remember(store: Evaluation, used: RecentScripts, source: bytes) -> bytes:
+    """Compile a script, keep it for a connection and return its SHA1. Raises CommandError if it does not compile."""
+    sha: bytes = store.scripts.load(source)
+    used.add(sha, store.scripts.text_of(sha))  # Connections share the cache's copy of the source.
+    return sha
+
+
+def is_eval(command: list[bytes]) -> bool:
+    return len(command) > 2 and command[0].upper() in BY_SOURCE
+
+
+def sha_in(command: list[bytes]) -> bytes:
+    """Return the SHA1 that an EVALSHA names, or b"" for any other command."""
+    is_by_sha = len(command) > 2 and len(command[1]) == SHA_BYTES and command[0].upper() in BY_SHA
+    return command[1].lower() if is_by_sha else b""
+
+
+def find_source(store: Evaluation, used: RecentScripts, sha: bytes) -> bytes | None:
+    """Return a source that the connection or this node's cache has, and keep it for the connection.
+
+    Replicated scripts are left to `loaded_scripts`, which orders the lookup with SCRIPT FLUSH."""
+    source = used.get(sha)
+    if source is None and sha not in store.keyspace.scripts.sources:
+        source = store.scripts.text_of(sha)
+        if source is not None:
+            used.add(sha, source)
+    return source
+
+
+def as_eval(command: list[bytes], source: bytes) -> list[bytes]:
+    """Return the EVAL that is equivalent to an EVALSHA."""
+    return [command[0].upper().replace(b"SHA", b""), source, *command[2:]]
+
+
+def _require_shared_scripts(store: Evaluation) -> None:
+    if store.keyspace.level < versions.SHARED_SCRIPTS:
+        raise CommandError(f"ERR replicated scripts need cluster version {versions.SHARED_SCRIPTS}")
+
+
+def _load(store: Evaluation, args: list[bytes]) -> Reply:
+    _require_shared_scripts(store)
+    loaded, sha = store.loaded_scripts(), sha_of(args[1])
+    if sha not in loaded.sources:
+        if not loaded.has_space_for(args[1]):
+            raise CommandError(
+                f"ERR too many loaded scripts (the limit is {LOADED_SCRIPTS_MAX} scripts or {LOADED_BYTES_MAX} bytes); "
+                "remove them with SCRIPT FLUSH, or use EVAL"
+            )
+        store.scripts.load(args[1])
+        store.change_scripts(("SCRIPTLOAD", args[1]))
+    return sha
+
+
+def _flush(store: Evaluation, args: list[bytes]) -> Reply:
+    _require_shared_scripts(store)
+    store.caller_scripts.clear()
+    store.change_scripts(("SCRIPTFLUSH",))
+    return OK
+
+
+def _exists(view: Evaluation | Committed, args: list[bytes]) -> Reply:
+    """`args[1]` has one byte for each SHA1 that follows: 1 if the client's node has already found that script."""
+    loaded = view.loaded_scripts().sources
+    return [int(bool(found) or sha.lower() in loaded) for found, sha in zip(args[1], args[2:], strict=False)]
+
+
+INTERNAL_COMMANDS: Final = {
+    LOAD: CommandSpec("SCRIPT|LOAD", 2, Kind.WRITE, "Replicate a script", evaluate=_load),
+    FLUSH: CommandSpec("SCRIPT|FLUSH", 1, Kind.WRITE, "Remove the replicated scripts", evaluate=_flush),
+    EXISTS: CommandSpec("SCRIPT|EXISTS", -3, Kind.READ, "Look up replicated scripts", evaluate=_exists),
+}
 
 _KEYS: Final = Arg("key", "key", optional=True, multiple=True), Arg("arg", optional=True, multiple=True)
 

@@ -137,10 +137,10 @@ CLUSTER_COMMANDS: Final = _group(
 SCRIPTING_COMMANDS: Final = _group(
     "scripting",
     _container(
-        "SCRIPT", "Scripts that this node knows",
-        _row("EXISTS", -3, "Which of these it knows, by their SHA1", Arg("sha1", multiple=True)),
-        _row("FLUSH", -2, "Forget them", Arg.choice("mode", "ASYNC", "SYNC", optional=True)),
-        _row("LOAD", 3, "Keep a script; answers its SHA1", Arg("script")),
+        "SCRIPT", "Manage Lua scripts",
+        _row("EXISTS", -3, "Check which scripts EVALSHA can run", Arg("sha1", multiple=True)),
+        _row("FLUSH", -2, "Remove all loaded and cached scripts", Arg.choice("mode", "ASYNC", "SYNC", optional=True)),
+        _row("LOAD", 3, "Store a script at every member and return its SHA1", Arg("script")),
     ),
 )
 TRANSACTION_COMMANDS: Final = _group(

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvnode.reply import CommandError
-from kvnode.store.commands import transactions
+from kvnode.store.commands import scripts, transactions
 from kvnode.store.commands.arguments import printable
 from kvnode.store.commands.data_commands import DATA_COMMANDS
 from kvnode.store.commands.session_commands import SESSION_COMMANDS
@@ -45,6 +45,7 @@ _INTERNAL: Final = {
         slices=transactions.execute_in_slices,
     ),
     transactions.WATCH: CommandSpec("WATCH", -4, Kind.WRITE, "Remember keys for EXEC", evaluate=transactions.watch),
+    **scripts.INTERNAL_COMMANDS,
 }
 """What nodes make of those of their clients."""
 _ROWS: Final = {row.name.encode(): row for command in COMMANDS for row in (command, *command.subcommands)} | _INTERNAL

@@ -10,12 +10,14 @@ A command that fails does not keep the others from taking effect, as in Redis.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 from kvnode.reply import OK, CommandError, Encoded, NullArray, Pairs, Reply, Undone
+from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import Reading
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
+from kvnode.store.script_sources import RecentScripts, sha_of
 
 EXEC: Final = b"\0EXEC"
 WATCH: Final = b"\0WATCH"
@@ -39,10 +41,36 @@ def _unpack(words: list[bytes]) -> Iterator[list[bytes]]:
     while at < len(words):
         count = int(words[at]) if len(words[at]) < 10 and words[at].isdigit() else 0
         command = words[at + 1 : at + 1 + count]
-        if not command or len(command) != count or (command[0].startswith(b"\0") and command[:-1] != [ANSWERED]):
+        if not command or len(command) != count or (command[0].startswith(b"\0") and not _may_be_queued(command)):
             raise CommandError("ERR EXEC without MULTI")  # nobody packed this
         yield command
         at += 1 + count
+
+
+def _may_be_queued(internal: list[bytes]) -> bool:
+    return internal[:-1] == [ANSWERED] or internal[0] in scripts.INTERNAL_COMMANDS
+
+
+def commands_in(command: list[bytes]) -> list[list[bytes]]:
+    """Return the commands of a packed transaction, or the command itself."""
+    if command[0] == EXEC:
+        with suppress(CommandError):  # The leader reports a malformed transaction.
+            return list(_unpack(command))
+    return [command]
+
+
+def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes]) -> None:
+    """Keep the EVAL scripts of a command or transaction that does not run here.
+
+    Clients such as ioredis switch to EVALSHA once they have sent EVAL, whether or not the EVAL ran."""
+    if scripts.is_eval(command):
+        with suppress(CommandError):  # The client gets the compile error when the command runs.
+            scripts.remember(store, used, command[1])
+        return
+    for each in commands_in(command):
+        if scripts.is_eval(each):  # Compiling thousands of scripts would block the node.
+            sha = sha_of(each[1])
+            used.add(sha, store.scripts.text_of(sha) or each[1])
 
 
 def execute(store: Evaluation, args: list[bytes]) -> Reply:
@@ -60,7 +88,9 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
         return reply
     except CommandError as error:
         store.take_part_back(part)
-        if isinstance(error, (NotYet, TakesLong)) and args[1]:
+        if not isinstance(error, (NotYet, TakesLong)):
+            remember_scripts(store, store.caller_scripts, args)
+        elif args[1]:
             store.watches.add(args[1], watched, is_first=True)  # for it is run again
         raise
 
@@ -70,6 +100,7 @@ def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
     if args[1]:
         store.expire(store.watches.keys_of(args[1]))  # that its time is up changes a key
         if not store.watches.take(args[1]):
+            remember_scripts(store, store.caller_scripts, args)
             return NullArray()
     replies: list[Reply] = []
     size = 0

@@ -1,0 +1,54 @@
+"""SCRIPT LOAD, EXISTS and FLUSH at the client's node.
+
+Below cluster version 2 they affect only this node. From version 2 on, `replicated` turns them into commands on the
+replicated state, which take the same path as other reads and writes.
+"""
+
+from __future__ import annotations
+
+from kvnode import versions
+from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.commands import scripts
+
+
+class ScriptCommands:
+    def __init__(self, sessions: Sessions) -> None:
+        self._sessions = sessions
+        self._store = sessions.applier.evaluation
+
+    def load(self, session: Session, args: Command) -> Reply:
+        return scripts.remember(self._store, session.scripts, args[2])
+
+    def exists(self, session: Session, args: Command) -> Reply:
+        return list(self._found(session, args[2:]))
+
+    def flush(self, session: Session, args: Command) -> Reply:
+        if not _is_valid_flush(args):
+            raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+        self._store.scripts.flush()
+        for client in self._sessions.clients.values():
+            client.scripts.clear()
+        return OK
+
+    def replicated(self, session: Session, name: str, args: Command) -> Command | None:
+        """Return the internal command that replaces a session command, or None if this node answers it alone."""
+        if self._store.keyspace.level < versions.SHARED_SCRIPTS:
+            return None
+        if name == "SCRIPT|LOAD":
+            return [scripts.LOAD, args[2]]
+        if name == "SCRIPT|EXISTS":
+            found = self._found(session, args[2:])
+            return None if all(found) else [scripts.EXISTS, found, *args[2:]]
+        if name == "SCRIPT|FLUSH" and _is_valid_flush(args):
+            self.flush(session, args)
+            return [scripts.FLUSH]
+        return None
+
+    def _found(self, session: Session, shas: list[bytes]) -> bytes:
+        return bytes(scripts.find_source(self._store, session.scripts, sha.lower()) is not None for sha in shas)
+
+
+def _is_valid_flush(args: Command) -> bool:
+    return [arg.upper() for arg in args[2:]] in ([], [b"ASYNC"], [b"SYNC"])

@@ -1,0 +1,233 @@
+"""EVALSHA finds its script on any connection that used it, and at any member after SCRIPT LOAD."""
+
+import pytest
+
+from kvnode.node import wire
+from kvnode.store import script_sources
+from kvnode.store.script_sources import sha_of
+from tests.unit.node.small_cluster import Cluster, led_by
+
+CREDIT = b"return redis.call('INCR', 'credit')"
+LONG = CREDIT + b" --" + b"x" * 20_000
+NOSCRIPT = "-NOSCRIPT No matching script. Please use EVAL."
+
+both_versions = pytest.mark.parametrize("version", [1, 2])
+both_roles = pytest.mark.parametrize("at", ["A", "B"])
+
+
+def eval_(source):
+    return [b"EVAL", source, b"0"]
+
+
+def evalsha(source):
+    return [b"EVALSHA", sha_of(source), b"0"]
+
+
+def load(source):
+    return [b"SCRIPT", b"LOAD", source]
+
+
+def exists(source):
+    return [b"SCRIPT", b"EXISTS", sha_of(source)]
+
+
+def pipeline(client, *commands):
+    client.send(*commands).host.cluster.run(10)
+    return client.take()
+
+
+def transaction(client, *commands):
+    return pipeline(client, "MULTI", *commands, "EXEC")[-1]
+
+
+def evict_caches(cluster):
+    for member in "ABC":
+        pipeline(cluster.client(member), *[eval_(b"return %d --%b" % (n, b"x" * 200_000)) for n in range(3)])
+
+
+def forwarded_bytes(cluster, client, *commands):
+    cluster.hold("B>A")
+    client.send(*commands)
+    cluster.settle()
+    size = sum(len(wire.encode(forward)) for forward in cluster.messages("B>A", wire.Forward))
+    cluster.heal()
+    cluster.run(10)
+    return size
+
+
+@both_versions
+@both_roles
+@pytest.mark.parametrize("next_leader", ["B", "C"])
+@pytest.mark.parametrize(
+    "first_use",
+    [
+        [eval_(CREDIT)],
+        [load(CREDIT)],
+        ["MULTI", eval_(CREDIT), "EXEC"],
+        ["WATCH w", "SET w 1", "MULTI", eval_(CREDIT), "EXEC"],
+    ],
+    ids=["eval", "load", "multi", "aborted"],
+)
+def test_a_connection_keeps_its_scripts_across_a_leader_change(version, at, next_leader, first_use):
+    cluster = led_by("A", cluster_version_max=version)
+    client = cluster.client(at)
+    pipeline(client, *first_use, "DEL credit")
+    cluster.elect(next_leader)
+    evict_caches(cluster)
+    assert transaction(client, "DECR debit", evalsha(CREDIT)) == [-1, 1]
+    assert pipeline(client, exists(CREDIT), evalsha(CREDIT)) == [[1], 2]
+
+
+def test_a_connection_keeps_the_script_of_a_refused_eval():
+    cluster = led_by("A")
+    cluster.cut_off("B")
+    client = cluster.client("B").send(eval_(CREDIT))
+    cluster.run(5_000)
+    assert client.take()[0].startswith("-CLUSTERDOWN")
+    cluster.heal()
+    cluster.run(200)
+    assert transaction(client, evalsha(CREDIT)) == [1]
+
+
+def test_a_connection_keeps_a_script_that_only_the_leader_had():
+    cluster = led_by("A")
+    cluster.client("A").ask(eval_(CREDIT))
+    client = cluster.client("B")
+    assert client.ask(evalsha(CREDIT)) == 2
+    cluster.elect("C")
+    assert client.ask(evalsha(CREDIT)) == 3
+
+
+@both_roles
+def test_a_transaction_with_an_evicted_script_is_discarded_whole(at, monkeypatch):
+    monkeypatch.setattr(script_sources, "RECENT_BYTES_MAX", 20_300)
+    cluster = led_by("A")
+    client = cluster.client(at)
+    pipeline(client, eval_(CREDIT), eval_(LONG))
+    evict_caches(cluster)
+    assert transaction(client, "DECR debit", evalsha(CREDIT)).startswith("-EXECABORT")
+    assert transaction(client, "DECR debit", evalsha(LONG)) == [-1, 3]
+
+
+def test_a_loaded_script_survives_other_scripts_flushall_checkpoints_and_restarts():
+    cluster = led_by("A")
+    client = cluster.client("B")
+    assert client.ask(load(CREDIT)) == sha_of(CREDIT)
+    client.send(*[load(b"return %d" % n) for n in range(1_001)])
+    for _ in range(2):
+        pipeline(client, "FLUSHALL", "BGSAVE")
+        cluster.run(500)
+    cluster.crash(*"ABC")
+    cluster.start(*"ABC")
+    cluster.elect("C")
+    assert cluster["C"].checkpoints.seq > 1_004
+    for count, member in enumerate("ABC", 1):
+        assert pipeline(cluster.client(member), exists(CREDIT), evalsha(CREDIT)) == [[1], count]
+
+
+def test_script_load_waits_until_a_new_cluster_has_its_version():
+    cluster = Cluster()
+    client = cluster.client("B").send(load(CREDIT))
+    cluster.run(2_000)
+    assert client.take() == [sha_of(CREDIT)]
+    assert ("SCRIPTLOAD", CREDIT) in cluster.log("C")
+
+
+def test_script_load_is_refused_past_the_limit(monkeypatch):
+    monkeypatch.setattr(script_sources, "LOADED_SCRIPTS_MAX", 1)
+    client = led_by("A").client("B")
+    assert pipeline(client, load(CREDIT), load(CREDIT)) == [sha_of(CREDIT)] * 2
+    assert client.ask(load(LONG)).startswith("-ERR too many loaded scripts")
+    assert pipeline(client, evalsha(CREDIT), "SCRIPT FLUSH", load(LONG)) == [1, b"OK", sha_of(LONG)]
+
+
+def test_script_flush_removes_loaded_scripts_at_every_member_and_from_checkpoints():
+    cluster = led_by("A")
+    clients = [cluster.client(member) for member in "ABC"]
+    for client in clients:
+        pipeline(client, load(CREDIT), exists(CREDIT), evalsha(CREDIT), "BGSAVE")
+    cluster.run(500)
+    pipeline(clients[1], "SCRIPT FLUSH", "BGSAVE")
+    for client in clients:
+        assert pipeline(client, exists(CREDIT), evalsha(CREDIT)) == [[0], NOSCRIPT]
+    cluster.run(500)
+    assert cluster["C"].checkpoints.newest.entries == 1  # the key "credit"
+
+
+@both_versions
+@both_roles
+def test_script_commands_keep_their_order_in_a_transaction(version, at):
+    client = led_by("A", cluster_version_max=version).client(at)
+    replies = transaction(client, load(CREDIT), exists(CREDIT), evalsha(CREDIT), "SCRIPT FLUSH", exists(CREDIT))
+    assert replies == [sha_of(CREDIT), [1], 1, b"OK", [0]]
+
+
+def test_an_uncommitted_script_load_is_not_acknowledged_and_is_rolled_back():
+    cluster = led_by("A")
+    cluster.stop_disk("B", "C")
+    clients = [cluster.client("A"), cluster.client("A")]
+    assert [pipeline(client, load(CREDIT)) for client in clients] == [[], []]
+    cluster.cut_off("A")
+    cluster.run(3_000)
+    assert not cluster["A"].applier.keyspace.scripts.sources
+
+
+def test_script_load_is_repeated_when_the_leader_dies():
+    cluster = led_by("A")
+    cluster.hold("B>A")
+    client = cluster.client("B")
+    assert pipeline(client, load(CREDIT)) == []
+    cluster.crash("A")
+    cluster.run(3_000)
+    assert client.take() == [sha_of(CREDIT)]
+
+
+def test_scripts_are_not_logged_below_version_2():
+    cluster = led_by("A", cluster_version_max=1)
+    replies = pipeline(cluster.client("B"), load(CREDIT), "SCRIPT FLUSH", [b"\0SCRIPTLOAD", CREDIT])
+    assert replies == [sha_of(CREDIT), b"OK", "-ERR replicated scripts need cluster version 2"]
+    assert cluster.log("A") == [("LEVEL", 1)]
+
+
+@both_versions
+def test_a_transaction_carries_each_source_once(version):
+    cluster = led_by("A", cluster_version_max=version)
+    client = cluster.client("B")
+    client.ask(eval_(LONG))
+    assert forwarded_bytes(cluster, client, "MULTI", *[evalsha(LONG)] * 7_000, "EXEC") < 500_000
+    assert client.take()[-1] == list(range(2, 7_002))
+
+
+def test_a_pipeline_is_forwarded_in_bounded_parts_below_version_2():
+    cluster = led_by("A", cluster_version_max=1)
+    client = cluster.client("B")
+    assert forwarded_bytes(cluster, client, eval_(LONG), *[evalsha(LONG)] * 200) < 1_200_000
+    assert client.take() == list(range(1, 202))
+
+
+def test_a_leader_gets_each_source_once():
+    cluster = led_by("A")
+    client = cluster.client("B")
+    pipeline(client, eval_(LONG), evalsha(LONG))
+    evict_caches(cluster)
+    assert forwarded_bytes(cluster, client, evalsha(LONG)) < 200
+    assert client.take() == [3]
+
+
+def test_a_leader_that_lacks_a_sent_source_runs_nothing_until_it_has_it():
+    cluster = led_by("A")
+    client = cluster.client("B")
+    client.ask(eval_(CREDIT))
+    evict_caches(cluster)
+    cluster.hold("B>A")
+    pipeline(client, evalsha(CREDIT))
+    cluster.lose("B>A")
+    cluster.heal()
+    assert client.take()[0].startswith("-UNKNOWN")
+    assert transaction(client, "DECR debit", evalsha(CREDIT)) == [-1, 2]
+
+
+def test_a_noscript_error_from_a_script_causes_no_resend():
+    source = b"redis.call('INCR', 'n') return redis.error_reply('%b')" % NOSCRIPT[1:].encode()
+    client = led_by("A").client("B")
+    assert pipeline(client, eval_(source), evalsha(source), "GET n") == [NOSCRIPT, NOSCRIPT, b"2"]
