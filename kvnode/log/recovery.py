@@ -78,7 +78,7 @@ class Recovered:
 
     is_new: there was no identity. is_empty: no record and no ballot, and it never had any: such a node has
     promised nothing to anybody.
-    commit_seq: the highest that a record speaks of, at most last_seq. time_ms: the highest log time.
+    commit_seq: the highest that a record speaks of, at most last_seq. time_ms: that of the newest record.
     base: what stands before the first record. checkpoint: with what is in it the state began.
     last_seqs, checksums, sizes: one element for each record, sizes in bytes with the frame. terms: (first seq, term)
     wherever there may be another. entries, bytes: how many, in the whole log. cut: what was cut off the end.
@@ -193,7 +193,9 @@ class _Opening:
             is_new=is_new,
             is_empty=end.seq == 0 and hard_state.term == 0 and not identity.set_aside,
             commit_seq=max(found.picture.commit_seq, covered_seq),
-            time_ms=max([run.time_ms for run in runs] + [0 if checkpoint is None else checkpoint.time_ms]),
+            time_ms=next(
+                (run.time_ms for run in reversed(runs) if run.time_ms), 0 if checkpoint is None else checkpoint.time_ms
+            ),
             last_seq=end.seq,
             last_term=end.term,
             last_checksum=end.checksum,
