@@ -42,7 +42,28 @@ def summary(statuses: Sequence[NodeStatus]) -> list[str]:
         lines += dict.fromkeys(str(why) for fields in alive if (why := fields.get("why_no_leader")))
     elif why := leader.get("why_no_writes"):
         lines.append(f"Writes are refused: {why}")
-    return lines + amounts(leader or next(iter(alive), {}))
+    return lines + details(alive, leader or next(iter(alive), {}))
+
+
+def details(members: Sequence[Fields], main: Fields) -> list[str]:
+    """Return the last lines of both status commands. `main` is the leader, if there is one."""
+    conflicts = main.get("incompatible_members") if main.get("leader") else None
+    lines = [f"A member is refused: {conflicts}"] if conflicts else []
+    return lines + amounts(main) + _versions(members)
+
+
+def _versions(members: Sequence[Fields]) -> list[str]:
+    known = [fields for fields in members if "cluster_version" in fields]
+    if not known:
+        return []
+    version = max(int(fields["cluster_version"]) for fields in known)
+    releases = []
+    for fields in members:
+        release = f"{fields['node']} {fields.get('kvnode_version', '0.2.0 or older')}"
+        held = int(fields.get("cluster_version_max", 0))
+        is_holding = version <= held < int(fields.get("cluster_version_supported", 0))
+        releases.append(f"{release} (holds version {held})" if is_holding else release)
+    return [f"Cluster version: {version}; kvnode releases: {', '.join(releases)}."]
 
 
 def amounts(fields: Fields) -> list[str]:

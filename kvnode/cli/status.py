@@ -16,7 +16,7 @@ from typing import Any
 
 import click
 
-from kvclient.status import amounts
+from kvclient.status import details
 from kvnode.cli.common import NoAnswer, Refusal, address_of, ask_info, cluster_option, config_option, styled, warn
 from kvnode.config import ConfigError, load_members, parse_members
 
@@ -84,7 +84,9 @@ def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str 
     alive = [member for member in statuses if member["alive"]]
     if not alive:
         return None
-    newest = max(alive, key=lambda member: (member["term"], member["role"] == "leader"))
+    # A refused member has another history, so its term says nothing about this one.
+    accepted = [member for member in alive if member.get("leader") or not member.get("incompatible_members")]
+    newest = max(accepted or alive, key=lambda member: (member["term"], member["role"] == "leader"))
     leader: str = newest["id"] if newest["role"] == "leader" else newest.get("leader", "")
     asked = next((member for member in statuses if member["id"] == leader), None)
     if asked is not None and not (asked["role"] == "leader" if asked["alive"] else leader in found):
@@ -150,8 +152,9 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
         lines.append("Start the nodes with `kvnode start`, or say with --cluster or --node where they are.")
     elif not alive:
         lines.append(f"Start {', '.join(silent)}." if silent else "They take part when they have read their logs.")
+    leading = next((member for member in alive if member["id"] == leader), None)
     largest = max(alive, key=lambda member: int(member["last_seq"]), default={})
-    return "\n".join(lines + amounts(largest))
+    return "\n".join(lines + details(alive, leading or largest))
 
 
 def _ask_all(targets: Sequence[Target], timeout: float) -> list[Status]:

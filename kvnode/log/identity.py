@@ -1,11 +1,11 @@
 """Who a data directory belongs to: the file `identity`, a note that is replaced as a whole.
 
-    ["kvnode identity", 1, cluster id, node id, [member ids, sorted], may vote, set aside]
+    ["kvnode identity", 1, cluster id, node id, [member ids, sorted], may vote, set aside, origin]
 
 It is the last file that is made in a new directory: with it the directory is complete, without it nothing was ever
 recorded there. The right to vote begins as false and is stored once it has been earned. A node that may have lost
 something gives it up: `set aside` says why, until a leader has brought the node up to date. A file of an earlier
-version ends with `may vote`.
+version ends with `may vote` or `set aside`.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from hashlib import blake2b
 import msgpack
 
 from kvnode.log.errors import ForeignLogError
+from kvnode.log.mark import Mark
 from kvnode.log.notes import decode_note, encode_note
 from kvnode.log.record import BadRecord
 
 KIND = "kvnode identity"
 NAME = "identity"
+EMPTY_ORIGIN = "an empty cluster"
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +32,7 @@ class Identity:
     node/voter_admission.py.
 
     `set_aside`: why the right to vote was taken away, one sentence; "" when it was not.
+    `origin`: the state that the history starts from (node/compatibility.py), or "" if none is recorded.
     """
 
     cluster_id: str
@@ -37,6 +40,12 @@ class Identity:
     members: tuple[str, ...]
     may_vote: bool
     set_aside: str = ""
+    origin: str = ""
+
+
+def restored_origin(end: Mark, digest: str) -> str:
+    """Return the origin of a restored member. Members compare this text, so its format must not change."""
+    return f"seq {end.seq} (term {end.term}, checksum {end.checksum:08x}, digest {digest[:16]})"
 
 
 def cluster_id(members: Iterable[str], name: str = "") -> str:
@@ -46,17 +55,17 @@ def cluster_id(members: Iterable[str], name: str = "") -> str:
 
 def encode_identity(identity: Identity) -> bytes:
     fields = [identity.cluster_id, identity.node_id, list(identity.members), identity.may_vote, identity.set_aside]
-    return encode_note(KIND, fields)
+    return encode_note(KIND, [*fields, identity.origin] if identity.origin else fields)
 
 
 def decode_identity(data: bytes) -> Identity:
     """Raises BadRecord."""
     fields = decode_note(data, KIND, (str, str, list, bool))
     cluster, node, members, may_vote = fields[:4]
-    set_aside = fields[4] if len(fields) > 4 else ""
-    if not all(type(text) is str for text in (*members, set_aside)):
+    set_aside, origin = [*fields, "", ""][4:6]
+    if not all(type(text) is str for text in (*members, set_aside, origin)):
         raise BadRecord("a field of the identity is not a text")
-    return Identity(cluster, node, tuple(members), may_vote, set_aside)
+    return Identity(cluster, node, tuple(members), may_vote, set_aside, origin)
 
 
 def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:

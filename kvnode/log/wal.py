@@ -256,7 +256,7 @@ class WriteAheadLog(StoredLog):
             self.hard_state = hard_state
 
     def save_identity(self, identity: Identity) -> None:
-        """Make the right to vote durable; the rest of an identity never changes."""
+        """Make the right to vote and the origin durable. The rest of an identity never changes."""
         identities.refuse_foreign(self.directory, self.identity, identity)
         with self.operations("save the identity"):
             replace_durably(self.files, self.directory / identities.NAME, encode_identity(identity))

@@ -63,6 +63,15 @@ class SaveHardState:
 
 
 @dataclass(frozen=True, slots=True)
+class SaveOrigin:
+    origin: str
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        log.save_identity(replace(log.identity, origin=self.origin))
+        return "on_origin_saved", ()
+
+
+@dataclass(frozen=True, slots=True)
 class GrantRightToVote:
     def perform(self, log: WriteAheadLog) -> Event:
         log.save_identity(replace(log.identity, may_vote=True, set_aside=""))
@@ -302,7 +311,17 @@ def add_append(ops: list[Any], record: Record, *, is_missed: bool) -> None:
 
 
 OfCheckpoints = FindPart | SavePiece
-Op = AppendRecords | CutLog | SaveHardState | GrantRightToVote | HealRecords | SetAsideLog | SealSegment | ForgetFront
+Op = (
+    AppendRecords
+    | CutLog
+    | SaveHardState
+    | SaveOrigin
+    | GrantRightToVote
+    | HealRecords
+    | SetAsideLog
+    | SealSegment
+    | ForgetFront
+)
 
 Read = ReadRecords | ScrubRecords | FetchRecords | FetchFromDamaged | ReadHistory | ReadCheckpoint
 

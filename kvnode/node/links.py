@@ -5,8 +5,10 @@ arrives on the connections that others dialed; on the records channel questions 
 answers come back there.
 
     dialing side    ["kvnode peer", version, cluster id, my id, your id, channel, [id of each member], cluster name,
-                     level]
-    accepting side  ["welcome", version]  or  ["refused", reason] and close
+                     highest allowed cluster version, wall clock, highest supported cluster version, origin]
+    accepting side  ["welcome", version, highest supported cluster version, origin]  or  ["refused", reason] and close
+
+Both sides check the last two fields (compatibility.py). A welcome has them only if the dialing side sent them.
 
 On the records channel "your id" may be empty: `kvnode repair` knows an address alone. So may "my id":
 `kvnode backup` is no member.
@@ -27,10 +29,12 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.config import Config
 from kvnode.net.frames import FrameError, Frames, frame, unpack
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
+from kvnode.node.compatibility import Compatibility, PeerInfo
 from kvnode.node.turn import Turn
 
 HANDSHAKE_TIMEOUT_MS: Final = 5000.0
@@ -56,6 +60,8 @@ class Link:
         self.since_ms = self.heard_ms = now_ms
         self.was_heard = False  # since `heard_ms`, which is brought up to date with every sweep
         self.is_owed = False  # an answer
+        self.info = PeerInfo()
+        self.sent_origin = ""
         self.frames = Frames(wire.HELLO_BYTES_MAX)
 
 
@@ -87,7 +93,9 @@ class Links:
         on_gone: Callable[[Link], None],
         config: Config,
         cluster_id: str,
+        compatibility: Compatibility,
     ) -> None:
+        self.compatibility = compatibility
         self.dialed: dict[tuple[str, str], Link] = {}
         self.accepted: dict[tuple[str, str], Link] = {}
         self.refuses: dict[str, str] = {}
@@ -129,13 +137,35 @@ class Links:
         """Whether the member has refused this node as one of another cluster."""
         return ANOTHER_CLUSTER in self._refusals[peer].values()
 
+    def adopt_origin(self, origin: str) -> None:
+        """Disconnect the members that have another origin, and announce this one to the rest."""
+        self.compatibility.origin = origin
+        for link in [*self.accepted.values(), *self.dialed.values()]:
+            if link.info.origin:
+                self._close_if_incompatible(link)
+        for link in self.dialed.values():
+            self._announce_origin(link)
+
+    def _announce_origin(self, link: Link) -> None:
+        """Safety: on every link the origin comes before anything that this node sends as a leader."""
+        if link.sent_origin != self.compatibility.origin and link.info.supported >= versions.ORIGINS:
+            link.sent_origin = self.compatibility.origin
+            self.send(link, wire.OriginAdopted(link.sent_origin))
+
+    def _close_if_incompatible(self, link: Link) -> None:
+        reason = self.compatibility.check(link.peer, link.info)
+        if reason:
+            for each in [each for each in self._links.values() if each.peer == link.peer]:
+                self.close(each, reason, "debug")
+
     # Links come and go
 
     def on_dialed(self, link_id: int, peer: str, channel: str, address: str) -> None:
         self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
         who = self._cluster_id, self._node_id, peer, channel
         hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._level, int(self._turn.wall_ms)]
-        self._turn.outputs.link_writes.append((link_id, frame(hello)))
+        self._links[link_id].sent_origin = self.compatibility.origin
+        self._turn.outputs.link_writes.append((link_id, frame([*hello, *self.compatibility.fields()])))
 
     def on_accepted(self, link_id: int, address: str) -> None:
         self._links[link_id] = Link(link_id, address, "", "", is_dialed=False, now_ms=self._turn.now_ms)
@@ -212,6 +242,10 @@ class Links:
         if link.is_dialed and link.channel != wire.RECORDS:
             raise FrameError("a message on a connection that is for sending alone")
         message = wire.decode(body)
+        if isinstance(message, wire.OriginAdopted) and link.peer in self._peers:
+            link.info = PeerInfo.parse([link.info.supported, message.origin])
+            self._close_if_incompatible(link)
+            return
         if wire.channel_of(message) != link.channel or isinstance(message, wire.ANSWERS) != link.is_dialed:
             raise FrameError(f"a {type(message).__name__} on the {link.channel} channel, where it does not belong")
         if isinstance(message, wire.QUESTIONS):
@@ -234,7 +268,13 @@ class Links:
                 self.close(link, reason, level)
             return
         link.peer, link.channel = hello[3] or f"tool {link.id}", hello[5]
-        if hello[4] != "":
+        if hello[3] != "" and hello[4] != "":
+            link.info = PeerInfo.parse(hello[10:])
+            conflict = self.compatibility.check(link.peer, link.info)
+            if conflict:
+                self._turn.outputs.link_writes.append((link.id, frame(["refused", conflict])))
+                self.close(link, conflict, "debug")
+                return
             self.levels[link.peer] = hello[8] if len(hello) > 8 and type(hello[8]) is int else 0
             if len(hello) > 9 and type(hello[9]) is int and 0 <= hello[9] < 2**wire.TERM_BITS:
                 self._clocks.on_told(link.peer, hello[9])
@@ -242,7 +282,8 @@ class Links:
         if older is not None:
             self.close(older, "replaced by a newer connection", "debug")
         self.accepted[link.peer, link.channel] = link
-        self._turn.outputs.link_writes.append((link.id, frame(["welcome", wire.VERSION])))
+        fields = self.compatibility.fields() if link.info.supported >= versions.ORIGINS else []
+        self._turn.outputs.link_writes.append((link.id, frame(["welcome", wire.VERSION, *fields])))
         self._open(link)
 
     def _close_other(self, link: Link, hello: list[Any]) -> None:
@@ -289,13 +330,19 @@ class Links:
             if reason not in self._refusals[link.peer].values():  # it is dialed again and again: say it once
                 ours = f": this node has {_in_words(self._members, self._cluster_name)}"
                 self._tell(
-                    "warning", "refused by member", link, f"{reason:.300}", ours if reason == ANOTHER_CLUSTER else ""
+                    "warning", "refused by member", link, f"{reason:.500}", ours if reason == ANOTHER_CLUSTER else ""
                 )
             self._refusals[link.peer][link.channel] = reason
             self._turn.outputs.link_closes.append(link.id)
             del self._links[link.id]
             return
         self._refusals[link.peer].pop(link.channel, None)
+        link.info = PeerInfo.parse(answer[2:])
+        conflict = self.compatibility.check(link.peer, link.info)
+        if conflict:
+            self.close(link, conflict, "debug")
+            return
+        self._announce_origin(link)
         self.dialed[link.peer, link.channel] = link
         self._open(link)
 

@@ -23,6 +23,7 @@ from kvnode.node.checkpoints.transfer import Receiving
 from kvnode.node.clocks import Clocks, LogTime
 from kvnode.node.cluster_version import ClusterVersion
 from kvnode.node.command_stats import CommandStats
+from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
 from kvnode.node.follower_service import FollowerService
@@ -115,7 +116,10 @@ class Node:
         self.sessions = Sessions(config, turn, raft, applier, self.disk, stats)
         self.waits = Waits(self.sessions)
         self.clients = Clients(config, self.sessions)
-        self.peers = Peers(config, cluster_id, turn, raft, self.tail, self.clocks, self._on_message, self._on_link_lost)
+        compatibility = Compatibility(turn, config.id, recovered.identity.origin, lambda: applier.keyspace.level)
+        self.peers = Peers(
+            config, cluster_id, compatibility, turn, raft, self.tail, self.clocks, self._on_message, self._on_link_lost
+        )
         self.admission = VoterAdmission(turn, self.peers, recovered.identity, admission_nonce)
         self.scrubbing = Scrubber(config, turn, self.peers, self.tail, first_fetch)
         self.receiving = Receiving(turn, self.peers.links, raft.peers, first_part)
@@ -170,6 +174,7 @@ class Node:
             "on_appended": self.storage.on_appended,
             "on_cut": self.storage.on_cut,
             "on_ballot_saved": raft.hard_state_saved,
+            "on_origin_saved": lambda: None,
             "on_right_granted": self.admission.on_saved,
             "on_disk_full": self._on_disk_full,
             "on_disk_room": self.disk.on_room,
@@ -372,6 +377,8 @@ class Node:
         if isinstance(message, wire.RECORDS_MESSAGES):
             self.records.on_message(link, message)
         else:
+            if not self.admission.is_done and isinstance(message, (m.Append, m.Heartbeat)):
+                self.admission.adopt_origin(link.info.origin)
             self.on_peer_message(link.peer, message)
 
     def on_peer_message(self, peer: str, message: wire.PeerMessage) -> None:

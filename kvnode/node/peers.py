@@ -14,6 +14,7 @@ from kvnode import versions
 from kvnode.config import Config
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
+from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import ReadRecords
 from kvnode.node.links import Link, Links, Message
 from kvnode.node.tail import Tail
@@ -34,6 +35,7 @@ class Peers:
         self,
         config: Config,
         cluster_id: str,
+        compatibility: Compatibility,
         turn: Turn,
         raft: Raft,
         tail: Tail,
@@ -42,7 +44,9 @@ class Peers:
         on_gone: Callable[[Link], None],
     ) -> None:
         self.raft = raft
-        self.links = Links(turn, clocks, self._link_opened, on_message, self._link_lost, config, cluster_id)
+        self.links = Links(
+            turn, clocks, self._link_opened, on_message, self._link_lost, config, cluster_id, compatibility
+        )
         self._clocks = clocks
         self._turn = turn
         self._tail = tail

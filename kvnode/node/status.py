@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvnode import __version__
+from kvnode import __version__, versions
 from kvnode.config import Config
 from kvnode.node import info
 from kvnode.node.catch_up import CatchUp
@@ -121,6 +121,9 @@ class NodeStatus:
         yield "kvnode_version", __version__
         yield "cluster_version", self._applier.keyspace.level
         yield "cluster_version_max", self.config.cluster_version_max
+        yield "cluster_version_supported", versions.SUPPORTED
+        yield "origin", self._peers.links.compatibility.origin
+        yield "incompatible_members", self._conflicts()
         yield "histories_differ", self._comparing.told()
         yield "strays", raft.strays or ""
         yield "state", self.state()
@@ -213,6 +216,8 @@ class NodeStatus:
         raft = self._raft
         if raft.leader is not None:
             return ""
+        if conflicts := self._conflicts():
+            return conflicts
         away = self._away()
         if len(away) > len(raft.members) - raft.quorum:
             majority = f"a majority is {raft.quorum} of {len(raft.members)}"
@@ -262,6 +267,9 @@ class NodeStatus:
         if disk.uncommitted_ms > raft.options.election_timeout_ms:
             return f"no majority has written anything for {disk.uncommitted_ms / 1000:.1f} s: see whose disk is slow"
         return ""
+
+    def _conflicts(self) -> str:
+        return " ".join(reason for _, reason in sorted(self._peers.links.compatibility.conflicts.items()))
 
     def _away(self) -> list[str]:
         """The members that are out of reach. Those that are silent count while there is no leader: they would have been

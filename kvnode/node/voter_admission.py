@@ -31,7 +31,8 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from kvnode.log.identity import Identity
+from kvnode.log.identity import EMPTY_ORIGIN, Identity
+from kvnode.node.disk_ops import SaveOrigin
 from kvnode.node.peers import Peers
 from kvnode.node.turn import Turn
 from kvnode.node.wire import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
@@ -88,6 +89,15 @@ class VoterAdmission:
         if target.nonce == self._nonce and self._target_seq is None:
             self._target_seq, self._target_term = target.seq, target.term
 
+    def adopt_origin(self, origin: str) -> None:
+        """Take the origin of a new cluster or of the first leader, unless this member already has one.
+
+        Safety: the disk saves it before the leader's records and the right to vote, which are queued after it."""
+        links = self._peers.links
+        if origin and not links.compatibility.origin:
+            self._turn.outputs.disk.append(SaveOrigin(origin))
+            links.adopt_origin(origin)
+
     def _is_empty(self) -> bool:
         """Whether this node never took part in anything. What it holds does not tell where something was lost."""
         return self.raft.index.last_seq == 0 and self.raft.term == 0 and not self._was_set_aside
@@ -101,6 +111,8 @@ class VoterAdmission:
         is_up_to_date = (
             target is not None and self.raft.term >= self._target_term and self.raft.acknowledged_seq >= target
         )
+        if is_new_cluster:
+            self.adopt_origin(EMPTY_ORIGIN)
         if is_new_cluster or is_up_to_date:
             self._is_saving = True
             # The hard state that forbids votes in old terms must be durable before the right is.

@@ -173,6 +173,13 @@ class ClockReading:
 
 
 @dataclass(frozen=True, slots=True)
+class OriginAdopted:
+    """Completes the handshake of a member that had no origin then. It is valid on every channel."""
+
+    origin: str
+
+
+@dataclass(frozen=True, slots=True)
 class FetchCheckpoint:
     """Give me some `bytes_max` bytes of your checkpoint at `seq`, from `offset` on; with `seq` 0 of your newest, with
     1 of your oldest."""
@@ -205,6 +212,7 @@ PeerMessage = (
     | Forward
     | ForwardReplies
     | ForwardScripts
+    | OriginAdopted
     | ComparingMessage
     | Behind
     | CheckpointWanted
@@ -250,6 +258,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     CheckpointPiece,
     ClockReading,
     ForwardScripts,
+    OriginAdopted,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7

@@ -185,7 +185,8 @@ async def _open_set_aside(
     for damage in (*log.origin.findings, *log.holes):
         logger.error("damage in the log", what=str(damage))
     logger.warning("set aside until the log is healed: asking the other members for the missing records")
-    return SetAside(config, identity, tuple(log.holes), random=Random(), now_ms=time.monotonic() * 1000), log
+    now_ms, origin = time.monotonic() * 1000, log.identity.origin
+    return SetAside(config, identity, tuple(log.holes), random=Random(), now_ms=now_ms, origin=origin), log
 
 
 def _log_counters(log: WriteAheadLog) -> Iterable[tuple[str, object]]:

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node import wire
+from kvnode.versions import SUPPORTED
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.wire import Wire
 
@@ -74,7 +75,7 @@ class PlayedMember:
                     self.heard.append((sender, wire.decode(body)))
                 else:
                     sender = unpack(body)[3]
-                    connection.sendall(frame(["welcome", wire.VERSION]))
+                    connection.sendall(frame(["welcome", wire.VERSION, SUPPORTED, ""]))
 
     def hears(self, kind: type[T], since: int = 0, fits: Callable[[T], bool] = lambda message: True) -> T:
         """Wait for the first message of this kind that fits, not counting those that were heard before `since`."""
@@ -90,7 +91,9 @@ class PlayedMember:
     # What it says
 
     def hello(self, receiver: str, channel: str) -> bytes:
-        return frame([wire.MAGIC, wire.VERSION, self._identity, self.id, receiver, channel])
+        return frame(
+            [wire.MAGIC, wire.VERSION, self._identity, self.id, receiver, channel, None, None, 0, None, SUPPORTED, ""]
+        )
 
     def dial(self, receiver: str, channel: str) -> Channel:
         """An open channel to a node; the caller closes it."""

@@ -282,7 +282,7 @@ def test_a_hundred_connections_that_ask_at_once(played: PlayedMember, leader: st
             channel.wire.rest()
         eventually(lambda: descriptors(cluster, node) <= before + 2, "connections that were replaced are closed")
         if channel_name == RECORDS:
-            assert channels[-1].take_array() == ["welcome", 1]
+            assert channels[-1].take_array()[:2] == ["welcome", 1]
             assert split(channels[-1].take().records)[0].first_seq == 1
         else:
             channels[-1].send(m.ReadQuestion(term, 77))

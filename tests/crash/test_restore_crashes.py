@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 
@@ -55,7 +56,8 @@ def refuse_half(disk: MemoryDisk, where: str) -> bool:
         assert (found.last_seq, found.identity.may_vote) == (0, False), where
         return False
     assert (found.last_seq, found.last_checksum, found.findings) == (20, RECORDS[-1].checksum, []), where
-    assert found.identity == NEW, where
+    assert replace(found.identity, origin="") == NEW, where
+    assert found.identity.origin.startswith(f"seq {SOURCE.end.seq} "), where
     assert seen == sorted(("SET", b"key %d" % seq, b"v") for seq in range(1, 21)), where
     return True
 

@@ -107,7 +107,14 @@ class Machine:
             from kvnode.log.healing.damaged import DamagedLog
 
             self.log = DamagedLog.open(self.directory, **self.whose, files=self.disk)
-            self.machine = SetAside(config, self.cluster_id, tuple(self.log.holes), random=random, now_ms=now_ms)
+            self.machine = SetAside(
+                config,
+                self.cluster_id,
+                tuple(self.log.holes),
+                random=random,
+                now_ms=now_ms,
+                origin=self.log.identity.origin,
+            )
         else:
             self.log = recovered.log
             if recovered.is_damaged:

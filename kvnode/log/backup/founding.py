@@ -11,6 +11,7 @@ beginning. Those that begin with an empty directory get the right from a leader.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
@@ -23,7 +24,7 @@ from kvnode.log.discard import DISCARDED, discarded
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
-from kvnode.log.identity import Identity, encode_identity
+from kvnode.log.identity import Identity, encode_identity, restored_origin
 from kvnode.log.mark import Mark, encode_mark
 from kvnode.log.record import encode_header
 from kvnode.log.segment import header_after, segment_name
@@ -36,6 +37,9 @@ class Written(Protocol):
 
     @property
     def end(self) -> Mark: ...
+
+    @property
+    def digest(self) -> str: ...
 
 
 T = TypeVar("T", bound=Written)
@@ -60,6 +64,8 @@ def found_member(files: Files, directory: Path, identity: Identity, write: Calla
         replace_durably(files, directory / hard_states.NAME, encode_hard_state(HardState(state.end.term)))
         header = header_after(state.end, identity)
         replace_durably(files, directory / segment_name(header.first_seq), encode_header(header))
+        identity = replace(identity, origin=restored_origin(state.end, state.digest))
+        replace_durably(files, directory / UNFINISHED, encode_identity(identity))
         files.rename(directory / UNFINISHED, directory / identities.NAME)
         files.fsync_dir(directory)
     except (Exception, KeyboardInterrupt):

@@ -35,6 +35,7 @@ from kvnode.log.mark import Mark
 from kvnode.log.record import Record
 from kvnode.node.checkpoints.transfer import Receiving, piece_of, reading_of
 from kvnode.node.clocks import Clocks
+from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, Event, FetchFromDamaged, GiveUp, HealHole, Outputs
 from kvnode.node.links import Link, Links, Message
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
@@ -77,7 +78,14 @@ class SetAside:
     channels = (RECORDS,)
 
     def __init__(
-        self, config: Config, cluster_id: str, holes: tuple[Hole, ...], *, random: Random, now_ms: float
+        self,
+        config: Config,
+        cluster_id: str,
+        holes: tuple[Hole, ...],
+        *,
+        random: Random,
+        now_ms: float,
+        origin: str = "",
     ) -> None:
         self.present = turn = Turn(now_ms)
         self._holes = holes
@@ -95,7 +103,10 @@ class SetAside:
         self._given_by: set[str] = set()
         self._entries = self._bytes = 0
         clocks = Clocks(turn)
-        self._links = Links(turn, clocks, self._link_opened, self._take_message, self._link_lost, config, cluster_id)
+        compatibility = Compatibility(turn, config.id, origin, lambda: 0)  # The cluster version is not known yet.
+        self._links = Links(
+            turn, clocks, self._link_opened, self._take_message, self._link_lost, config, cluster_id, compatibility
+        )
         self._links.refuses = {CONTROL: REFUSAL, DATA: REFUSAL}
         self.on_dialed, self.on_accepted = self._links.on_dialed, self._links.on_accepted
         self.on_link_bytes, self.on_link_closed = self._links.on_bytes, self._links.on_closed

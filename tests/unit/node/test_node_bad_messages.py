@@ -121,10 +121,11 @@ class Played:
         link_id = self.host.next_id()
         if channel == "answers":
             self.host.post("on_dialed", link_id, "C", "records", "C:1")
-            greeting: list[Any] = ["welcome", wire.VERSION]
+            greeting: list[Any] = ["welcome", wire.VERSION, 2, ""]
         else:
             self.host.post("on_accepted", link_id, "C:1")
             greeting = [wire.MAGIC, wire.VERSION, self.cluster.cluster_id, "C", self.host.id, channel]
+            greeting += [None, None, 2, None, 2, ""]
         self.host.post("on_link_bytes", link_id, frame(greeting))
         for array in arrays:
             body = msgpack.packb(array)

@@ -139,7 +139,7 @@ def test_a_connection_that_replaces_another_carries_on() -> None:
     host = cluster.hosts["A"]
     link = cluster.links["B", "A", "data"]
     host.post("on_accepted", 99, "B again")
-    host.post("on_link_bytes", 99, frame(GOOD))
+    host.post("on_link_bytes", 99, frame([*GOOD, None, None, 2, None, 2, ""]))
     host.turn()
     assert host.outputs.link_closes == [link.ids[host]]
     host.post("on_link_closed", link.ids[host])
@@ -152,7 +152,7 @@ def test_a_connection_that_was_dialed_anew_carries_on_when_the_old_one_ends() ->
     host = cluster.hosts["A"]
     old = cluster.links["A", "B", "data"].ids[host]
     host.post("on_dialed", 98, "B", "data", "B again")
-    host.post("on_link_bytes", 98, frame(["welcome", wire.VERSION]))
+    host.post("on_link_bytes", 98, frame(["welcome", wire.VERSION, 2, ""]))
     host.post("on_link_closed", old)
     host.turn()
     assert cluster["A"].peers.is_up("B")
