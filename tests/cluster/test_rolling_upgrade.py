@@ -1,0 +1,86 @@
+"""The procedures of docs/UPGRADES.md with real released nodes, while clients write to every member."""
+
+import subprocess
+
+import pytest
+
+from tests.cluster.conftest import started
+from tests.cluster.harness import eventually, node_environment, program
+from tests.cluster.load import load
+from tests.releases import release_environment
+
+SCRIPT = "return redis.call('INCR', 'calls')"
+
+
+def start_release(make_cluster, release):
+    cluster = make_cluster()
+    cluster.environments = {member: release_environment(release) for member in cluster.ids}
+    return started(cluster)
+
+
+def replace(cluster, member, writers, release=None, **settings):
+    assert cluster.stop(member) == 0
+    cluster.environments[member] = release_environment(release) if release else {}
+    cluster.start(member, **settings)
+    eventually(lambda: cluster.info(member)["leader"], f"{member} knows the leader")
+    writers.wait_for(10)
+
+
+def status(cluster):
+    command = [*program("kvnode"), "status", "--cluster", cluster.spec, "--timeout", "10"]
+    return subprocess.run(command, env=node_environment(), capture_output=True, text=True, check=True).stdout
+
+
+def check_checkpoints_match(cluster):
+    before = cluster.info("A")["last_seq"]
+    cluster.client("A").bgsave()
+
+    def infos():
+        return [cluster.info(member, "persistence") for member in cluster.ids]
+
+    eventually(lambda: all(info["checkpoint_seq"] > before for info in infos()), "every member has a checkpoint", 60)
+    assert len({info["checkpoint_digest"] for info in infos()}) == 1
+
+
+def check_scripts_work(cluster):
+    for member in cluster.ids:
+        client = cluster.client(member)
+        sha = client.script_load(f"{SCRIPT} -- {member}")
+        assert client.pipeline().set("calls", 0).evalsha(sha, 0).evalsha(sha, 0).execute() == [True, 1, 2]
+
+
+def test_rolling_upgrade_from_0_2_0_under_load(make_cluster):
+    cluster = start_release(make_cluster, "0.2.0")
+    cluster.client("A").set("expiring", "v", ex=3600)
+    with load(cluster, "k", clients=1, pause_ms=100) as writers:
+        for member in cluster.ids:
+            replace(cluster, member, writers)
+            assert cluster.info(member)["cluster_version"] <= 1
+            check_scripts_work(cluster)
+            check_checkpoints_match(cluster)
+        eventually(lambda: all(cluster.info(id)["cluster_version"] == 2 for id in "ABC"), "version 2", 200, 0.5)
+        sha = cluster.client("A").script_load(SCRIPT)
+        assert cluster.client("B").evalsha(sha, 0) == 3
+        told = writers.stop()
+    told.check(cluster.client("C"))
+    cluster.wait_until_equal()
+    assert cluster.client("C").ttl("expiring") > 0
+    assert "Cluster version: 2;" in status(cluster)
+    assert "previous=1 version=2" in cluster.log_text("A")
+
+
+@pytest.mark.parametrize(("release", "version"), [("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)])
+def test_rollback_while_the_version_is_held(make_cluster, release, version):
+    cluster = start_release(make_cluster, release)
+    with load(cluster, "k", clients=1, pause_ms=20) as writers:
+        for member in cluster.ids:
+            replace(cluster, member, writers, cluster_version_max=version)
+        check_scripts_work(cluster)
+        if version:
+            check_checkpoints_match(cluster)
+        assert status(cluster).count(f"(holds version {version})") == 3
+        for member in cluster.ids:
+            replace(cluster, member, writers, release)
+        told = writers.stop()
+    told.check(cluster.client("C"))
+    cluster.wait_until_equal()
