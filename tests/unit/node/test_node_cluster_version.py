@@ -77,6 +77,15 @@ def test_the_version_survives_expiry_flushall_checkpoints_and_restarts():
     assert versions(cluster) == {2}
 
 
+@pytest.mark.parametrize("version", [1, 2])
+def test_the_checkpoint_format_changes_only_at_version_2(version):
+    cluster = led_by("A", cluster_version_max=version)
+    cluster.client("A").send("SET k v", "BGSAVE")
+    cluster.run(500)
+    data = cluster.hosts["A"].disk.file(cluster["A"].checkpoints.newest.path).data
+    assert b"kvnode checkpoint%c" % version in data
+
+
 @pytest.mark.parametrize(("version", "is_refused"), [(1, False), (2, True)])
 def test_an_older_release_is_refused_in_both_directions_at_version_2(version, is_refused):
     cluster = led_by("A", cluster_version_max=version)
