@@ -99,4 +99,5 @@ def setrange(store: Evaluation, args: list[bytes]) -> Reply:
         raise CommandError("ERR offset is out of range")
     if data:
         write(store, key, offset, data)
+        store.watches.changed(key)  # As in Redis, writing the same bytes again aborts watchers.
     return size_of(string_at(store, key))

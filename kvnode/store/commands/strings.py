@@ -58,6 +58,8 @@ def _set_until(store: Evaluation, key: bytes, value: bytes, deadline: int) -> No
         store.set(key, value, deadline)
     elif store.lookup(key) is not None:
         store.do("DEL", key)
+    else:
+        store.watches.changed(key)  # Redis creates the key and then expires it, which aborts watchers.
 
 
 # One value
@@ -148,6 +150,8 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
     elif deadline != before and unit:
         store.allow_new()
         store.do(*(("EXPIREAT", key, deadline) if deadline else ("PERSIST", key)))
+    elif deadline:
+        store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
     return value
 
 
@@ -285,4 +289,6 @@ def incrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
         store.set(key, total)
     elif total != value:
         store.update(key, total)
+    else:
+        store.watches.changed(key)  # As in Redis, adding zero aborts watchers.
     return total

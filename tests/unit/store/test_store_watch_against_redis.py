@@ -1,0 +1,105 @@
+"""Every write command aborts a watching transaction exactly when it does so in Redis, even if it changes nothing."""
+
+import shlex
+import time
+from itertools import product
+
+import pytest
+
+from kvnode.store.commands.spec import Kind
+from kvnode.store.commands.table import COMMANDS
+from tests.evaluating import Leader, running_redis
+
+FUTURE = 4_000_000_000
+STATES = (
+    "DEL k",
+    "SET k 1",
+    "SET k ''",
+    f"SET k 1 EXAT {FUTURE}",
+    "HSET k f 1",
+    f"HSET k f 1; EXPIREAT k {FUTURE}",
+)
+# The key `other` holds "1", which is 49 or 0b00110001. PAYLOAD stands for its DUMP.
+WRITES = f"""
+    SET k 1; SET k 1 NX; SET k 1 XX; SET k 1 GET; SET k 1 KEEPTTL; SET k 1 EXAT {FUTURE}; SET k 1 EX 0
+    SET k 1 PXAT 1; SET k 1 PXAT 1 NX; SET k 1 PXAT 1 XX; SETNX k 1; SETEX k 100 1; PSETEX k 100000 1; GETSET k 1
+    GETEX k; GETEX k PERSIST; GETEX k EXAT {FUTURE}; GETEX k PXAT 1; GETDEL k
+    MSET k 1 other 1; MSETNX k 1; MSETNX k 1 other 1
+    INCR k; DECR k; INCRBY k 0; DECRBY k 0; INCRBYFLOAT k 0; INCRBYFLOAT k inf; INCRBY k {2**63 - 1}
+    APPEND k ''; APPEND k 1; SETRANGE k 0 ''; SETRANGE k 5 ''; SETRANGE k 0 1; SETRANGE k 0 2
+    SETBIT k 0 0; SETBIT k 7 1; SETBIT k 7 0; SETBIT k 100 0
+    BITFIELD k; BITFIELD k GET u8 0; BITFIELD k SET u8 0 49; BITFIELD k SET i8 0 49; BITFIELD k INCRBY u8 0 0
+    BITFIELD k INCRBY u8 0 256; BITFIELD k SET u8 8 0; BITFIELD k SET u8 0 1 SET u8 0 49
+    BITFIELD k OVERFLOW FAIL INCRBY u8 0 300; BITFIELD k OVERFLOW FAIL INCRBY u8 8 300
+    BITFIELD k OVERFLOW SAT INCRBY u1 7 1
+    BITOP AND k k; BITOP OR k other; BITOP XOR k missing; BITOP NOT other k
+    DEL k; UNLINK k; RENAME k k; RENAME k other; RENAME other k; RENAMENX k k; RENAMENX k other; RENAMENX other k
+    COPY k k; COPY other k; COPY other k REPLACE; COPY missing k REPLACE; MOVE k 0
+    RESTORE k 0 PAYLOAD; RESTORE k 0 PAYLOAD REPLACE; RESTORE k 1 PAYLOAD ABSTTL REPLACE; RESTORE k 0 bad REPLACE
+    EXPIRE k 100; EXPIRE k 0; PEXPIRE k -1; PEXPIRE k 100000 NX; PERSIST k
+    EXPIREAT k {FUTURE}; EXPIREAT k {FUTURE} NX; EXPIREAT k {FUTURE} XX; EXPIREAT k {FUTURE} GT; EXPIREAT k {FUTURE} LT
+    PEXPIREAT k {FUTURE}000
+    HSET k f 1; HMSET k f 1; HSETNX k f 1; HDEL k f; HDEL k missing; HINCRBY k f 0; HINCRBYFLOAT k f 0
+    FLUSHALL; FLUSHDB
+"""
+NOT_IN_REDIS_7 = {
+    "UPD k 1": True,
+    "SET k 1 IFEQ 1": True,
+    "SET k 1 IFEQ 2": False,
+    "DELIFEQ k 2": False,
+    "DELEX k IFNE 1": False,
+}
+
+
+def parse(text):
+    return [shlex.split(command) for line in text.strip().splitlines() for command in line.split(";")]
+
+
+def prepare(server, state, command):
+    """Put the server into `state` and return the command with the server's own DUMP payload."""
+    for setup in parse(f"FLUSHALL; SET other 1; {state}"):
+        server.ask(*setup)
+    return [server.ask("DUMP", "other") if argument == "PAYLOAD" else argument for argument in command]
+
+
+def aborts_in_redis(redis, state, command, key):
+    command = prepare(redis, state, command)
+    before = redis.ask("DUMP", key)
+    redis.ask("WATCH", key)
+    redis.ask(*command)
+    redis.ask("MULTI")
+    aborted = redis.ask("EXEC") is None
+    # Redis misses one real change: BITFIELD with OVERFLOW FAIL extends the string. We abort in that case too.
+    return aborted or ("FAIL" in command and redis.ask("DUMP", key) != before)
+
+
+def aborts_in_kvnode(state, command, key):
+    leader = Leader()
+    leader.keyspace.now_ms = int(time.time() * 1000)
+    command = prepare(leader, state, command)
+    leader.evaluation.watches.add(b"watch", [key.encode()], is_first=True)
+    leader.ask(*command)
+    return not leader.evaluation.watches.take(b"watch")
+
+
+def test_every_write_command_is_covered():
+    """Scripts are left out because they write only through these commands."""
+    writes = {command.name for command in COMMANDS if command.kind is Kind.WRITE and command.group != "scripting"}
+    assert writes == {command[0] for command in parse(WRITES + ";".join(NOT_IN_REDIS_7))}
+
+
+def test_writes_abort_watchers_as_in_redis(tmp_path):
+    differences = []
+    with running_redis(tmp_path) as redis:
+        if b"redis_version:7.0." not in redis.ask("INFO", "server"):
+            pytest.skip("the installed redis-server is not version 7.0")
+        for state, command, key in product(STATES, parse(WRITES), ("k", "other")):
+            expected = aborts_in_redis(redis, state, command, key)
+            if aborts_in_kvnode(state, command, key) != expected:
+                differences.append(f"{state}; WATCH {key}; {shlex.join(command)}: Redis aborts: {expected}")
+    assert not differences, "\n".join(differences)
+
+
+@pytest.mark.parametrize(("command", "aborts"), NOT_IN_REDIS_7.items())
+def test_conditional_writes_abort_watchers_only_if_the_condition_holds(command, aborts):
+    assert aborts_in_kvnode("SET k 1", command.split(), "k") == aborts
