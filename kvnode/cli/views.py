@@ -174,6 +174,9 @@ def show_segments(log: Listing, choice: Choice, *, as_json: bool) -> int:
         write(map(json.dumps, rows.values()))
     else:
         write([f"# {describe(log)}", heading(rows[log.segments[first].path]), *map(row, rows.values())])
+        total = {name: sum(values[name] for values in rows.values()) for name in ("records", "entries", "bytes")}
+        contents = f"{count(total['records'], 'record')}, {count(total['entries'], 'entry', 'entries')}"
+        write([f"# {count(len(rows), 'segment')}, {contents}, {count(total['bytes'], 'byte')}"])
         write(f"# {fault_text(fault)}" for fault in faults)
     return sum(not fault.is_torn for fault in faults)
 
