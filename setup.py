@@ -20,7 +20,7 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark notes operations packed record recovery segment stored wal watched window",
     "kvnode/log/healing": "runs",
     "kvnode/net": "frames replies requests shapes",
-    "kvnode/node": "applying batches catch_up clocks command_stats disk_health disk_ops follower_service "
+    "kvnode/node": "applying batches catch_up clocks cluster_time command_stats disk_health disk_ops follower_service "
     "foreign_records forwarded_scripts leader_service links node peers reads storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "fold",
     "kvnode/node/sessions": "clients scheduler session sessions transactions waits",

@@ -12,6 +12,7 @@ HASHES_AND_EXPIRY: Final = 1
 VERSIONED_CHECKPOINTS: Final = 2
 ORIGINS: Final = 2
 SHARED_SCRIPTS: Final = 2
+TIME_CORRECTIONS: Final = 2
 
 SUPPORTED: Final = 2
 """The highest cluster version that this release supports."""

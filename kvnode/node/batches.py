@@ -13,7 +13,7 @@ from math import inf
 from typing import Final
 
 from kvnode.log.record import encode as encode_record
-from kvnode.node.clocks import LogTime
+from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.sessions.session import CommitWaiters, PendingReply, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.turn import Turn
@@ -79,13 +79,13 @@ class Company:
 class Batches:
     """`open`: who waits for the batch that is being made. `has_room`: not too much is logged and not committed."""
 
-    def __init__(self, sessions: Sessions, log_time: LogTime) -> None:
+    def __init__(self, sessions: Sessions, time: ClusterTime) -> None:
         self._sessions = sessions
         self._turn = sessions.turn
         self._raft = sessions.raft
         self._applier = sessions.applier
         self._evaluation = sessions.applier.evaluation
-        self._log_time = log_time
+        self._time = time
         self.open = CommitWaiters()
         self.open_bytes = 0
         self.has_room = True
@@ -131,7 +131,7 @@ class Batches:
         waiters.last_seq = raft.index.last_seq + len(evaluation.effects)
         waiters.term = raft.term
         entries = evaluation.mark_logged(waiters.last_seq)
-        time_ms = self._log_time.advance()
+        time_ms = self._time.timestamp()
         record = encode_record(raft.index.last_checksum, first_seq, raft.term, time_ms, raft.commit_seq, entries)
         self.open_bytes = 0
         self._logged.append(waiters)

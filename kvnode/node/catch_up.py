@@ -16,6 +16,14 @@ class CatchUp:
         self._to = 0
         self._entries_before = self._bytes_before = 0
         self._started_ms = 0.0
+        self._lag_term = self._lag_seq = 0
+
+    def note_lag(self, term: int, commit_seq: int) -> None:
+        """Record that the leader of `term` has committed entries up to `commit_seq` that this node lacked."""
+        self._lag_term, self._lag_seq = term, commit_seq
+
+    def is_lagging(self, term: int, applied_seq: int) -> bool:
+        return term == self._lag_term and applied_seq < self._lag_seq
 
     def expect(self, to_seq: int) -> None:
         """The leader says that entries up to `to_seq` are ones that were missed."""

@@ -94,6 +94,7 @@ class Standing:
     slaves         of a master: members that it reaches, up to which seq each has the log, for how many ms it was silent
     master         of a slave: the leader, where one is known
     is_linked      of a slave: commands can be passed on to that leader, and both have the same history
+    is_syncing     of a slave: it is catching up with the leader, so reads would have to wait
     is_leaving     the process is about to end
     seq            up to which the log is applied here
     """
@@ -102,6 +103,7 @@ class Standing:
     slaves: tuple[tuple[Member, int, float], ...] = ()
     master: Member | None = None
     is_linked: bool = False
+    is_syncing: bool = False
     is_leaving: bool = False
     seq: int = 0
 
@@ -117,7 +119,7 @@ def replication(here: Standing) -> Fields:
         yield "master_link_status", "up" if here.is_linked else "down"
         # Who has not heard from its leader for an election timeout has none.
         yield "master_last_io_seconds_ago", 0 if here.is_linked else -1
-        yield "master_sync_in_progress", 0
+        yield "master_sync_in_progress", int(here.is_syncing)
         yield "slave_repl_offset", here.seq
         yield "slave_read_only", 0
     yield "connected_slaves", len(here.slaves)
@@ -125,7 +127,7 @@ def replication(here: Standing) -> Fields:
         address = f"ip={slave.host},port={slave.client_port}"
         yield f"slave{number}", f"{address},state=online,offset={seq},lag={int(silence_ms / 1000)}"
     yield "master_repl_offset", here.seq
-    yield "serving", int((here.is_master or here.is_linked) and not here.is_leaving)
+    yield "serving", int((here.is_master or here.is_linked) and not here.is_syncing and not here.is_leaving)
 
 
 def role(here: Standing) -> Reply:

@@ -15,6 +15,7 @@ from kvnode.invariant import InvariantError, invariant
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode, encode_in_slices
 from kvnode.node.batches import Batches
+from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.command_stats import Calls
 from kvnode.node.reads import Reads
 from kvnode.node.sessions.node_commands import NodeCommands
@@ -56,6 +57,7 @@ class LeaderService:
         self,
         sessions: Sessions,
         batches: Batches,
+        time: ClusterTime,
         slow_log: SlowLog,
         reads: Reads,
         waits: Waits,
@@ -65,6 +67,7 @@ class LeaderService:
         self.raft = sessions.raft
         self.evaluation = sessions.applier.evaluation
         self._batches = batches
+        self._time = time
         self._sessions = sessions
         self._turn = sessions.turn
         self._stats = sessions.stats
@@ -94,13 +97,16 @@ class LeaderService:
         return self.raft.has_room and self._sessions.disk.refusal is None and self._can_evaluate()
 
     def _can_evaluate(self) -> bool:
-        """**S** A new leader evaluates nothing until the no-op of its term is committed and applied."""
+        """**S** A new leader evaluates nothing until the no-op of its term is committed and applied.
+
+        Safety: it also waits for a quorum's clock readings, because any command may set or check an expiry time."""
         leader = self.raft.leading
         return (
             leader is not None
             and leader.has_committed
             and self._sessions.applier.applied_seq >= leader.noop_seq
             and not leader.is_handing_over
+            and self._time.is_confirmed
             and self.halfway is None
             and not self.evaluation.is_going_back
         )
@@ -341,7 +347,7 @@ class LeaderService:
             self.evaluation.expire(past)
             self._has_freed |= is_full
             left -= len(past)
-        if left <= 0:
+        if left <= 0 or not keyspace.deadlines.is_indexed(keyspace.now_ms):
             self._turn.outputs.wants_turn = True
 
     # Writes on very many keys, and long transactions

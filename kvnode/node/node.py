@@ -20,7 +20,8 @@ from kvnode.node.batches import Batches
 from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.transfer import Receiving
-from kvnode.node.clocks import Clocks, LogTime
+from kvnode.node.clocks import Clocks
+from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.cluster_version import ClusterVersion
 from kvnode.node.command_stats import CommandStats
 from kvnode.node.compatibility import Compatibility
@@ -108,18 +109,20 @@ class Node:
         self.tail = Tail(index.last_seq)
         self.catch_up = CatchUp(turn)
         self.disk = DiskHealth(turn, raft)
-        self.clocks = Clocks(turn)
-        self.log_time = LogTime(turn, self.clocks, recovered.time_ms)
-        self.storage = Storage(turn, raft, self.tail, applier, self.catch_up, self.log_time, self.disk)
         stats = CommandStats(clock)
         self.slow_log = SlowLog(turn, stats)
         self.sessions = Sessions(config, turn, raft, applier, self.disk, stats)
         self.waits = Waits(self.sessions)
         self.clients = Clients(config, self.sessions)
+        clocks = Clocks(turn)
         compatibility = Compatibility(turn, config.id, recovered.identity.origin, lambda: applier.keyspace.level)
         self.peers = Peers(
-            config, cluster_id, compatibility, turn, raft, self.tail, self.clocks, self._on_message, self._on_link_lost
+            config, cluster_id, compatibility, turn, raft, self.tail, clocks, self._on_message, self._on_link_lost
         )
+        self.time = ClusterTime(
+            turn, self.peers, clocks, applier.keyspace, recovered.time_ms, first_request, self.sessions.retry_waiting
+        )
+        self.storage = Storage(turn, raft, self.tail, applier, self.catch_up, self.time, self.disk)
         self.admission = VoterAdmission(turn, self.peers, recovered.identity, admission_nonce)
         self.scrubbing = Scrubber(config, turn, self.peers, self.tail, first_fetch)
         self.receiving = Receiving(turn, self.peers.links, raft.peers, first_part)
@@ -136,23 +139,24 @@ class Node:
             self.comparing,
             self.checkpoints,
             self.catch_up,
-            self.log_time,
+            self.receiving,
+            self.time,
             log_counters,
         )
         self.late_applier = LateApplier(turn, raft, applier)
-        self.batches = Batches(self.sessions, self.log_time)
-        self.reads = Reads(self.sessions, self.late_applier, self.slow_log)
+        self.batches = Batches(self.sessions, self.time)
+        self.reads = Reads(self.sessions, self.late_applier, self.slow_log, self.time)
         commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status)
         around = self.reads, self.waits, commands, Transactions(self.sessions, commands, first_request)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
-        self.leading = LeaderService(self.sessions, self.batches, self.slow_log, *around)
+        self.leading = LeaderService(self.sessions, self.batches, self.time, self.slow_log, *around)
         self.following = FollowerService(self.sessions, self.peers, self.leading.free, first_request, *around)
         self.scheduler = Scheduler(self.sessions, self.leading, self.following, self.peers)
         self.leaving = Leaving(self.sessions, self.receiving, self.scheduler, self._follow_to_the_end)
 
         waiting = self.batches.expire, self.leading.expire, self.following.expire, self.reads.expire
         healing = self.scrubbing.sweep, self.comparing.sweep, self.receiving.tick, self.checkpoints.sweep
-        self._sweeps = self.status.sweep, *waiting, self.peers.sweep, self.clients.sweep, *healing
+        self._sweeps = self.time.sweep, self.status.sweep, *waiting, self.peers.sweep, self.clients.sweep, *healing
         self._late_events: list[Event] = []  # of clients, in order: the turn before had enough
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
@@ -205,7 +209,9 @@ class Node:
             wire.Behind: self.leaving.on_behind,
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
-            wire.ClockReading: lambda peer, message: self.clocks.on_told(peer, message.wall_ms),
+            wire.ClockReading: self.time.on_reading,
+            wire.ClockRequest: self.time.on_request,
+            wire.ClockReply: self.time.on_reply,
         }
 
     def __repr__(self) -> str:
@@ -217,10 +223,10 @@ class Node:
         """Take the events in order; the outputs are to be carried out in full. An exception ends the node."""
         turn = self.present
         turn.begin(now_ms, wall_ms)
-        self.applier.keyspace.now_ms = int(self.log_time.now_ms)
         self.applier.budget = applying.ENTRIES_PER_TURN
         input_left = INPUT_BYTES_PER_TURN
         if not self.leaving.is_over:
+            self.time.begin_turn()
             self.sessions.begin_turn()
         if self._late_events:
             events, self._late_events = chain(self._late_events, events), []
@@ -262,7 +268,7 @@ class Node:
             self._follow_change()
             self._take_raft_output()
             self._apply()
-            self.leading.expire_keys()  # before a read of all keys begins, which would show them
+            self.leading.expire_keys()
             self.scheduler.run()
             if self.raft.leading:
                 self.leading.run_wide()
@@ -291,6 +297,7 @@ class Node:
         self.peers.on_change()
         self.disk.on_change()
         self.comparing.void()
+        self.time.on_leader_change()
         if self.raft.leading:
             self._led_term = self.applier.led_term = self.raft.term
             self.batches.propose_alone(self.cluster_version.first_entry())
@@ -344,6 +351,7 @@ class Node:
         self.reads.on_applied(self.applier.applied_seq)
         leader = self.raft.leading
         if leader is not None and applied_before < leader.noop_seq <= self.applier.applied_seq:
+            self.time.correct()  # The entries just applied may have raised the version, so that time may decrease.
             self.sessions.retry_waiting()
 
     # Time
@@ -388,8 +396,9 @@ class Node:
         if handler is not None:
             handler(peer, message)
             return
-        if isinstance(message, m.Append) and message.catch_up_to:
+        if isinstance(message, m.Append) and (message.catch_up_to or message.commit_seq > message.last_seq):
             self.catch_up.expect(message.catch_up_to)
+            self.catch_up.note_lag(message.term, message.commit_seq)
         self.raft.step(peer, message, self.present.now_ms)  # type: ignore[arg-type]
         if self.raft.output.disk:
             self._take_raft_output()

@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from kvnode import versions
 from kvnode.config import Config
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
@@ -47,7 +46,6 @@ class Peers:
         self.links = Links(
             turn, clocks, self._link_opened, on_message, self._link_lost, config, cluster_id, compatibility
         )
-        self._clocks = clocks
         self._turn = turn
         self._tail = tail
         self._on_gone = on_gone
@@ -78,10 +76,6 @@ class Peers:
 
     def sweep(self) -> None:
         self.links.expire()
-        if self._clocks.is_to_be_told():
-            for peer in self.raft.peers:
-                if self.links.levels.get(peer, 0) >= versions.CLOCK_READINGS:
-                    self.send(peer, wire.ClockReading(int(self._turn.wall_ms)))
 
     def drop(self, peer: str, reason: str) -> None:
         """What came from the member cannot be trusted: close what it dialed. It will dial again."""

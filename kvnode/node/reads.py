@@ -10,10 +10,11 @@ from collections import deque
 from collections.abc import Generator
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any
+from typing import Any, Final
 
 from kvnode.net.replies import encode_in_slices
 from kvnode.node.applying import LateApplier
+from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.sessions.session import (
     COPY_COST_SHIFT,
     REPLY_BYTES_MAX,
@@ -26,10 +27,13 @@ from kvnode.node.sessions.session import (
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError
-from kvnode.store.commands.scans import read_wide
+from kvnode.store.commands.scans import LISTS_KEYS, read_wide
 from kvnode.store.commands.spec import CommandSpec, Reading
 from kvnode.store.commands.table import GET, resolve
 from kvnode.store.committed import Committed
+
+BLOCKED: Final = "blocked"
+"""What a long read yields when it cannot continue in this turn."""
 
 
 class Ticket:
@@ -43,7 +47,7 @@ class Ticket:
 class Reads:
     """Also what reads of the whole key space see."""
 
-    def __init__(self, sessions: Sessions, late_applier: LateApplier, slow_log: SlowLog) -> None:
+    def __init__(self, sessions: Sessions, late_applier: LateApplier, slow_log: SlowLog, time: ClusterTime) -> None:
         applier = late_applier.applier
         self.committed = Committed(applier.keyspace, applier.evaluation.layers)
         self._local = Committed(applier.keyspace, applier.evaluation.layers, hides_past=True)
@@ -53,6 +57,7 @@ class Reads:
         self._late_applier = late_applier
         self._applier = late_applier.applier
         self._slow_log = slow_log
+        self._time = time
         self._tickets: list[Ticket] = []  # as they were asked for
         self._applying: list[tuple[int, int, PendingReply]] = []  # a heap by seq
         self._order = count()
@@ -106,6 +111,8 @@ class Reads:
         keyspace = self._applier.keyspace
         if spec.whole or session.reads_locally:
             return False
+        if not self._time.is_confirmed:
+            return any(map(self.committed.deadline, spec.keys_of(command)))
         if self._sessions.raft.leading:
             return self.committed.has_overdue(spec.keys_of(command))
         return keyspace.deadlines.count > 0 and any(map(keyspace.expects, spec.keys_of(command)))
@@ -137,26 +144,40 @@ class Reads:
     def start_long(self, pending: PendingReply, reading: Reading, *, sees_keys: bool = True) -> None:
         """What sees no keys does not wait for their index."""
         command = pending.commands[len(pending.replies)]
-        answering = self._answer_in_slices(pending.session, reading, sees_keys, finds=resolve(command).name == "MGET")
+        answering = self._answer_in_slices(pending, reading, sees_keys, resolve(command).name)
         pending.reading = self._slow_log.timed(pending.session, command, answering)
         self._long.append(pending)
         self._turn.outputs.wants_turn = True
 
     def _answer_in_slices(
-        self, session: Session, reading: Reading, sees_keys: bool, finds: bool
+        self, pending: PendingReply, reading: Reading, sees_keys: bool, name: str
     ) -> Generator[Any, None, bytes]:
-        """Let a long read go on to its end and encode its reply, all of it in slices; returns the bytes. `finds`: the
-        reply tells which keys were there."""
+        """Let a long read go on to its end and encode its reply, all of it in slices; returns the bytes."""
+        session = pending.session
+        if name in LISTS_KEYS and not session.reads_locally:
+            yield from self._wait_for_expiry(pending)
         if sees_keys:
             yield from self.committed.wait()
         seq = self._applier.applied_seq  # with nothing left to merge, the snapshot is taken at once
         reply = yield from reading
-        if finds and isinstance(reply, list):
+        if name == "MGET" and isinstance(reply, list):
             self._stats.looked_up(reply)
         if session.is_silent or session.skips_reply:
             return session.encode(reply, seq)
         data = yield from encode_in_slices(reply, session.protocol)
         return b"*2\r\n:%d\r\n%b" % (seq, data) if session.tells_seq else data
+
+    def _wait_for_expiry(self, pending: PendingReply) -> Generator[Any, None, None]:
+        """Wait until the keys that had expired when the request arrived are deleted. Later ones could starve it."""
+        keyspace, turn = self._applier.keyspace, self._turn
+        arrived_ms = min(turn.now_ms, pending.deadline_ms - self._sessions.config.request_timeout_ms)
+        while keyspace.deadlines.count and self._sessions.raft.leading is not None and not self._time.is_confirmed:
+            yield BLOCKED
+        while True:
+            time_ms = keyspace.now_ms - int(turn.now_ms - arrived_ms)  # Cluster time may be corrected meanwhile.
+            if not self.committed.may_have_expired(time_ms):
+                return
+            yield BLOCKED if keyspace.deadlines.is_indexed(time_ms) else True
 
     def _evaluate(self, pending: PendingReply) -> None:
         """Evaluate the commands that have no reply yet, up to one that takes long."""
@@ -223,7 +244,8 @@ class Reads:
                     pending.reading = None
                 continue
             try:
-                if next(pending.reading) and not self.committed.is_clear:
+                pause = next(pending.reading)
+                if pause == BLOCKED or (pause and not self.committed.is_clear):
                     waiting.append(pending)
                     continue
                 self._long.append(pending)

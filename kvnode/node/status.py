@@ -13,7 +13,8 @@ from kvnode.config import Config
 from kvnode.node import info
 from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
-from kvnode.node.clocks import LogTime
+from kvnode.node.checkpoints.transfer import Receiving
+from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.disk_health import reason_of
 from kvnode.node.info import Fields, Standing
 from kvnode.node.peers import Peers
@@ -35,6 +36,9 @@ LEADERLESS_MS: Final = 5000.0
 """Without a leader for so long, it is worth a line."""
 AHEAD_MS: Final = 86_400_000.0
 """Clocks that differ by less are no news."""
+SKEW_MS: Final = 1000.0
+SKEW_DURATION_MS: Final = 5000.0
+"""A wall clock that differs from cluster time by SKEW_MS for this long is logged once."""
 
 
 @dataclass
@@ -48,15 +52,16 @@ class NodeStatus:
     _comparing: Comparing
     checkpoints: Checkpoints
     _catch_up: CatchUp
-    _log_time: LogTime
+    _receiving: Receiving
+    _time: ClusterTime
     _log_counters: Callable[[], Fields]
 
     def __post_init__(self) -> None:
         sessions = self._sessions
         self.turn, self._raft, self._applier = sessions.turn, sessions.raft, sessions.applier
         self._disk, self._stats = sessions.disk, sessions.stats
-        self._started_ms = self._leader_ms = self.turn.now_ms
-        self._has_told_leaderless = self._has_told_ahead = False
+        self._started_ms = self._leader_ms = self._clock_agreed_ms = self.turn.now_ms
+        self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
 
     # INFO
 
@@ -124,6 +129,8 @@ class NodeStatus:
         yield "cluster_version_supported", versions.SUPPORTED
         yield "origin", self._peers.links.compatibility.origin
         yield "incompatible_members", self._conflicts()
+        yield "cluster_time_ms", self._time.now_ms
+        yield "clock_skew_ms", self._skew_ms()
         yield "histories_differ", self._comparing.told()
         yield "strays", raft.strays or ""
         yield "state", self.state()
@@ -176,12 +183,21 @@ class NodeStatus:
         if leader is None:
             master = members.get(raft.leader or "")
             is_linked = master is not None and self._peers.can_forward_to(master.id) and raft.strays is None
-            return Standing(master=master, is_linked=is_linked, is_leaving=raft.is_leaving, seq=seq)
-        if not leader.has_committed or seq < leader.noop_seq or leader.is_handing_over:
+            is_syncing = is_linked and self._is_catching_up()
+            return Standing(
+                master=master, is_linked=is_linked, is_syncing=is_syncing, is_leaving=raft.is_leaving, seq=seq
+            )
+        if not leader.has_committed or seq < leader.noop_seq or leader.is_handing_over or not self._time.is_confirmed:
             return Standing(is_leaving=raft.is_leaving, seq=seq)
         reached = [progress for peer, progress in leader.progress.items() if peer in raft.links]
         slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in reached)
         return Standing(is_master=True, slaves=slaves, is_leaving=raft.is_leaving, seq=seq)
+
+    def _is_catching_up(self) -> bool:
+        """A follower also counts as catching up until it has matched its log with the leader's."""
+        raft = self._raft
+        is_lagging = self._catch_up.is_lagging(raft.term, self._applier.applied_seq)
+        return is_lagging or self._receiving.is_active or not raft.acknowledged_seq
 
     # What is wrong
 
@@ -193,10 +209,18 @@ class NodeStatus:
         elif not self._has_told_leaderless and turn.now_ms - self._leader_ms > LEADERLESS_MS:
             self._has_told_leaderless = True
             turn.log_event("warning", "waiting: there is no leader", {"reason": self.why_no_leader()})
-        ahead_ms = self._log_time.now_ms - turn.wall_ms
-        if not self._has_told_ahead and ahead_ms > AHEAD_MS:
+        skew_ms = self._skew_ms()
+        if abs(skew_ms) < SKEW_MS:
+            self._clock_agreed_ms, self._has_logged_skew = turn.now_ms, False
+        elif not self._has_logged_skew and turn.now_ms - self._clock_agreed_ms > SKEW_DURATION_MS:
+            self._has_logged_skew = True
+            turn.log_event("warning", "wall clock differs from cluster time", {"skew_ms": skew_ms})
+        if not self._has_told_ahead and -skew_ms > AHEAD_MS and not self._time.may_decrease:
             self._has_told_ahead = True
-            turn.log_event("warning", AHEAD, {"days": round(ahead_ms / 86_400_000)})
+            turn.log_event("warning", AHEAD, {"days": round(-skew_ms / 86_400_000)})
+
+    def _skew_ms(self) -> int:
+        return int(self.turn.wall_ms) - self._time.now_ms
 
     def state(self) -> str:
         """What is wrong with this node, in two words each; "" where nothing is."""
@@ -256,6 +280,8 @@ class NodeStatus:
             return f"{raft.id} hands over leadership"
         if not leader.has_committed:
             return f"{raft.id} leads, and a majority has not written its first entry yet"
+        if not self._time.is_confirmed:
+            return f"the leader {raft.id} is waiting for clock readings from a quorum"
         oldest_ms = now_ms - raft.options.election_timeout_max_ms
         lacking = [
             each.peer

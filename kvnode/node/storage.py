@@ -7,7 +7,7 @@ from kvnode.log.record import Record
 from kvnode.node import disk_ops
 from kvnode.node.applying import Applier, is_checkpoint
 from kvnode.node.catch_up import CatchUp
-from kvnode.node.clocks import LogTime
+from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
@@ -23,7 +23,7 @@ class Storage:
         tail: Tail,
         applier: Applier,
         catch_up: CatchUp,
-        log_time: LogTime,
+        time: ClusterTime,
         disk: DiskHealth,
     ) -> None:
         self._turn = turn
@@ -31,7 +31,7 @@ class Storage:
         self._tail = tail
         self._applier = applier
         self._catch_up = catch_up
-        self._log_time = log_time
+        self._time = time
         self._disk = disk
 
     def write(self, ops_of_raft: list[SaveHardState | Cut | RecordHead]) -> None:
@@ -41,7 +41,7 @@ class Storage:
                 self._tail.append(op)
                 self._applier.append(op)
                 is_missed = not self._raft.leading and self._catch_up.received(op)
-                self._log_time.advance(op.time_ms)
+                self._time.on_record(op.time_ms)
                 disk_ops.add_append(disk, op, is_missed=is_missed)
                 if is_checkpoint(op):
                     disk.append(disk_ops.SealSegment())

@@ -167,9 +167,26 @@ class CheckpointMade:
 
 @dataclass(frozen=True, slots=True)
 class ClockReading:
-    """My wall clock says this now, which is not what I have told you."""
+    """The sender's wall clock, sent periodically. It is only needed below cluster version 2."""
 
     wall_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ClockRequest:
+    """Asks for a ClockReply. It is sent only to members that support cluster version 2."""
+
+    round: int
+
+
+@dataclass(frozen=True, slots=True)
+class ClockReply:
+    """The sender's wall clock and its cluster time (0 if unknown). `leads`: it is a leader whose time is confirmed."""
+
+    round: int
+    wall_ms: int
+    cluster_ms: int
+    leads: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,6 +235,8 @@ PeerMessage = (
     | CheckpointWanted
     | CheckpointMade
     | ClockReading
+    | ClockRequest
+    | ClockReply
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -259,6 +278,8 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     ClockReading,
     ForwardScripts,
     OriginAdopted,
+    ClockRequest,
+    ClockReply,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -268,7 +289,7 @@ _FIELDS: Final = {kind: [field.name for field in fields(kind)] for kind in _TYPE
 TERM_BITS: Final = 53
 """Neither terms nor log times, in ms, grow so large in any life of a cluster. Were one believed that is close to the
 largest number, there would be no next one, and nobody could be elected, or write, ever again."""
-_BITS: Final = dict.fromkeys(("term", "last_term", "term_there", "wall_ms"), TERM_BITS) | dict.fromkeys(
+_BITS: Final = dict.fromkeys(("term", "last_term", "term_there", "wall_ms", "cluster_ms"), TERM_BITS) | dict.fromkeys(
     ("checksum", "last_checksum", "after_checksum"), 32
 )
 """Of fields that are numbers; others have 63."""

@@ -99,6 +99,12 @@ class Committed:
             sum([layer.count() for layer in layers]) <= CHANGES_MAX and all(layer.aside is None for layer in layers)
         )
 
+    def may_have_expired(self, time_ms: int) -> bool:
+        """Return False if the delete of every key that expired by `time_ms` is certainly committed."""
+        if self.keyspace.deadlines.may_have_past(time_ms) or not self.is_clear:
+            return True
+        return any(0 < deadline_ms <= time_ms for layer in self._layers for deadline_ms in layer.deadlines.values())
+
     def came_and_gone(self) -> tuple[set[bytes], list[bytes]]:
         """The keys that there are in the key space, and not here; those that there are here alone. Where it is not
         clear, in the key space that a FLUSHALL has put aside."""

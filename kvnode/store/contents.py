@@ -8,7 +8,7 @@ of its own (scan_order.py), which is there when somebody scans, and goes by `_to
     values        key -> value, the truth; others only read it
     deadlines     of those keys that have one
     undo          where it is noted what each key was before it changes, by who may have to go back (evaluation.py)
-    now_ms        the log time of this turn: a key whose deadline is past is not there any more for those who look
+    now_ms        the cluster time of this turn
     random        for RANDOMKEY; the same draws each time, as a simulation wants it
     index         SortedList of the keys as of the last merge
     _touched      the keys that came or went since then, in order; one that did so again is there again
@@ -85,9 +85,9 @@ class Contents:
     # Looking
 
     def lookup(self, key: bytes) -> Any:
-        """The value of `key`, of whatever type; None where there is none, or its time is up."""
-        if self.deadlines.count and 0 < self.deadlines.get(key) <= self.now_ms:
-            return None
+        """The value of `key`, of whatever type; None where there is none.
+
+        Safety: an expired key stays visible until it is deleted. A hidden key would return when time goes back."""
         return self.values.get(key)
 
     def get(self, key: bytes) -> bytes | None:

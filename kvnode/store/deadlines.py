@@ -1,8 +1,8 @@
 """When keys go: by key, and for those that go soon also by time.
 
-Times are log times in milliseconds. Nothing here looks at a clock: a key goes when the leader says so. So the leader
-alone asks which keys are past, and it alone notes those of the next minute by their time. Every half a minute it goes
-through all others, a dict at a time, for those that have come so near.
+Times are log times in milliseconds. Nothing here looks at a clock: a key goes when the leader says so. Only a node
+that asks which keys are past (the leader, or a follower that lists keys) indexes those of the next minute by their
+time. Every half a minute it goes through all others, a dict at a time, for those that have come so near.
 
     always:   when nothing is `_unseen`, a key is in `_soon` if it goes before `_near_ms`, and only then
 """
@@ -28,6 +28,7 @@ class Deadlines:
         self._soon: dict[int, set[bytes]] = {}
         self._order: list[int] = []  # a heap: the times of these
         self._near_ms = 0
+        self._indexed_ms = 0  # `_near_ms` as of the last complete pass
         self._unseen: list[dict[Any, Any]] = []
 
     def get(self, key: bytes) -> int:
@@ -73,6 +74,14 @@ class Deadlines:
             del self._soon[heappop(self._order)]
         return []
 
+    def is_indexed(self, now_ms: int) -> bool:
+        """Return whether `past` finds every key that has expired by `now_ms`. If not, each call of it indexes more."""
+        return not self.count or now_ms < self._indexed_ms
+
+    def may_have_past(self, now_ms: int) -> bool:
+        """Return False if it is certain that no key has expired by `now_ms`."""
+        return self.count > 0 and (bool(self.past(now_ms, 1)) or not self.is_indexed(now_ms))
+
     def _look_ahead(self, now_ms: int) -> None:
         if not self._unseen:
             self._unseen = self._of.dicts()
@@ -84,6 +93,8 @@ class Deadlines:
             for key, deadline_ms in dict_.items():
                 if deadline_ms < self._near_ms:
                     self._note(key, deadline_ms)
+        if not self._unseen:
+            self._indexed_ms = self._near_ms
 
     def pop(self) -> Any:
         """Where nobody needs it any more it is freed bit by bit. Raises IndexError when nothing is left."""

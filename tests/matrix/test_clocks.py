@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from kvnode.node.clocks import TELL_MS
+from kvnode.node.cluster_time import ROUND_INTERVAL_MS
 from tests.cluster.conftest import started
 from tests.cluster.harness import START_S, eventually
 from tests.faults import damage
@@ -33,6 +33,7 @@ from tests.matrix.rounds import (
     under_traffic,
     wait_for_leader_among,
 )
+from tests.releases import release_environment
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS
@@ -63,12 +64,12 @@ class Times:
         eventually(is_written, "a write is taken")
         self._made[key] = (time.time() * 1000, time.monotonic() * 1000)
 
-    def read(self) -> dict[str, tuple[float, float, int]]:
-        """(wall clock, monotonic clock, log time) of each write, by name; of all records, log time never goes back."""
+    def read(self, *, may_decrease: bool = False) -> dict[str, tuple[float, float, int]]:
+        """(wall clock, monotonic clock, log time) of each write, by name."""
         cluster = self._traffic.cluster
         records = [place.record for place in damage.places(cluster.data(cluster.ids[0]))]
         times = [record.time_ms for record in records]
-        assert times == sorted(times), "log time goes back"
+        assert may_decrease or times == sorted(times), "log time goes back"
         log_ms = {entry[1]: record.time_ms for record in records for entry in record.entries if entry[0] == "SET"}
         prefix = f"{self._traffic.row}.time."
         return {key.decode().removeprefix(prefix): (*made, log_ms[key]) for key, made in self._made.items()}
@@ -109,7 +110,7 @@ def test_c01_keys_go_when_they_are_to(make_cluster: MakeCluster) -> None:
                     assert before_s < due_s + BUSY_MS / 1000, f"{key} is there {before_s - due_s} s too long"
             lasts(0.1)
         set_clock(cluster, id, "offset_ms=0")
-        lasts(4 * TELL_MS / 1000)  # until the others have heard of it, the next wrong clock would be the second
+        lasts(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
 
 
 def test_c01_wall_clock_jumps(make_cluster: MakeCluster) -> None:
@@ -123,6 +124,7 @@ def test_c01_wall_clock_jumps(make_cluster: MakeCluster) -> None:
                 set_clock(cluster, id, f"offset_ms={rng.choice(JUMPS_MS)}")
                 lasts(0.1)
             set_clock(cluster, id, "offset_ms=0")
+            lasts(4 * ROUND_INTERVAL_MS / 1000)  # Two clocks must never be wrong at once.
             traffic.wait_for(50)
         assert all(cluster.info(each)["term"] == 1 for each in cluster.ids)
     times = Times(traffic)
@@ -209,7 +211,7 @@ def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:
 
 
 def test_c04_wall_clock_of_another_rate(make_cluster: MakeCluster) -> None:
-    """At two of three members: no election. Clocks that are slow are not followed, a majority that is fast is."""
+    """At two of three members: no election. Cluster time follows the quorum, whether it is slow or fast."""
     cluster = make_cluster("c04", **PATIENT)
     with under_traffic(cluster, "c04") as traffic:
         times = Times(traffic)
@@ -221,8 +223,8 @@ def test_c04_wall_clock_of_another_rate(make_cluster: MakeCluster) -> None:
             lasts(scaled(3, 30))
             times.write(f"{name}, last", right)
         assert all(cluster.info(id)["term"] == 1 for id in cluster.ids)
-    found = times.read()
-    check_pace(found, "slow, first", "slow, last", 1.0)
+    found = times.read(may_decrease=True)
+    check_pace(found, "slow, first", "slow, last", 0.5)
     check_pace(found, "fast, first", "fast, last", 2.0)
 
 
@@ -249,3 +251,43 @@ def test_c05_stopped_leader(make_cluster: MakeCluster) -> None:
     found = times.read()
     for first, second in (("before", "meanwhile"), ("meanwhile", "after"), ("after", "at last")):
         check_pace(found, first, second)
+
+
+def keeps_a_key_for_an_hour(cluster: FaultyCluster) -> bool:
+    cluster.ask("A", "SET", "k", "v", "EXAT", str(int(time.time()) + 3600))
+    return all(cluster.ask(id, "GET", "k") == b"v" for id in cluster.ids)
+
+
+def move_all_clocks_ahead_for_a_moment(cluster: FaultyCluster) -> None:
+    assert keeps_a_key_for_an_hour(cluster)
+    for id in cluster.ids:
+        set_clock(cluster, id, f"offset_ms={2 * HOUR_MS}")
+    eventually(lambda: cluster.ask("A", "GET", "k") is None, "the key expires early")
+    for id in cluster.ids:
+        set_clock(cluster, id, "offset_ms=0")
+
+
+def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster("c06", **PATIENT)
+    move_all_clocks_ahead_for_a_moment(cluster)
+    eventually(lambda: keeps_a_key_for_an_hour(cluster), "cluster time returns")
+    cluster.kill(*cluster.ids)
+    started(cluster)
+    assert cluster.ask("A", "GET", "k") == b"v"
+
+
+def test_c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster("c06-upgrade", is_started=False, **PATIENT)
+    current = dict(cluster.environments)
+    for id in cluster.ids:
+        cluster.environments[id] = current[id] | release_environment("0.2.0")
+    started(cluster)
+    move_all_clocks_ahead_for_a_moment(cluster)
+    for id in cluster.ids:
+        assert not keeps_a_key_for_an_hour(cluster)
+        cluster.stop(id)
+        cluster.environments[id] = current[id]
+        cluster.start(id)
+        cluster.wait_for_leader()
+    eventually(lambda: keeps_a_key_for_an_hour(cluster), "the version rises and time returns", 120, 1)
+    assert any("cluster time corrected" in text for text in cluster.logs().values())

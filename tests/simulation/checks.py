@@ -7,7 +7,7 @@ S4  applied in order, never beyond commit     S8  equal key spaces at equal seqs
 S13 of two leaders one soon steps down        S15 a leader that has work and a majority commits
 
 S9, linearizable, is judged at the end of a run (verdict.py), and so are S10, that a healed cluster converges, and S12,
-that log time never goes back (run.py); S11, that nothing but damage is taken for damage, at each start (host.py); S14,
+about cluster time (time_checks.py); S11, that nothing but damage is taken for damage, at each start (host.py); S14,
 that turns come to an end (host.py, world.py); S16, that whatever one says is answered as it should be (fuzzers.py);
 S17, that all members make the same checkpoints (host.py); S18, that transactions are whole (verdict.py); S19, that keys
 go at their deadlines (timers.py).

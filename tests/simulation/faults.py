@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
+from kvnode import versions
 from kvnode.log.identity import decode_identity
 from kvnode.log.record import BadRecord
 from tests.crash.memory_disk import MODELS, MemoryDisk
@@ -48,6 +49,8 @@ KINDS = {
     "forge": "forge_every_ms",
     "set_back": "set_back_every_ms",
     "away": "away_every_ms",
+    "all_clocks": "all_clocks_every_ms",
+    "upgrade": "upgrade_every_ms",
 }
 
 
@@ -73,6 +76,8 @@ class Faults:
         lossy = Random(f"lossy {world.options.seed}").sample(hosts, (len(hosts) - 1) // 2)
         self._lossy = lossy
         self._unpunctual = Random(f"clocks {world.options.seed}").sample(hosts, (len(hosts) - 1) // 2)
+        for host in self._unpunctual:
+            host.wall_clock_drifts = world.options.wall_clocks_drift
         self.rotten: set[Host] = set()
         self._copies: dict[Host, MemoryDisk] = {}
         actions: dict[str, Callable[[Random], None]] = {kind: getattr(self, f"_{kind}") for kind in KINDS}
@@ -122,6 +127,24 @@ class Faults:
         if self._unpunctual:
             host = random.choice(self._unpunctual)
             host.wall_offset_ms += random.choice((-3_600_000.0, 1000.0, -1000.0, 86_400_000.0))
+
+    def _all_clocks(self, random: Random) -> None:
+        self.world.were_clocks_ahead = True
+        self._set_all_clocks(7_200_000.0)
+        self.world.after(random.choice((20, 300, 1000)), self._set_all_clocks, 0.0)
+
+    def _set_all_clocks(self, ahead_ms: float) -> None:
+        self.world.say(f"all wall clocks are ahead by {ahead_ms:.0f} ms")
+        self.world.clocks_ahead_ms = ahead_ms
+
+    def _upgrade(self, random: Random) -> None:
+        held = [host for host in self.hosts if host.version_max < versions.SUPPORTED]
+        if held:
+            host = random.choice(held)
+            self.world.say(f"{host.id} stops holding the cluster version back")
+            host.version_max = versions.SUPPORTED
+            host.crash(loses_power=False)
+            self._restart_later(host, random)
 
     # Links
 

@@ -42,6 +42,8 @@ class Host(Machine):
         clock = world.random(f"clock {self.id}")
         self._clock_rate = 1 + clock.uniform(-1, 1) * world.options.clock_drift
         self._clock_offset_ms = clock.choice((0.0, 1e3, 1e9))
+        self.wall_clock_drifts = False
+        self.version_max = world.options.first_version
         self.is_paused = False
         self.stopping_since_ms: float | None = None
         self.watch: Callable[[Host], None] = lambda host: None
@@ -87,7 +89,8 @@ class Host(Machine):
 
     @property
     def wall_ms(self) -> float:
-        return EPOCH_MS + self.world.now_ms + self.wall_offset_ms
+        elapsed_ms = self.world.now_ms * (self._clock_rate if self.wall_clock_drifts else 1)
+        return EPOCH_MS + elapsed_ms + self.wall_offset_ms + self.world.clocks_ahead_ms
 
     # Lives
 
@@ -148,6 +151,7 @@ class Host(Machine):
             scrub_pause_ms=options.scrub_pause_ms,
             checkpoint_min_bytes=options.checkpoint_min_bytes,
             retain_bytes=options.retain_bytes,
+            cluster_version_max=self.version_max,
         )
         log_options = LogOptions(segment_bytes=options.segment_bytes, reserve_bytes=options.reserve_bytes)
         random = Random(self.random.getrandbits(64))
@@ -325,6 +329,8 @@ class Host(Machine):
                 self.is_spoiled |= fields["after_seq"] == 0  # a crash while all of it goes leaves what looks damaged
                 # Its checkpoints may all go with what is cut: a log that begins later then lacks its front.
                 self.is_spoiled |= self.node is not None and self.node.raft.index.base_seq > 0
+            if text == "cluster time corrected":
+                self.world.count("time corrections")
             if text.startswith("fetching a checkpoint"):
                 self.world.count("checkpoints fetched")
             if not text.startswith(QUIET):

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from random import Random
 
-from kvnode.node import applying, batches, follower_service, leader_service, reads, tail, turn
+from kvnode.node import applying, batches, cluster_version, follower_service, leader_service, reads, tail, turn
 from kvnode.node.checkpoints import fold
 from kvnode.node.sessions import session, sessions
 from kvnode.raft import Options as RaftOptions
@@ -91,6 +91,14 @@ class Options:
     work_ms: float
     """What a command takes by the stopwatch: with much, even short transactions take several turns."""
     run_bytes: int
+    all_clocks_every_ms: float
+    """All wall clocks are two hours ahead for a moment."""
+    wall_clocks_drift: bool
+    """The wall clocks of a minority drift along with their monotonic clocks."""
+    first_version: int
+    """The `cluster_version_max` with which the members start."""
+    upgrade_every_ms: float
+    """A member that holds the cluster version back restarts without that setting."""
 
     def __str__(self) -> str:
         return " ".join(f"{field.name}={getattr(self, field.name)}" for field in fields(self))
@@ -109,6 +117,7 @@ class Options:
             (sessions, "SESSION_QUEUE_BYTES_MAX", self.session_queue_bytes_max),
             (turn, "COMMANDS_PER_TURN", self.commands_per_turn),
             (batches, "RECORDS_IN_FLIGHT_MAX", self.records_in_flight_max),
+            (cluster_version, "RAISE_DELAY_MS", 300.0),
             (fold, "RUN_BYTES", self.run_bytes),
             (applying, "ENTRIES_PER_TURN", self.entries_per_turn),
         )
@@ -193,4 +202,8 @@ def _draw(seed: int) -> Options:
         timers=pick((0, 1, 2)),
         work_ms=pick((0, 0, 4, 11)),
         run_bytes=pick((300, 1 << 27)),
+        all_clocks_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, DAMAGE_NONE, 3000)),
+        wall_clocks_drift=random.random() < 0.5,
+        first_version=pick((1, 2)),
+        upgrade_every_ms=pick((DAMAGE_NONE, 300, 300)),
     )

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import traceback
 from dataclasses import dataclass
-from itertools import pairwise
 
 from kvnode.config import Member
 from kvnode.log.record import Record, split
@@ -21,6 +20,7 @@ from tests.simulation.host import Host
 from tests.simulation.movers import Mover
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
+from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
 from tests.simulation.timers import Timer
 from tests.simulation.verdict import judge
 from tests.simulation.world import Violation, World
@@ -86,12 +86,18 @@ class Simulation:
         if not self._has_converged():
             raise Violation(f"S10 no convergence: {'; '.join(map(repr, self.hosts))}")
         judge(self._committed_records(), self.history, world.forgot)
+        version = max(host.node.applier.keyspace.level for host in self.hosts if host.node)
+        world.count(f"runs from version {self.options.first_version} to {version}")
+        if world.were_clocks_ahead or self.options.clock_drift:
+            world.run_until(world.now_ms + SETTLE_MS)
+            check_settled_time(world, self.hosts)
 
     def _heal(self) -> None:
         """No more faults; what is broken is mended."""
         world = self.world
         world.say("everything heals")
         world.is_faulty = False
+        world.clocks_ahead_ms = 0.0
         self.network.unblock(set(self.network.blocked))
         for host in self.hosts:
             host.disk.fail_at.clear()
@@ -143,9 +149,7 @@ class Simulation:
         for record in records:
             if self.checks.committed.get(record.last_seq) != record.checksum:
                 raise Violation(f"S3 {record!r} is not what was committed")
-        for before, record in pairwise(records):
-            if record.time_ms < before.time_ms:
-                raise Violation(f"S12 log time goes back from {before.time_ms} to {record.time_ms} at {record!r}")
+        check_timestamps(records)
         return records
 
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from kvnode.node import applying, batches, tail
 from tests.cluster.harness import ROOT, is_installed_as_it_stands
-from tests.simulation.faults import plan
+from tests.simulation.faults import Fault, plan
 from tests.simulation.options import draw
 from tests.simulation.run import Simulation, run
 from tests.simulation.world import Violation
@@ -37,6 +38,24 @@ def test_new_seeds(tmp_path: Path) -> None:
 @pytest.mark.parametrize("seed", SEEDS_WITH_A_PAST)
 def test_a_seed_with_a_past(seed: int) -> None:
     assert run(seed).violation is None
+
+
+def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
+    quiet = {"clients": 0, "movers": 0, "fuzzers": 0, "timers": 1, "disk_stall_chance": 0, "frames_lost_chance": 0}
+    return Simulation(replace(draw(7), members=3, **quiet, **options), faults)
+
+
+def test_drifting_clocks_do_not_accumulate_an_error() -> None:
+    _quiet_simulation([], first_version=2, clock_drift=0.05, wall_clocks_drift=True, safety_ms=40_000).run()
+
+
+@pytest.mark.parametrize("first_version", [1, 2])
+def test_time_recovers_after_all_clocks_were_ahead(first_version: int) -> None:
+    kinds = ["all_clocks"] * 3 + ["upgrade"] * 3
+    faults = [Fault(4000 + 1000 * number, kind, number) for number, kind in enumerate(kinds)]
+    simulation = _quiet_simulation(faults, first_version=first_version, clock_drift=0, safety_ms=13_000)
+    simulation.run()
+    assert simulation.world.counts[f"runs from version {first_version} to 2"]
 
 
 def test_a_seed_runs_the_same_way_each_time() -> None:

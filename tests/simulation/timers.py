@@ -57,9 +57,11 @@ class Timer(Client):
 
     def _check(self, request: Request) -> None:
         world, options = self.world, self.world.options
-        if world.forgot is not None or options.flushes or not self._is_time_known():
+        if world.forgot is not None or options.flushes or world.were_clocks_ahead or not self._is_time_known():
             return
-        uncertain_ms = UNCERTAIN_MS + options.clock_drift * world.now_ms
+        # Drift counts only during the key's life if time can be corrected, however long the cluster has run.
+        is_corrected = options.first_version >= 2 and not any(host.wall_offset_ms for host in self.hosts)
+        uncertain_ms = UNCERTAIN_MS + options.clock_drift * (world.now_ms - (self._set_ms[0] if is_corrected else 0))
         first_ms, last_ms = (set_ms + self._left_ms for set_ms in self._set_ms)
         if request.reply is None and world.now_ms < first_ms - uncertain_ms:
             raise Violation(f"S19 gone {first_ms - world.now_ms:.0f} ms before its time: {request}")

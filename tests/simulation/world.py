@@ -40,6 +40,9 @@ class World:
         self.order = 0
         """Counts on with everything that a client does: real-time order, also within one instant."""
         self.is_faulty = True
+        self.clocks_ahead_ms = 0.0
+        """The present error that all wall clocks share."""
+        self.were_clocks_ahead = False
         self.forgot: int | None = None
         """The order of what clients do at which disks were set back to older copies."""
         self.trace: deque[str] = deque(maxlen=TRACE_LINES_MAX)

@@ -91,8 +91,7 @@ class Run(Segment):
         self.add_head(record, end)
         if record.commit_seq > self.commit_seq:
             self.commit_seq = record.commit_seq
-        if record.time_ms > self.time_ms:
-            self.time_ms = record.time_ms
+        self.time_ms = record.time_ms
 
     def add_head(self, head: RecordHead, end: int) -> None:
         if not self.terms or head.term != self.last_term:

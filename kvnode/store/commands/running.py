@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.reply import OK, CommandError, Reply, Status, Undone
+from kvnode.store.commands.scans import LISTS_KEYS
 from kvnode.store.commands.spec import WORDS_AT_ONCE, CommandSpec, Kind, Reading
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.committed import Committed
@@ -50,13 +51,23 @@ def run(store: Evaluation, command: list[bytes], *, is_script: bool = False, may
             view = Committed(store.keyspace)
         reply = evaluate(view, command)
         if reply is not OK and isinstance(reply, Generator):
-            return _as_part(store, reply)
+            return _as_part(store, _expire_all_and_read(store, reply) if spec.name in LISTS_KEYS else reply)
         _check_changes(store)
     except Undone:
         raise
     except CommandError as error:
         return error
     return reply
+
+
+def _expire_all_and_read(store: Evaluation, reading: Reading) -> Reading:
+    """A transaction or script cannot wait for the leader to delete expired keys, so it deletes them itself."""
+    deadlines = store.keyspace.deadlines
+    while deadlines.may_have_past(store.now_ms):
+        store.expire(deadlines.past(store.now_ms, WORDS_AT_ONCE))
+        yield
+    store.see_all()
+    return (yield from reading)
 
 
 def _as_part(store: Evaluation, slices: Reading) -> Reading:

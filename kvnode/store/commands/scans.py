@@ -19,6 +19,9 @@ from kvnode.store.snapshot import READ_SLICE
 from kvnode.store.types.table import TYPES, type_name
 from kvnode.store.values import string_of
 
+LISTS_KEYS: Final = frozenset(("KEYS", "SCAN", "RANGE", "RANDOMKEY"))
+"""Safety: these commands run after expired keys have been deleted, because they may neither return nor hide one."""
+
 SCAN_COUNT: Final = 10
 SCAN_OPTIONS_MAX: Final = 16  # words: every option twice, and more
 SCAN_SLICE: Final = 10_000  # keys; a quarter of a microsecond each

@@ -86,6 +86,7 @@ class Host(Machine):
 
     def __init__(self, cluster: Cluster, id: str, *, may_vote: bool) -> None:
         self.cluster = cluster
+        self.monotonic_offset_ms = 0.0
         if cluster.data is not None:
             super().__init__(id, cluster.members, REAL, cluster.data / id)
         else:
@@ -115,7 +116,7 @@ class Host(Machine):
 
     @property
     def now_ms(self) -> float:
-        return self.cluster.now_ms
+        return self.cluster.now_ms + self.monotonic_offset_ms
 
     @property
     def wall_ms(self) -> float:
@@ -125,7 +126,7 @@ class Host(Machine):
     def due_ms(self) -> float:
         """When it has something to do, if nothing happens before."""
         is_writing = self.disk_ms and not self.disk_is_stopped
-        return min(self.outputs.deadline_ms, self.disk_due_ms if is_writing else inf)
+        return min(self.outputs.deadline_ms, self.disk_due_ms if is_writing else inf) - self.monotonic_offset_ms
 
     def begin(self) -> None:
         self.life += 1
@@ -521,7 +522,7 @@ class Cluster:
             if self.lacks_links:
                 self._dial()
             for host in self.hosts.values():
-                if host.machine and host.outputs.deadline_ms <= at_ms:
+                if host.machine and host.outputs.deadline_ms <= host.now_ms:
                     host.turn()
             self.settle()
             if at_ms >= end_ms:

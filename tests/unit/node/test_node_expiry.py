@@ -46,11 +46,66 @@ def test_no_key_goes_because_the_leaders_clock_is_ahead() -> None:
 
 
 def test_a_read_of_all_keys_shows_what_the_log_has() -> None:
-    """B's clock is ahead of the leader's, which has not said yet that the key has gone."""
+    """B's time is ahead of the leader's until its next reading, so the key looks expired there."""
     cluster = with_a_key(5000)
-    cluster.hosts["B"].up.log_time.advance(cluster.hosts["A"].wall_ms + 60_000)
-    assert cluster.client("B").ask("KEYS *") == [b"k"]
+    cluster["B"].time.on_record(int(cluster.hosts["A"].wall_ms) + 60_000)
     assert cluster.client("B").ask("OBJECT ENCODING k") == b"embstr"
+    client = cluster.client("B").send("KEYS *")
+    cluster.run(400)
+    assert client.take() == [[b"k"]]
+
+
+LISTINGS = {"KEYS *": [b"k"], "SCAN 0 COUNT 9999": [b"0", [b"k"]], "RANGE - +": [b"k", b"v"], "RANDOMKEY": b"k"}
+
+
+def with_expired_keys() -> Cluster:
+    """Return a cluster with one live key, and more expired keys than the leader deletes in a few turns."""
+    cluster = with_a_key()
+    cluster.client("A").send(*[f"SET {number} v PX 20" for number in range(25 * EXPIRED_KEYS_MAX)])
+    cluster.run(10)
+    cluster.now_ms += 30
+    return cluster
+
+
+@pytest.mark.parametrize("at", ["A", "B"])
+@pytest.mark.parametrize("command", LISTINGS)
+def test_listing_keys_waits_until_expired_keys_are_deleted(command: str, at: str) -> None:
+    cluster = with_expired_keys()
+    client = cluster.client(at).send(command)
+    cluster.run(100)
+    assert client.take() == [LISTINGS[command]]
+
+
+@pytest.mark.parametrize("command", LISTINGS)
+def test_listing_keys_in_a_transaction_deletes_expired_keys_first(command: str) -> None:
+    cluster = with_expired_keys()
+    client = cluster.client("A").send("MULTI", command, "EXEC")
+    cluster.run(100)
+    assert client.take()[-1] == [LISTINGS[command]]
+
+
+def test_listing_keys_in_a_script_deletes_expired_keys_first() -> None:
+    assert with_expired_keys().client("A").ask([b"EVAL", b"return redis.call('KEYS', '*')", b"0"]) == [b"k"]
+
+
+def test_listing_keys_does_not_wait_for_keys_that_expire_later() -> None:
+    cluster = led_by("A")
+    cluster.client("A").send(*[f"SET {number} v PX {number}" for number in range(1, 1000)])
+    cluster.slow_disk(20, *"ABC")
+    cluster.run(200)
+    client = cluster.client("B").send("KEYS *")
+    cluster.run(200)
+    assert min(map(int, client.take()[0])) > 200
+
+
+def test_only_readonly_listings_work_while_an_expiry_cannot_be_logged() -> None:
+    cluster = with_a_key(1000)
+    cluster.fill_disk(*"ABC")
+    cluster.run(2000)
+    client = cluster.client("B").send("KEYS *")
+    cluster.run(4100)
+    assert str(client.take()[0]).startswith("-CLUSTERDOWN")
+    assert (client.ask("READONLY"), client.ask("KEYS *")) == (b"OK", [])
 
 
 def with_c_at_version_0():
@@ -221,3 +276,11 @@ def test_a_key_that_cannot_go_for_want_of_room_is_not_shown(at: str) -> None:
     other, overdue = client.take()
     assert other == b"v"
     assert str(overdue).startswith("-CLUSTERDOWN")
+
+
+def test_the_leader_sees_an_expired_key_until_it_deletes_it() -> None:
+    evaluation = with_a_key()["A"].applier.evaluation
+    evaluation.keyspace.now_ms += 60_000
+    assert evaluation.lookup(b"k") == b"v"
+    evaluation.expire([b"k"])
+    assert evaluation.lookup(b"k") is None

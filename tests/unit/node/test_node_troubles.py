@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvnode.node.status import AHEAD
 from tests.unit.node.small_cluster import Cluster, led_by
 from tests.unit.node.test_node_set_back import set_back
@@ -87,7 +89,7 @@ def test_a_node_that_waits_for_others_says_so_once_for_each_time() -> None:
 
 
 def test_a_log_from_the_future_is_told_of_once() -> None:
-    cluster = led_by("A")
+    cluster = led_by("A", cluster_version_max=1)
     cluster.client("A").ask("SET k 1")
     assert told(cluster, "A", AHEAD) == []
     cluster.crash("A", "B", "C")
@@ -96,3 +98,33 @@ def test_a_log_from_the_future_is_told_of_once() -> None:
     cluster.start("A", "B", "C")
     cluster.run(5000)
     assert [told(cluster, id, AHEAD) for id in "ABC"] == [[{"days": 1095}]] * 3
+
+
+@pytest.mark.parametrize("fault", ["restart", "slow link", "needs a checkpoint"])
+def test_a_node_is_not_serving_while_it_catches_up(fault: str) -> None:
+    cluster = led_by("A", catch_up_window_bytes=1024, retain_bytes=0)
+    if fault == "slow link":
+        cluster.hold("A>C")
+    else:
+        cluster.crash("C")
+    for _ in range(3):
+        for number in range(4):
+            cluster.client("A").ask([b"SET", b"%d" % number, bytes(100_000)])
+        if fault == "needs a checkpoint":
+            cluster.client("A").send("BGSAVE")
+            cluster.run(2000)
+    if fault == "slow link":
+        cluster.let_go("A>C")
+        while cluster["C"].raft.index.last_seq < 4:
+            cluster._step()
+    cluster.stop_disk("C")
+    if fault != "slow link":
+        cluster.start("C")
+    cluster.run(200)
+    assert cluster["C"].raft.leader == "A"
+    assert cluster["C"].receiving.is_active == (fault == "needs a checkpoint")
+    assert b"serving:0" in cluster.client("C").ask("INFO replication")
+    assert b"serving:1" in cluster.client("B").ask("INFO replication")
+    cluster.start_disk("C")
+    cluster.run(3000)
+    assert b"serving:1" in cluster.client("C").ask("INFO replication")

@@ -45,7 +45,7 @@ LISTS = {
 def message_of(kind: type[Any]) -> st.SearchStrategy[Any]:
     hints = get_type_hints(kind)
     values = {field.name: VALUES.get(hints[field.name], LISTS.get(kind)) for field in fields(kind)}
-    values |= {name: TERMS for name in values if "term" in name or name == "wall_ms"}
+    values |= {name: TERMS for name in values if "term" in name or name.endswith("_ms")}
     values |= {name: CHECKSUMS for name in values if name.endswith("checksum")}
     if kind is not wire.Fetched:
         return st.builds(kind, **values)

@@ -1,0 +1,238 @@
+"""Cluster time: the clock behind key expiry and record timestamps. docs/CLOCKS.md describes its behavior.
+
+It advances with the monotonic clock. Four times a second, each node starts a round in which it asks its peers for
+their wall clocks. The leader corrects its time as far as a quorum of one round agrees, and followers copy the leader's
+time from its replies. A node without a leader's time corrects its own in the same way as a leader.
+
+Members that advertise version 1 are not asked. They send one-way readings, which cannot prove that a clock is behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from kvnode import versions
+from kvnode.node import wire
+from kvnode.node.clocks import Clocks, Reading, quorum_bounds
+from kvnode.node.peers import Peers
+from kvnode.node.turn import Turn
+from kvnode.store.keyspace import KeySpace
+
+ROUND_INTERVAL_MS: Final = 250.0
+FRESH_MS: Final = 1000.0
+"""How long a reading counts. A longer election timeout extends this, so a slow network still yields readings."""
+CLOCK_STEP_MS: Final = 50.0
+"""A step of the local wall clock by more than this starts a round at once."""
+TOLERANCE_MS: Final = 20.0
+"""Time is not moved back by less than this, so timestamps do not decrease while the clocks are healthy."""
+LOGGED_CORRECTION_MS: Final = 250.0
+JITTER_MS: Final = 250.0
+"""How far one-way readings of correct clocks are expected to differ."""
+DRIFT_MAX: Final = 0.1
+"""The largest rate error of a monotonic clock that is recognized as drift below version 2."""
+
+
+class Round:
+    """Safety: only replies to one round are combined. Clocks that were wrong at different times form no quorum."""
+
+    def __init__(self, number: int, started_ms: float) -> None:
+        self.number = number
+        self.started_ms = started_ms
+        self.readings: dict[str, Reading] = {}
+
+
+class ClusterTime:
+    """Keeps `keyspace.now_ms` current. `is_confirmed`: a quorum or the leader has vouched for the time in this term."""
+
+    def __init__(
+        self,
+        turn: Turn,
+        peers: Peers,
+        clocks: Clocks,
+        keyspace: KeySpace,
+        last_record_ms: int,
+        first_round: int,
+        on_confirmed: Callable[[], None],
+    ) -> None:
+        self.is_confirmed = False
+        self._turn = turn
+        self._peers = peers
+        self._raft = peers.raft
+        self._clocks = clocks
+        self._keyspace = keyspace
+        self._on_confirmed = on_confirmed
+        self._fresh_ms = max(FRESH_MS, float(self._raft.options.election_timeout_max_ms))
+        self._offset_ms = last_record_ms - turn.now_ms  # cluster time minus the monotonic clock
+        self._is_set = False  # Until it is, the offset comes from the log and misses the downtime.
+        self._tracks_leader = False
+        self._last_record_ms = last_record_ms
+        self._wall_offset_ms = turn.wall_ms - turn.now_ms
+        self._drift_checked_ms = turn.now_ms
+        self._rounds: list[Round] = []  # oldest first
+        self._round_number = first_round
+        self._round_due_ms = turn.now_ms
+
+    @property
+    def now_ms(self) -> int:
+        offset_ms = self._offset_ms
+        if not self._is_set:
+            offset_ms = max(offset_ms, self._clocks.estimate_ms(self._raft.quorum))
+        return int(self._turn.now_ms + offset_ms)
+
+    @property
+    def may_decrease(self) -> bool:
+        """Safety: an older member keeps the highest time that it has seen, and would expire keys early if elected."""
+        return self._keyspace.level >= versions.TIME_CORRECTIONS
+
+    def begin_turn(self) -> None:
+        if abs(self._turn.wall_ms - self._turn.now_ms - self._wall_offset_ms) > CLOCK_STEP_MS:
+            self._start_round()
+        self._keyspace.now_ms = self.now_ms
+
+    def on_leader_change(self) -> None:
+        """Discard all rounds, because the previous leader may have corrected the time after they started."""
+        self.is_confirmed = self._tracks_leader = False
+        self._rounds.clear()
+        self._start_round()
+
+    # Records
+
+    def timestamp(self) -> int:
+        """Return the timestamp for a new record."""
+        return self.now_ms if self.may_decrease else max(self.now_ms, self._last_record_ms)
+
+    def on_record(self, time_ms: int) -> None:
+        """Take note of an appended record. Its age is unknown, so it can only move the time forward."""
+        self._last_record_ms = time_ms
+        if time_ms - self._turn.now_ms > self._offset_ms:
+            self._set(time_ms - self._turn.now_ms)
+
+    # Readings
+
+    def sweep(self) -> None:
+        if self._turn.now_ms >= self._round_due_ms or (self._raft.leading is not None and not self.is_confirmed):
+            self._start_round()
+
+    def _start_round(self) -> None:
+        turn = self._turn
+        self._round_due_ms = turn.now_ms + ROUND_INTERVAL_MS
+        self._wall_offset_ms = turn.wall_ms - turn.now_ms
+        self._round_number += 1
+        started = Round(self._round_number, turn.now_ms)
+        started.readings[self._raft.id] = Reading(self._wall_offset_ms, self._wall_offset_ms)
+        self._rounds = [*self._fresh_rounds(), started]
+        for peer in self._raft.peers:
+            version = self._peers.links.levels.get(peer, 0)
+            if version >= versions.CLOCK_READINGS:
+                self._peers.send(peer, wire.ClockReading(int(turn.wall_ms)))
+            # Without the peer's own connection, its version may date from before a rollback.
+            if self._answers_requests(peer) and (peer, wire.CONTROL) in self._peers.links.accepted:
+                self._peers.send(peer, wire.ClockRequest(started.number))
+        self._correct(started)
+
+    def _answers_requests(self, peer: str) -> bool:
+        return self.may_decrease or self._peers.links.levels.get(peer, 0) >= versions.TIME_CORRECTIONS
+
+    def _is_fresh(self, since_ms: float) -> bool:
+        """Safety: an old reading does not count, because that clock may have been set since."""
+        return self._turn.now_ms - since_ms <= self._fresh_ms
+
+    def _fresh_rounds(self) -> list[Round]:
+        return [each for each in self._rounds if self._is_fresh(each.started_ms)]
+
+    def on_reading(self, peer: str, reading: wire.ClockReading) -> None:
+        self._clocks.on_told(peer, reading.wall_ms)
+        if not self._answers_requests(peer):
+            self.correct()
+
+    def on_request(self, peer: str, request: wire.ClockRequest) -> None:
+        leads = self._raft.leading is not None and self.is_confirmed
+        cluster_ms = self.now_ms if self._is_set else 0
+        self._peers.send(peer, wire.ClockReply(request.round, int(self._turn.wall_ms), cluster_ms, leads))
+
+    def on_reply(self, peer: str, reply: wire.ClockReply) -> None:
+        answered = next((each for each in self._fresh_rounds() if each.number == reply.round), None)
+        if answered is None:
+            return
+        if reply.cluster_ms:
+            theirs = self._reading(answered, reply.cluster_ms)
+            if not self._is_set:
+                self._is_set = True
+                self._set(theirs.low_ms)
+            if reply.leads and peer == self._raft.leader:
+                # Safety: a follower keeps no gain of its own, which would shorten every TTL if it were elected.
+                self._set(min(max(self._offset_ms, theirs.low_ms), theirs.high_ms))
+                self._tracks_leader = True
+                self._drift_checked_ms = self._turn.now_ms
+                self._confirm()
+        answered.readings[peer] = self._reading(answered, reply.wall_ms)
+        self._correct(answered)
+
+    def _reading(self, answered: Round, clock_ms: int) -> Reading:
+        """Safety: the peer read its clock between the request and now. A delay must not make the clock look behind."""
+        return Reading(clock_ms - self._turn.now_ms, clock_ms - answered.started_ms)
+
+    # Corrections
+
+    def correct(self) -> None:
+        """Correct the time by the newest round that has a quorum's readings."""
+        for each in reversed(self._fresh_rounds()):
+            if self._correct(each):
+                return
+
+    def _correct(self, by: Round) -> bool:
+        """Correct the time by one round, and return whether that was possible."""
+        if self._tracks_leader:
+            return False
+        readings = dict(by.readings)
+        for peer, offset_ms in self._clocks.offsets_ms.items():
+            if not self._answers_requests(peer) and self._is_fresh(self._clocks.received_ms[peer]):
+                readings[peer] = Reading(offset_ms, offset_ms)
+        if len(readings) < self._raft.quorum:
+            if self._is_expiry_disabled():
+                self._confirm()
+            return False
+        bounds = quorum_bounds(list(readings.values()), self._raft.quorum)
+        if self._offset_ms < bounds.low_ms:
+            self._step_to(bounds.low_ms, by)
+        elif TOLERANCE_MS < self._offset_ms - bounds.high_ms <= self._step_back_max_ms():
+            self._step_to(bounds.high_ms, by)
+        if bounds.high_ms - bounds.low_ms <= JITTER_MS:
+            self._drift_checked_ms = self._turn.now_ms
+        self._is_set = True
+        self._confirm()
+        return True
+
+    def _is_expiry_disabled(self) -> bool:
+        """Release 0.1.0 sends no readings. While it is a member, no key has a TTL, so nothing has to wait for them."""
+        levels = self._peers.links.levels
+        return not self._keyspace.level and any(levels.get(peer) == 0 for peer in self._raft.peers)
+
+    def _step_back_max_ms(self) -> float:
+        """Below version 2 the leader may not report its time. A follower then discards what its own drift explains,
+        and keeps a larger lead over the wall clocks, because the leader has that lead too."""
+        if self.may_decrease:
+            return inf
+        if self._raft.leading is not None:
+            return 0.0
+        return JITTER_MS + DRIFT_MAX * (self._turn.now_ms - self._drift_checked_ms)
+
+    def _step_to(self, offset_ms: float, by: Round) -> None:
+        step_ms = offset_ms - self._offset_ms
+        self._set(offset_ms)
+        if abs(step_ms) > TOLERANCE_MS:
+            del self._rounds[: self._rounds.index(by)]  # A late reply to an older round must not undo this.
+        if abs(step_ms) >= LOGGED_CORRECTION_MS and (self._is_set or step_ms < 0):
+            self._turn.log_event("warning", "cluster time corrected", {"by_ms": round(step_ms)})
+
+    def _set(self, offset_ms: float) -> None:
+        self._offset_ms = offset_ms
+        self._keyspace.now_ms = self.now_ms
+
+    def _confirm(self) -> None:
+        self._keyspace.now_ms = self.now_ms
+        if not self.is_confirmed:
+            self.is_confirmed = True
+            self._on_confirmed()
