@@ -90,7 +90,8 @@ class Asked:
     @property
     def may_be_in_doubt(self) -> bool:
         """A leader remembers what is watched, so that it is a write there; and so is all of a transaction."""
-        return self.is_exec or self.may_write or self.command[0].upper() == b"WATCH"
+        changes_scripts = [word.upper() for word in self.command[:2]] in ([b"SCRIPT", b"LOAD"], [b"SCRIPT", b"FLUSH"])
+        return self.is_exec or self.may_write or changes_scripts or self.command[0].upper() == b"WATCH"
 
 
 class Conversation:

@@ -427,7 +427,7 @@ ROWS = (
     Row(
         "C4",
         "the wall clock runs at twice the speed, and at half",
-        "no election; log time follows a fast clock, and not a slow one",
+        "no election; cluster time follows the clocks of a quorum",
         (CLOCKS + "c04_wall_clock_of_another_rate",),
     ),
     Row(
@@ -435,5 +435,14 @@ ROWS = (
         "the leader is stopped for longer than a key has to live",
         "log time has gone on without it",
         (CLOCKS + "c05_stopped_leader",),
+    ),
+    Row(
+        "C6",
+        "all wall clocks are two hours ahead for a moment, also under release 0.2.0 before an upgrade",
+        "cluster time returns, and a key set with EXAT lives until that time",
+        (
+            CLOCKS + "c06_all_clocks_ahead_for_a_moment",
+            CLOCKS + "c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade",
+        ),
     ),
 )

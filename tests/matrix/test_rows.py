@@ -15,7 +15,7 @@ from tests.matrix.rows import ROWS
 from tests.matrix.table import PAGE, render
 from tests.torture import judge
 
-COUNTS = {"N": 14, "P": 13, "D": 22, "C": 5}
+COUNTS = {"N": 14, "P": 13, "D": 22, "C": 6}
 COLLECT_S = 120
 
 

@@ -107,12 +107,7 @@ TABLE = {
     "M26": Row(_in(CRASHES, "test_a_stopped_disk_is_synced_before_it_is_read")),
     "M27": Row(_scenario("same_seq_other_term")),
     "M28": Row(_scenario("check_quorum")),
-    "M29": Row(
-        _in(
-            "unit/node/test_node_log_time",
-            "test_clocks_that_are_set_back_do_not_take_it_back_and_it_goes_on_at_the_pace_of_time",
-        ),
-    ),
+    "M29": Row(_in("unit/node/test_node_cluster_time", "test_time_decreases_only_once_the_cluster_reaches_version_2")),
     "M30": Row(_in(FORWARDS, "test_all_but_the_leader_of_that_very_term_refuse_a_forward")),
     "M31": Row(_crash("synced")),
     "M32": Row(_crash("kept")),
@@ -304,9 +299,7 @@ TABLE = {
     "M147": Row(
         _in(EXPIRY, "test_time_stands_still_within_a_transaction_of_many_turns"), unseen="its commands are short"
     ),
-    "M148": Row(
-        _in("unit/node/test_node_log_time", "test_a_clock_that_is_ahead_moves_nothing_where_few_others_are_known")
-    ),
+    "M148": Row(_in("unit/node/test_node_cluster_time", "test_a_minority_of_wrong_clocks_has_no_effect")),
     "M149": Row(
         _in(TRANSACTIONS, "test_who_watches_reads_nothing_old_though_it_has_asked_for_local_reads"),
         unseen="who watches there reads through the leader",

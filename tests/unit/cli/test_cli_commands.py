@@ -17,7 +17,8 @@ from kvnode.cli.common import describe_default
 from kvnode.config import KEYS, WITHOUT_EFFECT
 
 DOCUMENT = "".join(
-    (Path(__file__).parents[3] / "docs" / name).read_text("utf-8") for name in ("OPERATIONS.md", "DAMAGE.md")
+    (Path(__file__).parents[3] / "docs" / name).read_text("utf-8")
+    for name in ("OPERATIONS.md", "DAMAGE.md", "DISKS.md")
 )
 
 
