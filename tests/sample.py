@@ -27,6 +27,9 @@ ELIGIBLE_MARKERS = "not alone and not root"
 EXCLUDED_TESTS = (
     # These need npm or take at least 30 seconds each.
     "tests/programs/",
+    # These make three torture runs each and would use up most of the time.
+    "tests/matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[D1]",
+    "tests/matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[N10]",
     # `make test` runs these.
     "tests/matrix/test_rows.py",
     # These assert an elapsed time or a rate, as the tests marked `alone` do.

@@ -105,7 +105,8 @@ def copied_tree() -> Iterator[Path]:
         copy = Path(directory)
         for name in COPIED_DIRECTORIES:
             shutil.copytree(ROOT / name, copy / name, ignore=generated)
-        shutil.copy(ROOT / "pyproject.toml", copy)
+        for path in filter(Path.is_file, ROOT.glob("[!.]*")):
+            shutil.copy(path, copy)
         # Without the history, tests that run a released version would be skipped and their mutants would survive.
         (copy / ".git").symlink_to(ROOT / ".git")
         yield copy
