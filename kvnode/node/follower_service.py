@@ -64,7 +64,7 @@ class FollowerService:
         self._transactions = transactions
         self._peers = peers
         self._free = free
-        self._scripts = ForwardedScripts(sessions.applier.evaluation)
+        self._scripts = ForwardedScripts(sessions.turn, sessions.applier.evaluation)
         # An outcome for an earlier incarnation of this process must never be taken for one of this.
         self._request_id = first_request_id
         self._forwards: dict[int, tuple[str, PendingReply]] = {}  # request id -> (leader, pending reply)

@@ -16,9 +16,10 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.node.sessions.session import Command, RemoteSession, Session
+from kvnode.node.turn import Turn
 from kvnode.node.wire import ForwardScripts
 from kvnode.reply import CommandError
-from kvnode.store.commands.scripts import as_eval, find_source, is_eval, key_count, sha_in
+from kvnode.store.commands.scripts import as_eval, find_source, is_eval, key_count, remember, sha_in
 from kvnode.store.commands.transactions import EXEC, commands_in, pack, remember_scripts
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.script_sources import RecentScripts, sha_of
@@ -32,7 +33,8 @@ OLD_CACHE_BYTES: Final = 512 * 1024
 
 
 class ForwardedScripts:
-    def __init__(self, store: Evaluation) -> None:
+    def __init__(self, turn: Turn, store: Evaluation) -> None:
+        self._turn = turn
         self._store = store
         self._sent: set[bytes] = set()  # to the current leader
         self._received: dict[str, RecentScripts] = {}  # from each follower
@@ -62,20 +64,28 @@ class ForwardedScripts:
                 else:
                     listed[sha] = SENT if sha in self._sent else source
                     self._sent.add(sha)
-            remember_scripts(self._store, session.scripts, outer)
+            self._remember(session, outer)
         return commands, [[sha, each] for sha, each in listed.items()]
 
     def inlined_bytes(self, session: Session, command: Command) -> int:
         """Return by how much `attach` lengthens an EVALSHA."""
         if self._store.keyspace.level >= versions.SHARED_SCRIPTS:
             return 0
-        remember_scripts(self._store, session.scripts, command)
+        self._remember(session, command)
         return len(find_source(self._store, session.scripts, sha_in(command)) or b"")
+
+    def _remember(self, session: Session, command: Command) -> None:
+        """Keep the command's scripts for its connection and, if there is time to compile, for the whole node."""
+        if is_eval(command) and self._turn.has_time():
+            with suppress(CommandError):  # The leader reports the compile error.
+                remember(self._store, session.scripts, command[1])
+        else:
+            remember_scripts(self._store, session.scripts, command)
 
     def _inline(self, session: Session, outer: Command) -> Command:
         commands = commands_in(outer)
         inlined = list(self._inline_once(session, commands))
-        remember_scripts(self._store, session.scripts, outer)
+        self._remember(session, outer)
         if inlined == commands:
             return outer
         return pack(outer[1], inlined) if outer[0] == EXEC else inlined[0]

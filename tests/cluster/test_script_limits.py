@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 import redis
 
-from tests.cluster.conftest import Lasting
+from tests.cluster.conftest import Lasting, started
 from tests.cluster.harness import Cluster
 
 TIME = "script_time_max_ms"
@@ -88,3 +88,16 @@ def test_a_collection_during_a_command_on_a_nearly_full_stack(client: redis.Redi
         for padding in (0, 50):  # This shifts the hook, which may overflow the stack first.
             (reply,) = client.pipeline(False).eval(f"for i = 1, {padding} do end {source}", 0, depth).execute(False)
             assert reply is None or "stack overflow" in str(reply) or TIME in str(reply)
+
+
+@pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.long)])
+def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, version):
+    patient = {"election_timeout_ms": 3000, "election_timeout_max_ms": 4000, "request_timeout_ms": 30_000}
+    cluster = started(make_cluster("AB", {"cluster_version_max": version, **patient}))
+    client = cluster.client(cluster.followers()[0], socket_timeout=60)
+    pipeline = client.pipeline().set("k", "v")
+    for number in range(100):
+        pipeline.script_load(f"local a = {number} return a" + " or a" * 16_000)
+    with pytest.raises(redis.ResponseError, match=r"take more than|takes too long"):
+        pipeline.execute()
+    assert client.get("k") is None

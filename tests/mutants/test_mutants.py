@@ -34,7 +34,8 @@ def test_a_mutant_is_another_product_that_compiles(patch: Patch) -> None:
     assert {hunk.path.partition("/")[0] for hunk in patch.hunks} <= {"kvnode", "kvclient"}
     for path, text in patch.changed(ROOT).items():
         assert text != (ROOT / path).read_text()
-        compile(text, path, "exec")
+        if path.endswith(".py"):
+            compile(text, path, "exec")
 
 
 def test_the_tests_that_are_to_catch_mutants_exist() -> None:

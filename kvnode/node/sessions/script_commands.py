@@ -19,6 +19,7 @@ class ScriptCommands:
         self._store = sessions.applier.evaluation
 
     def load(self, session: Session, args: Command) -> Reply:
+        self._sessions.turn.has_time()  # Compiling counts toward the length of the turn.
         return scripts.remember(self._store, session.scripts, args[2])
 
     def exists(self, session: Session, args: Command) -> Reply:

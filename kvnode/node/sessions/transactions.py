@@ -19,11 +19,10 @@ from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.session_commands import MODE_COMMANDS
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
-from kvnode.store.commands.scripts import as_eval, find_source, is_eval, sha_in
+from kvnode.store.commands.scripts import as_eval, find_source, sha_in
 from kvnode.store.commands.spec import CommandSpec, Kind, finish
 from kvnode.store.commands.table import find, resolve
-from kvnode.store.commands.transactions import ANSWERED, WATCH, pack
-from kvnode.store.script_sources import sha_of
+from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
 
 COMMANDS: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"))
 NOT_QUEUED: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "RESET", "QUIT"))
@@ -33,6 +32,11 @@ ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 SCRIPT_EVICTED: Final = (
     "EXECABORT Transaction discarded because this connection has used too many scripts, and one that EVALSHA names may "
     "have been evicted. Use EVAL or SCRIPT LOAD."
+)
+LOCAL_SECONDS_MAX: Final = 0.25
+"""CPU time for the commands of a transaction that the client's node runs itself, all in one turn."""
+TAKES_TOO_LONG: Final = (
+    f"EXECABORT Transaction discarded because its SCRIPT and server commands take more than {LOCAL_SECONDS_MAX} s."
 )
 WORDS_MAX: Final = 1024 * 1024
 
@@ -166,9 +170,12 @@ class Transactions:
         if session.scripts.has_evicted and any(self._lacks_script(session, command) for command in commands):
             raise CommandError(SCRIPT_EVICTED)
         prepared: list[Command] = []
-        inlined = 0
+        inlined, clock = 0, self._sessions.stats.clock
+        deadline_s = clock() + LOCAL_SECONDS_MAX
         for command in commands:
             spec = resolve(command)
+            if spec.kind is Kind.SESSION and clock() > deadline_s:
+                raise CommandError(TAKES_TOO_LONG)
             if spec.name == "SCRIPT|FLUSH":  # This node flushes its scripts now, before the earlier commands run.
                 prepared[inlined:] = [self._with_source(session, earlier) for earlier in prepared[inlined:]]
                 inlined = len(prepared)
@@ -176,8 +183,7 @@ class Transactions:
         return prepared
 
     def _lacks_script(self, session: Session, command: Command) -> bool:
-        if is_eval(command):
-            session.scripts.add(sha_of(command[1]), command[1])
+        remember_scripts(self._store, session.scripts, command)
         sha = sha_in(command)
         is_needed = sha != b"" and sha not in self._store.keyspace.scripts.sources
         return is_needed and find_source(self._store, session.scripts, sha) is None

@@ -60,15 +60,11 @@ def commands_in(command: list[bytes]) -> list[list[bytes]]:
 
 
 def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes]) -> None:
-    """Keep the EVAL scripts of a command or transaction that does not run here.
+    """Keep the EVAL scripts of a command or transaction that does not run here. Compiling them could block the node.
 
     Clients such as ioredis switch to EVALSHA once they have sent EVAL, whether or not the EVAL ran."""
-    if scripts.is_eval(command):
-        with suppress(CommandError):  # The client gets the compile error when the command runs.
-            scripts.remember(store, used, command[1])
-        return
     for each in commands_in(command):
-        if scripts.is_eval(each):  # Compiling thousands of scripts would block the node.
+        if scripts.is_eval(each):
             sha = sha_of(each[1])
             used.add(sha, store.scripts.text_of(sha) or each[1])
 
