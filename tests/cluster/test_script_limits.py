@@ -60,7 +60,7 @@ def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
 @pytest.fixture
 def client(lasting: Lasting, request: pytest.FixtureRequest) -> Iterator[redis.Redis]:
     with lasting.lent(request) as cluster:
-        yield cluster.client("A", protocol=2, socket_timeout=60)
+        yield cluster.client("A", protocol=2, socket_timeout=40)
 
 
 @pytest.mark.parametrize("name", FAILING)
@@ -79,7 +79,8 @@ def test_a_table_as_a_map_key_is_converted_without_its_metamethods(client: redis
 def test_a_collection_during_a_command_on_a_nearly_full_stack(client: redis.Redis) -> None:
     source = """
         local function nest(depth)
-          if depth == 0 then redis.call('GET', 'large') else string.gsub('a', 'a', function() nest(depth - 1) end) end
+          if depth == 0 then redis.call('MGET', 'large', 'large')
+          else string.gsub('a', 'a', function() nest(depth - 1) end) end
         end
         nest(tonumber(ARGV[1]))
     """

@@ -7,6 +7,7 @@ The generators leave out the deliberate differences that docs/design/scripts.md 
 
 from __future__ import annotations
 
+import re
 import sys
 import tempfile
 import time
@@ -159,7 +160,9 @@ class Expressions:
         return _quote(template.replace("@", _join(self.random, JSON_PIECES, 4)))
 
     def format(self) -> str:
-        return _quote(_join(self.random, STRUCT_OPTIONS, 4))
+        text = _join(self.random, STRUCT_OPTIONS, 4)
+        is_undefined_in_c = re.search(r"i\d\d|[fdLTIsc].*c0", text)
+        return self.format() if is_undefined_in_c else _quote(text)
 
     def call(self) -> str:
         """Return a library call. It may change the table `t`."""

@@ -101,6 +101,18 @@ def test_the_clock_is_checked_more_often_as_soon_as_a_string_is_large() -> None:
         run(source, scripts=Scripts(4, 16 * MIB, TickingClock()))
 
 
+def test_the_clock_is_checked_more_often_with_large_arguments() -> None:
+    scripts = Scripts(40, 16 * MIB, TickingClock())
+    with pytest.raises(CommandError, match="ran for more than"):
+        scripts.run(scripts.load(b"for i = 1, 2000 do end"), [], [bytes(8 * MIB)], Commands())
+
+
+def test_short_coroutines_check_the_clock() -> None:
+    source = "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(6)"
+    with pytest.raises(CommandError, match="ran for more than"):
+        run(source, scripts=Scripts(20, 16 * MIB, TickingClock()))
+
+
 def test_the_time_of_commands_counts() -> None:
     now = 0.0
 
