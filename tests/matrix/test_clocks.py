@@ -18,7 +18,7 @@ import pytest
 
 from kvnode.node.cluster_time import ROUND_INTERVAL_MS
 from tests.cluster.conftest import started
-from tests.cluster.harness import START_S, eventually
+from tests.cluster.harness import START_S, eventually, node_environment, program
 from tests.faults import damage
 from tests.faults.disks import FaultyCluster
 from tests.matrix.conftest import MakeCluster
@@ -267,13 +267,28 @@ def move_all_clocks_ahead_for_a_moment(cluster: FaultyCluster) -> None:
         set_clock(cluster, id, "offset_ms=0")
 
 
-def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster("c06", **PATIENT)
+def run_kvnode(*arguments: str | Path) -> None:
+    subprocess.run([*program("kvnode"), *arguments], env=node_environment(), check=True)
+
+
+def test_c06_all_clocks_ahead_for_a_moment(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    cluster, backup = make_cluster("c06", **PATIENT), tmp_path / "ahead.backup"
     move_all_clocks_ahead_for_a_moment(cluster)
+    run_kvnode("backup", f"{cluster.host}:{cluster.client_ports['A']}", backup)  # Its last record is still ahead.
     eventually(lambda: keeps_a_key_for_an_hour(cluster), "cluster time returns")
+
     cluster.kill(*cluster.ids)
     started(cluster)
     assert cluster.ask("A", "GET", "k") == b"v"
+
+    cluster.kill(*cluster.ids)
+    cluster.options["cluster_name"] = "restored"
+    for id in cluster.ids:
+        cluster.wipe(id)
+        member = "--id", id, "--data", cluster.data(id), "--cluster", cluster.spec
+        run_kvnode("restore", backup, "--cluster-name", "restored", *member)
+    started(cluster)
+    assert keeps_a_key_for_an_hour(cluster)
 
 
 def test_c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade(make_cluster: MakeCluster) -> None:

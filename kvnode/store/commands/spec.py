@@ -15,7 +15,7 @@ from kvnode.store.limits import Limits
 class View(Protocol):
     """What a read is evaluated against: a KeySpace, a Snapshot of one, or the leader's Evaluation.
 
-    `now_ms`: log time. A key whose deadline is past is not there."""
+    `now_ms`: cluster time. Only the view of a READONLY session hides keys that have expired."""
 
     limits: Limits
 
