@@ -77,6 +77,7 @@ def test_a_table_as_a_map_key_is_converted_without_its_metamethods(client: redis
 
 
 def test_a_collection_during_a_command_on_a_nearly_full_stack(client: redis.Redis) -> None:
+    """The large reply starts a collection. If its finalizer has no room, the script must fail before the command."""
     source = """
         local function nest(depth)
           if depth == 0 then redis.call('MGET', 'large', 'large')
@@ -86,9 +87,12 @@ def test_a_collection_during_a_command_on_a_nearly_full_stack(client: redis.Redi
     """
     client.set("large", bytes(3_000_000))
     for depth in range(190, 202):
-        for padding in (0, 50):  # This shifts the hook, which may overflow the stack first.
+        for padding in (0, 70, 140):  # This shifts the hook, which may overflow the stack first.
+            hits = client.info("stats")["keyspace_hits"]
             (reply,) = client.pipeline(False).eval(f"for i = 1, {padding} do end {source}", 0, depth).execute(False)
-            assert reply is None or "stack overflow" in str(reply) or TIME in str(reply)
+            if reply is not None and TIME not in str(reply):
+                assert "stack overflow" in str(reply)
+                assert client.info("stats")["keyspace_hits"] == hits
 
 
 @pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.long)])
