@@ -29,7 +29,7 @@ import msgpack
 
 from kvnode import versions
 from kvnode.log.errors import ForeignLogError
-from kvnode.log.files import Files, file_size, make_directories, read_piece, replacing
+from kvnode.log.files import CHUNK_BYTES, Files, file_size, make_directories, read_piece, replacing, settle_file
 from kvnode.log.mark import Mark
 from kvnode.log.record import HEADER_BYTES, PAYLOAD_BYTES_MAX, BadRecord, damage_of, frame, unframe
 from kvnode.packing import Packing
@@ -73,16 +73,6 @@ def checkpoint_seqs(files: Files, directory: Path, suffix: str = WHOLE) -> list[
     return [int(match[1]) for match in found if match is not None and match[2] == suffix]
 
 
-def room_for_next(files: Files, directory: Path) -> int:
-    """What must be free for one more as large as the newest. An older one can go for it, and so counts as room, as does
-    what has been written of it. 0 where that is not known now."""
-    with suppress(OSError, IndexError):  # there is none, or a file has just been renamed
-        place, seq = directory / DIRECTORY, checkpoint_seqs(files, directory)[-1]
-        taken = sum([file_size(files, place / name) for name in files.listdir(place)])
-        return max(0, 2 * file_size(files, checkpoint_path(directory, seq)) - taken)
-    return 0
-
-
 def write_checkpoint(
     files: Files, directory: Path, cluster_id: str, end: Mark, time_ms: int, entries: Iterable[Sequence[Any]]
 ) -> Checkpoint:
@@ -96,14 +86,14 @@ def write_checkpoint(
 def write_state(
     files: Files,
     path: Path,
-    fd: int,
+    fd: int | None,
     cluster_id: str,
     end: Mark,
     time_ms: int,
     entries: Iterable[Sequence[Any]],
     start: int = 0,
 ) -> Checkpoint:
-    """Write one into an open file, from the offset `start` on."""
+    """Write one into an open file, from the offset `start` on. If `fd` is None, only compute the result."""
     writer = _Writer(files, fd, start)
     fields = [cluster_id, end.seq, end.term, end.checksum, time_ms]
     rest = iter(entries)
@@ -125,7 +115,7 @@ def write_state(
 class _Writer:
     """`size`: the bytes written. `digest`: of them."""
 
-    def __init__(self, files: Files, fd: int, start: int) -> None:
+    def __init__(self, files: Files, fd: int | None, start: int) -> None:
         self.size = self.blocks = self.entries = 0
         self.digest = blake2b(digest_size=DIGEST_BYTES)
         self._files = files
@@ -156,7 +146,8 @@ class _Writer:
 
     def write(self, payload: bytes) -> None:
         data = frame(payload)[0]
-        self._files.pwrite(self._fd, data, self._start + self.size)
+        if self._fd is not None:
+            self._files.pwrite(self._fd, data, self._start + self.size)
         self.digest.update(data)
         self.size += len(data)
 
@@ -261,6 +252,23 @@ def read_part(files: Files, directory: Path, seq: int, offset: int, bytes_max: i
         with suppress(OSError):  # it was removed meanwhile, or the disk is bad there
             return found, file_size(files, path), read_piece(files, path, offset, bytes_max)
     return 0, 0, b""
+
+
+def verify_checkpoint(files: Files, path: Path, rest: Callable[[], None]) -> None:
+    """Check the bytes on the disk against the digest, without decoding the entries. Raises BadRecord or OSError."""
+    settle_file(files, path)
+    fd = files.open_read(path)
+    try:
+        size, offset, digest = files.size(fd), 0, blake2b(digest_size=DIGEST_BYTES)
+        while (end := offset + HEADER_BYTES + int.from_bytes(files.pread(fd, HEADER_BYTES, offset)[7:])) < size:
+            for start in range(offset, end, CHUNK_BYTES):
+                digest.update(files.pread(fd, min(CHUNK_BYTES, end - start), start))
+                rest()
+            offset = end
+        if _read_frame(files, fd, offset)[0][-1] != digest.digest():
+            raise BadRecord("the digest does not match", offset)
+    finally:
+        files.close(fd)
 
 
 def end_of_frames(files: Files, path: Path) -> int:

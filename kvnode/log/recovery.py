@@ -58,6 +58,7 @@ from kvnode.log.installing import install_received
 from kvnode.log.mark import BEGINNING, Mark, encode_mark
 from kvnode.log.record import Record, encode_header
 from kvnode.log.reserve import Reserve
+from kvnode.log.retention import RestorePoint, restore_points
 from kvnode.log.segment import Segment, header_after, segment_name
 from kvnode.log.wal import LogOptions, WriteAheadLog
 
@@ -107,6 +108,7 @@ class Recovered:
     bytes: int
     findings: list[str] = field(default_factory=list)
     is_damaged: bool = False
+    restore_points: list[RestorePoint] = field(default_factory=list)
 
 
 def open_log(
@@ -210,6 +212,7 @@ class _Opening:
             bytes=sum(run.end - run.start for run in runs),
             findings=self.findings,
             is_damaged=bool(found.forgotten),
+            restore_points=restore_points(files, directory, covered_seq),
         )
 
     def _create(self) -> None:

@@ -19,7 +19,9 @@ from kvnode.log.history import segments_before
 from kvnode.log.identity import Identity
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord, decode_at, decode_header
+from kvnode.log.retention import plan_retention
 from kvnode.log.segment import HEADER_BYTES_MAX, Segment, segment_after, segment_to_follow
+from kvnode.log.space import Space, measure_space, segment_sizes
 
 
 class StoredLog:
@@ -148,10 +150,11 @@ class StoredLog:
 
     # The front
 
-    def begins_after(self, seq: int) -> bool:
-        """Whether a segment does."""
+    def space(self) -> Space:
+        """Measure the disk. Segments that `read_history` has not reached yet are not counted."""
         with self._guard:
-            return any(segment.first_seq == seq + 1 for segment in self._segments)
+            sizes = [(segment.first_seq, segment.end) for segment in self._segments]
+        return measure_space(self.files, self.directory, sizes)
 
     def read_history(self) -> Run | bool:
         """Go through some more of the segments before `base` (history.py). All of one, when it is read: then `base` is
@@ -170,27 +173,24 @@ class StoredLog:
             self.base = before
         return run
 
-    def _forget_front(self, checkpoints_max: int, history_bytes: int, given_seq: int) -> None:
-        """Keep so many checkpoints, and that at `given_seq` (0: none), the log after the oldest of them, and so many
-        bytes of what is before that.
+    def _forget_front(self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int, given_seq: int) -> None:
+        """Delete what retention.py does not keep. The checkpoint at `given_seq` (0: none) and its log are kept too.
 
-        **S** Whole segments go, the oldest first, each durably: the log has no gap at any moment. Without that many
-        checkpoints nothing goes."""
+        Safety: only a checkpoint that has just been `verified` replaces anything. A file name proves nothing.
+        Safety: whole segments are deleted, oldest first and each durably, so the log never has a gap."""
         files, directory = self.files, self.directory
         seqs = checkpoints.checkpoint_seqs(files, directory)
-        for seq in seqs[:-checkpoints_max]:
-            if seq != given_seq:
+        sizes = {seq: file_size(files, checkpoints.checkpoint_path(directory, seq)) for seq in seqs if seq in verified}
+        if not sizes:
+            return
+        kept, log_start = plan_retention(sizes, segment_sizes(files, directory), retain_bytes, bytes_to_free)
+        for seq in seqs:
+            if seq < kept[-1] and seq not in kept and seq != given_seq:
                 files.unlink(checkpoints.checkpoint_path(directory, seq))
                 files.fsync_dir(directory / checkpoints.DIRECTORY)
-        if len(seqs) < checkpoints_max:
-            return
-        oldest_seq = min(seqs[-checkpoints_max], given_seq or seqs[-1])
+        oldest_seq = min(log_start, given_seq or log_start)
         paths = segment_paths(files, directory)
         covered = [path for (_, path), (next_seq, _) in pairwise(paths) if next_seq <= oldest_seq + 1]
-        for path in reversed(covered):
-            history_bytes -= file_size(files, path)
-            if history_bytes >= 0:
-                covered.pop()
         for path, (next_seq, next_path) in zip(covered, paths[1:], strict=False):
             end = self._end_before(next_seq, next_path)
             if path == self._segments[0].path:

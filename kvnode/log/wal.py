@@ -219,10 +219,10 @@ class WriteAheadLog(StoredLog):
             if self._segments[-1].last_seqs:
                 self._roll()
 
-    def forget(self, checkpoints_max: int, history_bytes: int, given_seq: int = 0) -> Mark:
+    def forget(self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int = 0, given_seq: int = 0) -> Mark:
         """Let go what checkpoints have made dispensable, as StoredLog says. Returns what now stands before the log."""
         with self.operations("shorten the log"):
-            self._forget_front(checkpoints_max, history_bytes, given_seq)
+            self._forget_front(verified, retain_bytes, bytes_to_free, given_seq)
         return self.base
 
     def heal(self, before: Mark, to_seq: int, data: bytes) -> None:

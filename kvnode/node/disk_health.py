@@ -23,6 +23,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from kvnode.log.space import mebibytes
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.raft.leader import Leader
@@ -46,6 +47,8 @@ class DiskHealth:
     def __init__(self, turn: Turn, raft: Raft) -> None:
         self.turn = turn
         self.raft = raft
+        self.bytes_needed = 0
+        """How much more disk space this node needs, or 0 if it needs none or the amount is unknown."""
         self._takes_back = False
         self._full_since_ms = turn.now_ms
         self._room_since_ms = inf  # of room that does not count yet
@@ -131,7 +134,7 @@ class DiskHealth:
             self._pause_until_ms = now_ms + HAND_OVER_PAUSE_MS
         full = leader.decisively_full()
         if full:
-            self._refuse(_disks_are_full(full, has_others=bool(raft.peers)))
+            self._refuse(self._error_text(_disks_are_full(full, has_others=bool(raft.peers))))
         elif not raft.has_room:
             self._lead_without_room(leader)
         else:
@@ -146,7 +149,7 @@ class DiskHealth:
         is_new = now_ms - self.changed_ms < raft.options.election_timeout_ms
         if is_new and any(p.has_room is None and p.peer in raft.links for p in leader.progress.values()):
             return  # it will say in a moment
-        self._refuse(_not_applied(f"the disk of node {raft.id} is full and no member with room can lead"))
+        self._refuse(self._error_text(f"the disk of node {raft.id} is full and no member with room can lead"))
 
     def _lead_with_a_stalled_disk(self, *, has_failed: bool) -> None:
         because = "the disk is slow: it has not finished an append for longer than the election timeout"
@@ -164,6 +167,11 @@ class DiskHealth:
         self._takes_back = True
         return True
 
+    def _error_text(self, reason: str) -> str:
+        if self.bytes_needed:
+            reason += f" (node {self.raft.id} needs {mebibytes(self.bytes_needed)} more disk space)"
+        return f"{REFUSED}{reason}{NOT_APPLIED}"
+
     def _refuse(self, refusal: str | None) -> None:
         had, self._refusal = self._refusal, refusal
         if refusal and not had:
@@ -177,11 +185,7 @@ def _disks_are_full(full: list[str], *, has_others: bool) -> str:
     is_one = len(full) == 1
     disks = f"the disk of node {full[0]} is full" if is_one else f"the disks of nodes {', '.join(full)} are full"
     without = f", and without {'it' if is_one else 'them'} there is no majority" if has_others else ""
-    return _not_applied(disks + without)
-
-
-def _not_applied(reason: str) -> str:
-    return f"{REFUSED}{reason}{NOT_APPLIED}"
+    return disks + without
 
 
 def reason_of(refusal: str) -> str:

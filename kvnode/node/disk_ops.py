@@ -6,18 +6,20 @@ event that goes back into the node when it is done: the name of one of the node'
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import sys
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 from kvnode.log.checkpoint import read_part
-from kvnode.log.errors import DiskError, DoesNotFit, LogError, NoSpaceError
+from kvnode.log.errors import DiskError, DoesNotFit, NoSpaceError
 from kvnode.log.healing.damaged import DamagedLog
 from kvnode.log.incoming import find_part, receive, save_piece
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord, Record, split
+from kvnode.log.retention import restore_points
 from kvnode.log.wal import WriteAheadLog
-from kvnode.node.checkpoints.fold import check_checkpoint
+from kvnode.node.checkpoints.job import run_job
 
 Event = tuple[str, tuple[Any, ...]]
 ENDS, DIFFERS, DAMAGED, BEHIND = "ends", "differs", "damaged", "behind"
@@ -219,31 +221,41 @@ class SealSegment:
 
 @dataclass(frozen=True, slots=True)
 class MakeCheckpoint:
-    """Make it, or read it again where it is there. **S** Only where a segment begins after it (log/healing/origin.py).
-    `rest` is called now and then."""
+    """Make the checkpoint at `seq`, or verify it if it exists. All older ones are verified too."""
 
     seq: int
-    rest: Callable[[], None] = lambda: None
 
     def perform(self, log: WriteAheadLog) -> Event:
-        if not log.begins_after(self.seq):
-            return "on_no_checkpoint", (self.seq, "a crash came before the next segment was begun", True)
-        try:
-            return "on_checkpoint", check_checkpoint(log.files, log.directory, self.seq, self.rest)
-        except (LogError, OSError) as error:
-            return "on_no_checkpoint", (self.seq, str(error), False)
+        return run_job(log.files, log.directory, self.seq)
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetFront:
-    """`given_seq`: of a checkpoint that a member is just fetching, 0 for none."""
+    """Apply retention. `given_seq` is the checkpoint that a member is fetching, or 0."""
 
-    checkpoints_max: int
-    history_bytes: int
+    verified: list[int]
+    retain_bytes: int
     given_seq: int
+    deletes_all_history: bool
 
     def perform(self, log: WriteAheadLog) -> Event:
-        return "on_forgotten", (log.forget(self.checkpoints_max, self.history_bytes, self.given_seq),)
+        if self.deletes_all_history:
+            log.forget(self.verified, 0, sys.maxsize)
+        else:
+            log.forget(self.verified, self.retain_bytes, log.space().history_to_delete, self.given_seq)
+        points = restore_points(log.files, log.directory, self.verified[-1])
+        return "on_forgotten", (log.base, [point for point in points if point.seq in (0, *self.verified)])
+
+
+@dataclass(frozen=True, slots=True)
+class ReadFirstRestorePoint:
+    """For a log that has no checkpoint yet, once its first record is committed."""
+
+    def perform(self, log: WriteAheadLog) -> Event:
+        points = []
+        with suppress(OSError):  # For example, too many open files. The first checkpoint corrects the list.
+            points = restore_points(log.files, log.directory, 0)
+        return "on_first_restore_point", (points,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,7 +335,9 @@ Op = (
     | ForgetFront
 )
 
-Read = ReadRecords | ScrubRecords | FetchRecords | FetchFromDamaged | ReadHistory | ReadCheckpoint
+Read = (
+    ReadRecords | ScrubRecords | FetchRecords | FetchFromDamaged | ReadHistory | ReadCheckpoint | ReadFirstRestorePoint
+)
 
 
 class Outputs:

@@ -21,9 +21,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
-from kvnode.log.checkpoint import room_for_next
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.healing.damaged import DamagedLog
+from kvnode.log.space import UNLIMITED, mebibytes
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node.disk_ops import AppendRecords, CutLog, Event, ForgetFront, SaveHardState, SealSegment, SetAsideLog
 
@@ -35,10 +35,11 @@ RETRY_S: Final = 0.25
 """How often it is tried whether there is room again."""
 RESERVE_APPEND_BYTES_MAX: Final = 64 * 1024
 """How much of the reserve appends may use in all, until it is refilled: a part, for the rest is for ballots."""
-LOW_BYTES: Final = 64 * 1024 * 1024
-LOW_SHARE: Final = 16
-"""Little is left: beside the next checkpoint so much, or this part of a small disk. There is room again at twice
-that."""
+THROTTLE_S: Final = 4.0
+THROTTLE_REST_S_MIN: Final = 0.001
+THROTTLE_REST_S_MAX: Final = 0.25
+"""While a checkpoint is needed to free space, appends are slowed to the rate at which the spare space would last for
+THROTTLE_S. Otherwise a fast client would fill a small disk before the checkpoint is finished."""
 SEGMENT_BYTES: Final = 4096
 """What a new one takes of it."""
 RESTS: Final = 2.0
@@ -94,6 +95,9 @@ class Writing:
         self._is_full = self._is_low = False
         self._retry_at_s = self._look_at_s = 0.0
         self._look_at_bytes = 0
+        self._space = UNLIMITED
+        self._throttle_s_per_byte = 0.0
+        self._throttled_bytes = 0
         self._hard_states: list[Performable] = []
         self._kept: list[Performable] = []
         self._append_bytes_left = float(RESERVE_APPEND_BYTES_MAX)
@@ -116,7 +120,10 @@ class Writing:
         began_s = self._clock() if nobody_waits else 0.0
         events: list[Event] = []
         for op in ops:
-            if not self._is_full or isinstance(op, ForgetFront):  # which makes room
+            frees_space = isinstance(op, ForgetFront)
+            if frees_space:
+                self._look_at_s = 0.0
+            if not self._is_full or frees_space:
                 try:
                     events.append(op.perform(self._log))
                     continue
@@ -132,6 +139,8 @@ class Writing:
         if log is not None and (now_s >= self._look_at_s or log.counters.bytes_written >= self._look_at_bytes):
             self._look_for_room(log, now_s)
         self.rest_s = min(REST_S_MAX, RESTS * (now_s - began_s)) if nobody_waits else 0.0
+        if self._throttle_s_per_byte and log is not None:
+            self._throttle(log.counters.bytes_written)
         if self._unmarked_since_s is None:
             self._unmarked_since_s = now_s
         elif now_s - self._unmarked_since_s >= MARK_S:
@@ -144,7 +153,7 @@ class Writing:
             self._retry(events)
             if events:
                 self._post_all(events)
-        if self._is_low and self._reserved is not None:
+        if self._reserved is not None:
             self._look_for_room(self._reserved, self._clock())
         self._sync_mark()
 
@@ -157,21 +166,38 @@ class Writing:
     # While the disk is full
 
     def _look_for_room(self, log: WriteAheadLog, now_s: float) -> None:
-        """And say when to look again: now and then, or when half of what is left above that has been written."""
-        free, size = log.files.room_left(log.directory)
-        if size:
-            free = max(0, free - room_for_next(log.files, log.directory))
-        low = min(LOW_BYTES, size // LOW_SHARE)
+        """Measure the disk, and again after RETRY_S or when a quarter of the spare space has been used."""
         self._look_at_s = now_s + RETRY_S
-        self._look_at_bytes = log.counters.bytes_written + max(0, free - low) // 2
-        if free < low and not self._is_low:
+        try:
+            space = log.space()
+        except OSError:  # For example, too many open files. The next measurement follows soon.
+            return
+        spare = max(0, space.spare)
+        self._look_at_bytes = log.counters.bytes_written + spare // 8
+        if not self._throttle_s_per_byte:
+            self._throttled_bytes = log.counters.bytes_written
+        self._throttle_s_per_byte = 2 * THROTTLE_S / spare if spare and space.needs_checkpoint else 0.0
+        if space != self._space:
+            self._space = space
+            self._post_all([("on_space", (space,))])
+        if space.spare < 0 and not self._is_low:
             self._is_low = True
-            reason = f"Only {free // 1024:,} KiB are left on the disk of {log.directory} for the log."
+            reason = (
+                f"Only {space.free // 1024:,} KiB are free on the disk of {log.directory}, and "
+                f"{(space.reserved + space.margin) // 1024:,} KiB are reserved for the next checkpoint and deletions. "
+                f"Another {mebibytes(space.needed())} would be enough."
+            )
             self._post_all([("on_disk_full", (reason,))])
-        elif free >= 2 * low and self._is_low:
+        elif spare >= space.margin and self._is_low:
             self._is_low = False
             if not self._is_full:
                 self._post_all([("on_disk_room", ())])
+
+    def _throttle(self, bytes_written: int) -> None:
+        rest_s = (bytes_written - self._throttled_bytes) * self._throttle_s_per_byte
+        if rest_s >= THROTTLE_REST_S_MIN:
+            self._throttled_bytes = bytes_written
+            self.rest_s = max(self.rest_s, min(rest_s, THROTTLE_REST_S_MAX))
 
     def _become_full(self, why: str) -> Event:
         self._is_full = True

@@ -19,6 +19,7 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
     cluster = make_cluster(options=dict(SMALL))
     cluster.start()
     cluster.wait_for_leader()
+    cluster.wait_until_all_vote()
     return cluster
 
 

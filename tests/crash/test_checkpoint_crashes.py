@@ -171,7 +171,7 @@ def test_what_a_checkpoint_covers_goes_segment_by_segment() -> None:
         log = open_memory(disk).log
         while log.read_history():
             pass
-        log.forget(2, 0)
+        log.forget([first_seq - 1 for first_seq in first_seqs[2:5]], 0)
 
     gone = set()
     for disk, is_done, where in at_every_call(lambda: voter(stopped.copy()), work):
@@ -199,7 +199,7 @@ def test_a_call_that_fails_while_one_is_installed_or_the_front_goes_is_no_loss(w
         disk = stopped.copy()
         disk.fail_at = {failing: OSError(number, os.strerror(number))}
         with suppress(LogError):
-            open_memory(disk).log.forget(1, 0)
+            open_memory(disk).log.forget([made.end.seq], 0, 1 << 30)
         for left in disk.copy(), disk.after_crash("synced"):
             recovered = open_memory(left)
             assert (recovered.checkpoint, recovered.identity.may_vote) == (made, True), failing

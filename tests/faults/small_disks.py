@@ -64,6 +64,10 @@ class SmallDisks(FaultyCluster):
             _run("mount", "-o", "loop", str(image), str(disk))
         self._mounted.append(disk)
 
+    def resize(self, id: str, size: int) -> None:
+        """Change the size of a tmpfs disk."""
+        _run("mount", "-o", f"remount,size={size}", str(self._disk(id)))
+
     def fail(self, id: str) -> None:
         """Of an ext4: what its driver does when the disk below it fails. From now on it can only be read."""
         _run("mount", "-o", "remount,abort", str(self._disk(id)))

@@ -7,6 +7,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 import pytest
+import redis
 
 from kvnode.log.record import BadRecord
 from tests.cluster.harness import Cluster, eventually
@@ -134,8 +135,13 @@ def test_what_the_reserve_does_not_hold(small_disks: SmallDisks) -> None:
     assert {cluster.ask(id, "GET", "before") for id in cluster.running} == {"CLUSTERDOWN"}
     pids = {id: cluster.pid(id) for id in cluster.running}
     cluster.make_room("B")
-    for id in cluster.running:
-        eventually(lambda: cluster.ask(id, "GET", "before") == b"1", f"{id} answers reads")  # noqa: B023
+
+    def all_answer_reads() -> bool:
+        with suppress(redis.ConnectionError):  # B may have to install a checkpoint, which closes its connections.
+            return all(cluster.ask(id, "GET", "before") == b"1" for id in cluster.running)
+        return False
+
+    eventually(all_answer_reads, "both answer reads")
     assert {id: cluster.pid(id) for id in cluster.running} == pids
     for id in "AC":
         cluster.make_room(id)

@@ -16,6 +16,7 @@ from random import Random
 from typing import Any
 
 from kvnode.config import Config, Member
+from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.errors import DamageError
 from kvnode.log.files import Files
 from kvnode.log.identity import cluster_id
@@ -28,6 +29,8 @@ from kvnode.node.repair.set_aside import SetAside
 from kvnode.runtime.writing import Reading, Writing
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
+from tests.simulation.rot import intact_restore_points
+from tests.simulation.world import Violation
 
 EPOCH_MS = 1_700_000_000_000
 
@@ -58,6 +61,7 @@ class Machine:
         self.connections: dict[int, Any] = {}
         self.clients: dict[int, Any] = {}
         self._held: dict[int, list[Event]] = {}
+        self._intact_after_job: set[int] = set()
 
     def __repr__(self) -> str:
         return repr(self.machine) if self.machine else f"{self.id} is down"
@@ -147,6 +151,18 @@ class Machine:
 
     def post_all(self, events: list[Event]) -> None:
         self.events += events
+        for handler, _ in events:
+            if handler == "on_checkpoint":
+                self._intact_after_job = intact_restore_points(self.disk, self.directory)
+            elif handler == "on_forgotten":
+                self._check_retention()
+
+    def _check_retention(self) -> None:
+        """Retention must leave an intact restore point. Only corruption since the job just before it is excused."""
+        excused, self._intact_after_job = self._intact_after_job, set()
+        kept = checkpoint_seqs(self.disk, self.directory)
+        if excused.isdisjoint(kept) and not intact_restore_points(self.disk, self.directory):
+            raise Violation(f"retention at {self.id} has kept only corrupt checkpoints: {kept}")
 
     def hear(self, handler: str, number: int, *arguments: Any) -> None:
         """From the connection of a client, unless the node has asked not to."""

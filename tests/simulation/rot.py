@@ -5,13 +5,14 @@ Only what the mark on the disk covers is hit: above it, damage cannot be told fr
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
-from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs
+from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, read_checkpoint
 from kvnode.log.mark import Mark, decode_mark, encode_mark
 from kvnode.log.record import BadRecord, Record, SegmentHeader, decode_header, encode, encode_header, split
-from kvnode.log.segment import first_seq_of
+from kvnode.log.segment import first_seq_of, segment_name
 from tests.crash.memory_disk import MemoryDisk, MemoryFile
 
 NOTES = ("ballot", "mark", "identity")
@@ -55,6 +56,25 @@ def spoil(file: MemoryFile, at: int, end: int, random: Random) -> None:
     synced = bytearray(file.synced)
     synced[at : min(end, len(synced))] = file.data[at : min(end, len(synced))]
     file.synced = bytes(synced)
+
+
+def corrupt_newest_checkpoint(disk: MemoryDisk, directory: Path, random: Random) -> bool:
+    """Change one byte of it. Return False if there is no checkpoint."""
+    seqs = checkpoint_seqs(disk, directory) if segments_of(disk, directory) else []
+    if seqs:
+        file = disk.file(checkpoint_path(directory, seqs[-1]))
+        at = random.randrange(_common_size(file))
+        spoil(file, at, at + 1, random)
+    return bool(seqs)
+
+
+def intact_restore_points(disk: MemoryDisk, directory: Path) -> set[int]:
+    """Return the seqs from which a start could replay the log; 0 stands for the empty state."""
+    intact = {0}
+    for seq in checkpoint_seqs(disk, directory):
+        with suppress(BadRecord):
+            intact.add(read_checkpoint(disk, checkpoint_path(directory, seq)).end.seq)
+    return {seq for seq in intact if disk.kind(directory / segment_name(seq + 1))}
 
 
 def forge(disk: MemoryDisk, directory: Path, random: Random) -> dict[int, int]:

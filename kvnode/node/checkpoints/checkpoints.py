@@ -3,8 +3,12 @@
     the leader   logs the entry CHECKPOINT when the log since the last one is as long as that checkpoint, and at least
                  checkpoint_min_bytes; or when somebody asks for it
     each member  seals the segment behind it, and when it is committed and durable here, folds its own (fold.py)
-    and then     keeps two of them, the log after the older one, and retain_bytes of what was before that
-    now and then reads the newest again; a damaged one is made anew, or fetched where that is not possible
+    and then     applies retention (log/retention.py)
+    now and then verifies all of them; a corrupt one is rebuilt, and the newest is fetched if that is not possible
+
+A member that is short of disk space deletes history and asks for a checkpoint early (log/space.py).
+
+Safety: retention runs only right after a job (job.py), with the checkpoints that the job has verified.
 
 **S** The entry is logged when all members know what it is: when they have said so, or when the log has one already.
 """
@@ -22,16 +26,18 @@ from kvnode.log.checkpoint import Checkpoint
 from kvnode.log.healing.runs import Run
 from kvnode.log.mark import Mark
 from kvnode.log.recovery import Recovered
+from kvnode.log.retention import RestorePoint
+from kvnode.log.space import UNLIMITED, Space
 from kvnode.node.applying import Applier
+from kvnode.node.checkpoints import job
 from kvnode.node.disk_health import DiskHealth
-from kvnode.node.disk_ops import ForgetFront, MakeCheckpoint, ReadHistory
+from kvnode.node.disk_ops import ForgetFront, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
 from kvnode.node.peers import Peers
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.turn import Turn
 from kvnode.node.wire import Behind, CheckpointMade, CheckpointWanted
 from kvnode.store.effects import Entry
 
-CHECKPOINTS_KEPT: Final = 2
 FOLD_AGAIN_MS: Final = 10_000.0
 CHECK_PAUSE_MS_MIN: Final = 10_000.0
 
@@ -65,10 +71,17 @@ class Checkpoints:
         self._logged_ms = -inf
         self._given_up_seq = self._failed_seq = 0
         self._check_pause_ms = max(CHECK_PAUSE_MS_MIN, config.scrub_pause_ms) if config.scrub_bytes_per_second else inf
-        self._check_due_ms = turn.now_ms + self._check_pause_ms
+        self._check_due_ms = turn.now_ms  # A start has verified only the checkpoint that it loaded.
         self._fold_due_ms = -inf
         self._is_at_front = self._is_forgetting = False  # one at a time reads or shortens it
-        self._is_to_forget = newest is not None
+        self._verified: list[int] = []  # The result of the last job, until retention has used it.
+        self._restore_points = recovered.restore_points if recovered.commit_seq else []
+        self._awaits_first_record = not recovered.commit_seq
+        self._space = UNLIMITED
+        self._unfit_bytes: int | None = None  # The size of the checkpoint that did not fit; 0 if it is unknown.
+        self._free_space_due_ms = -inf
+        self._asked_early = 0, 0  # The term and the newest checkpoint at the last request.
+        self._ask_again_ms = -inf
         self._made: dict[str, CheckpointMade] = {}
 
     def __repr__(self) -> str:
@@ -81,7 +94,9 @@ class Checkpoints:
     def handlers(self) -> dict[str, Callable[..., object]]:
         """Return the handlers of the disk events that concern checkpoints."""
         return {
-            "on_sealed": lambda: None,
+            "on_sealed": self.on_sealed,
+            "on_space": self.on_space,
+            "on_first_restore_point": self.on_first_restore_point,
             "on_checkpoint": self.on_made,
             "on_no_checkpoint": self.on_not_made,
             "on_forgotten": self.on_forgotten,
@@ -96,9 +111,18 @@ class Checkpoints:
         yield "checkpoint_bytes", newest.size if newest else 0
         yield "checkpoint_in_progress", int(self.is_folding)
         yield "oldest_seq", self._raft.index.base_seq + 1
+        earliest = self._earliest_restorable()
+        yield "earliest_restorable_seq", max(1, earliest.seq) if earliest else 0
+        yield "earliest_restorable_ms", earliest.time_ms if earliest else 0
+        yield "disk_bytes_needed", self._disk.bytes_needed
         yield "rdb_bgsave_in_progress", int(self.is_folding)
         yield "rdb_last_save_time", int(self.folded_wall_ms / 1000)
         yield "rdb_last_bgsave_status", "err" if self._failed_seq else "ok"
+
+    def _earliest_restorable(self) -> RestorePoint | None:
+        """Return the oldest restore point from which the log is readable, as far as that is known."""
+        base_seq = self._raft.index.base_seq if self._has_read_history else 0
+        return next((point for point in self._restore_points if point.seq >= base_seq), None)
 
     # The leader
 
@@ -126,7 +150,8 @@ class Checkpoints:
             self._logged = self._raft.term, self._raft.index.last_seq
             self._logged_ms = self._turn.now_ms
             self._has_freed = False
-        self._is_wanted = False
+        leader = self._raft.leading
+        self._is_wanted &= leader is not None and not leader.has_committed  # A new leader logs it a moment later.
 
     def _is_due(self) -> bool:
         raft, leader = self._raft, self._raft.leading
@@ -151,65 +176,88 @@ class Checkpoints:
         """What is dispensable goes before another checkpoint is begun: under load one is always due. Not meanwhile, for
         who makes one looks at all files."""
         self._sweep_front()
-        if not self._is_to_forget and not self._is_forgetting:
-            self._maybe_fold()
+        if not self._verified and not self._is_forgetting and not self.is_folding:
+            self._maybe_start_job()
+            self._maybe_ask_early()
+        self._update_bytes_needed()
 
     def _sweep_front(self) -> None:
-        turn = self._turn
+        turn, raft = self._turn, self._raft
         if self._is_at_front:
             return
-        if self._is_to_forget and not self.is_folding:
-            self._is_at_front, self._is_forgetting, self._is_to_forget = True, True, False
-            kept = CHECKPOINTS_KEPT, self._config.retain_bytes, self._records.given_seq()
-            turn.outputs.disk.append(ForgetFront(*kept) if self._raft.has_room else ForgetFront(1, 0, 0))
+        if self._verified:
+            self._is_at_front = self._is_forgetting = True
+            verified, self._verified = self._verified, []
+            op = ForgetFront(verified, self._config.retain_bytes, self._records.given_seq(), self._is_out_of_space())
+            turn.outputs.disk.append(op)
         elif not self._has_read_history:
             self._is_at_front = True
             turn.outputs.reads.append(ReadHistory())
+        elif self._awaits_first_record and raft.commit_seq and raft.durable_seq:
+            self._is_at_front, self._awaits_first_record = True, False
+            turn.outputs.reads.append(ReadFirstRestorePoint())
 
-    def _maybe_fold(self) -> None:
-        turn, due_seq = self._turn, self._applier.checkpoint_seq
-        is_due = due_seq > max(self.seq, self._given_up_seq) and due_seq <= self._raft.durable_seq
-        if self.seq and turn.now_ms >= self._check_due_ms:
-            is_due, due_seq = True, self.seq
-        if is_due and not self.is_folding and turn.now_ms >= self._fold_due_ms:
-            self.is_folding = True
-            turn.outputs.folds += (MakeCheckpoint(due_seq),)
+    def _maybe_start_job(self) -> None:
+        """Freeing space comes first, because the next checkpoint may need it. Then comes that one, then scrubbing."""
+        now_ms, seq = self._turn.now_ms, self._applier.checkpoint_seq
+        has_history = self._raft.index.base_seq < self.seq or len(self._restore_points) > 1
+        lacks_space = self._is_out_of_space() or self._space.history_to_delete > 0
+        if has_history and lacks_space and now_ms >= self._free_space_due_ms:
+            seq, self._free_space_due_ms = self.seq, inf
+        elif max(self.seq, self._given_up_seq) < seq <= self._raft.durable_seq and now_ms >= self._fold_due_ms:
+            self._given_up_seq = seq  # Unless it fails for a passing reason, or its segment is sealed only now.
+        elif self.seq and now_ms >= self._check_due_ms:
+            seq = self.seq
+        else:
+            return
+        self.is_folding = True
+        self._turn.outputs.folds += (MakeCheckpoint(seq),)
 
-    def on_made(self, made: Checkpoint, damage: str) -> None:
-        """`damage`: of the one that was in its place."""
+    def on_sealed(self) -> None:
+        self._given_up_seq = 0
+
+    def on_made(self, made: Checkpoint, verified: list[int], repaired: list[str], lost: list[str]) -> None:
+        """A job has succeeded. `repaired` and `lost` describe the corrupt checkpoints that it found."""
         self.is_folding = False
-        self._fold_due_ms = -inf
+        self._verified = verified
         self._check_due_ms = self._turn.now_ms + self._check_pause_ms
         if made.end.seq >= self._failed_seq:
-            self._failed_seq = 0
-        if damage:
-            self._turn.log_event("error", "a checkpoint was damaged: it is made anew", {"reason": damage})
+            self._failed_seq, self._unfit_bytes, self._fold_due_ms = 0, None, -inf
+        for reason in repaired:
+            self._turn.log_event("error", "a checkpoint was damaged: it is made anew", {"reason": reason})
+        for reason in lost:
+            event = "an older checkpoint is damaged and cannot be rebuilt: deleting it"
+            self._turn.log_event("error", event, {"reason": reason})
         if made == self.newest:
             return
         self.newest = made
         self.folded_wall_ms = self._turn.wall_ms
-        self._is_to_forget = True
         fields: dict[str, object] = {"seq": made.end.seq, "bytes": made.size, "digest": made.digest.hex()}
         self._turn.log_event("info", "checkpoint made", fields)
         for peer in self._raft.peers:
             self._peers.send(peer, CheckpointMade(made.end.seq, made.end.checksum, made.digest))
         self._compare(self._made)
 
-    def on_not_made(self, seq: int, reason: str, is_final: bool) -> None:
-        """It is tried again, or a newer one; `is_final`: that one alone."""
+    def on_not_made(self, seq: int, reason: str, cause: str, size: int) -> None:
+        """A job has failed. `cause` is defined in job.py, and `size` is that of a checkpoint that did not fit."""
+        now_ms = self._turn.now_ms
         self.is_folding = False
-        if is_final:
-            self._given_up_seq = seq
-        else:
-            self._failed_seq = seq
-            self._fold_due_ms = self._turn.now_ms + FOLD_AGAIN_MS
-        self._turn.log_event("warning", "no checkpoint was made", {"seq": seq, "reason": reason})
+        fields: dict[str, object] = {"seq": seq, "reason": reason}
+        if cause == job.NO_SPACE:
+            self._unfit_bytes = size
+            self._update_bytes_needed()
+            fields["disk_bytes_needed"] = self._disk.bytes_needed
+        self._turn.log_event("warning", "no checkpoint was made", fields)
         if seq == self.seq:
-            self._check_due_ms = self._turn.now_ms + 2 * FOLD_AGAIN_MS  # a newer one has its turn before that
-            if self._raft.peers:
+            self._failed_seq = max(self._failed_seq, seq)
+            self._check_due_ms = self._free_space_due_ms = now_ms + 2 * FOLD_AGAIN_MS
+            if cause == job.CORRUPT and self._raft.peers:
                 self._records.receiving.begin(seq, "that of this node is damaged")
-        elif not is_final and self._raft.has_room:
-            self._check_due_ms = self._turn.now_ms  # the one that it is made from may be why
+        elif cause != job.UNSEALED:
+            self._failed_seq, self._given_up_seq = seq, 0
+            self._fold_due_ms = now_ms + FOLD_AGAIN_MS
+            if cause == job.CORRUPT:
+                self._check_due_ms = now_ms  # the one that it is made from may be why
 
     def on_told(self, peer: str, message: CheckpointMade) -> None:
         self._made[peer] = message
@@ -233,14 +281,52 @@ class Checkpoints:
         if others and max(Counter(others.values()).values()) >= self._raft.quorum:
             self._records.receiving.begin(end.seq, "that of this node differs from a majority's")
 
-    # The front of the log
+    # Disk space
+
+    def on_space(self, space: Space) -> None:
+        before, self._space = self._space, space
+        if self._unfit_bytes and before.free + before.unfinished < self._unfit_bytes <= space.free:
+            self._fold_due_ms = -inf
 
     def on_full(self) -> None:
-        """All that the newest checkpoint stands for goes, and what it takes the place of."""
-        self._is_to_forget = True
+        self._free_space_due_ms = -inf
+        self._update_bytes_needed()
 
-    def on_forgotten(self, base: Mark) -> None:
-        self._is_at_front = self._is_forgetting = False
+    def _is_out_of_space(self) -> bool:
+        return not self._raft.has_room or self._unfit_bytes is not None
+
+    def _update_bytes_needed(self) -> None:
+        self._disk.bytes_needed = self._space.needed(self._unfit_bytes or 0) if self._is_out_of_space() else 0
+
+    def _maybe_ask_early(self) -> None:
+        """Ask for a checkpoint before the log leaves no space for one."""
+        logged_seq = self._logged[1] if self._logged[0] == self._raft.term else 0
+        is_pending = self.is_folding or max(logged_seq, self._applier.checkpoint_seq) > max(
+            self.seq, self._given_up_seq
+        )
+        if is_pending or self._space.seq != self.seq or not self._space.needs_checkpoint or self._raft.leader is None:
+            return
+        request = self._raft.term, self.seq
+        # A member that cannot append may never see the entry that it asked for. It must not keep the others busy.
+        may_repeat = self._turn.now_ms >= self._ask_again_ms and self._raft.durable_seq == self._raft.index.last_seq
+        if request == self._asked_early and not may_repeat:
+            return
+        self._asked_early, self._ask_again_ms = request, self._turn.now_ms + FOLD_AGAIN_MS
+        if reason := self.want():
+            self._turn.log_event("warning", "disk space is low, but the log cannot be compacted", {"reason": reason})
+
+    # The front of the log
+
+    def on_first_restore_point(self, points: list[RestorePoint]) -> None:
+        self._is_at_front = False
+        self._restore_points = points
+
+    def on_forgotten(self, base: Mark, points: list[RestorePoint]) -> None:
+        self._is_at_front = self._is_forgetting = self._awaits_first_record = False
+        if points != self._restore_points:  # Otherwise another attempt to free space would be useless for now.
+            self._free_space_due_ms = -inf
+        self._free_space_due_ms = min(self._free_space_due_ms, self._turn.now_ms + FOLD_AGAIN_MS)
+        self._restore_points = points
         if base.seq > self._raft.index.base_seq:
             self._raft.forget(base.seq)
 

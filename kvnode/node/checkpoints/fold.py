@@ -24,18 +24,20 @@ from kvnode.log.checkpoint import (
     checkpoint_seqs,
     read_checkpoint,
     write_checkpoint,
+    write_state,
 )
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, settle_file
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord
+from kvnode.log.space import SPILL_BYTES
 from kvnode.log.viewing.listing import Listing, look_at
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.packing import Packing
 from kvnode.store.effects import Entry
 from kvnode.store.folding import Change, Changes, fold, joined
 
-RUN_BYTES = 128 * 1024 * 1024
+RUN_BYTES = SPILL_BYTES
 """Of log, whose changes are held in memory at a time."""
 PIECE_BYTES: Final = 256 * 1024
 
@@ -46,19 +48,7 @@ class FoldError(LogError):
     """The checkpoint cannot be made now: something that it is made of cannot be read."""
 
 
-def check_checkpoint(files: Files, directory: Path, seq: int, rest: Rest = lambda: None) -> tuple[Checkpoint, str]:
-    """Have a whole one at `seq`: what is there already is read again, and made anew where it is damaged; the text says
-    how. Otherwise as `make_checkpoint`."""
-    reason = ""
-    if seq in checkpoint_seqs(files, directory):
-        try:
-            return _read_again(files, checkpoint_path(directory, seq), rest), ""
-        except (BadRecord, OSError) as error:
-            reason = str(error)
-    return make_checkpoint(files, directory, seq, rest), reason
-
-
-def _read_again(files: Files, path: Path, rest: Rest) -> Checkpoint:
+def read_from_disk(files: Files, path: Path, rest: Rest) -> Checkpoint:
     """From the disk, not from memory."""
     settle_file(files, path)
     return read_checkpoint(files, path, lambda _: rest())
@@ -68,11 +58,20 @@ def make_checkpoint(files: Files, directory: Path, to_seq: int, rest: Rest = lam
     """Make that at `to_seq`, where a record ends that is durable and committed. `rest` is called now and then.
 
     Raises FoldError, OSError. Whatever is raised, nothing half-written counts."""
+    return _from_newest_intact(files, directory, to_seq, rest, is_dry_run=False)
+
+
+def measure_checkpoint(files: Files, directory: Path, to_seq: int, rest: Rest) -> int:
+    """Return the size of the checkpoint at `to_seq` without writing it. Raises as `make_checkpoint` does."""
+    return _from_newest_intact(files, directory, to_seq, rest, is_dry_run=True).size
+
+
+def _from_newest_intact(files: Files, directory: Path, to_seq: int, rest: Rest, *, is_dry_run: bool) -> Checkpoint:
     make_directories(files, directory / DIRECTORY)
     reason = ""
     for seq in [*reversed([seq for seq in checkpoint_seqs(files, directory) if seq < to_seq]), 0]:
         try:
-            return _Fold(files, directory, to_seq, rest).run(seq)
+            return _Fold(files, directory, to_seq, rest).run(seq, is_dry_run=is_dry_run)
         except BadRecord as bad:  # the checkpoint before that may do
             reason = reason or str(bad)
     raise FoldError(f"The checkpoint at seq {to_seq} can not be made: {reason}.")
@@ -85,21 +84,23 @@ class _Fold:
         self._to_seq = to_seq
         self._rest = rest
 
-    def run(self, from_seq: int) -> Checkpoint:
+    def run(self, from_seq: int, *, is_dry_run: bool) -> Checkpoint:
         """From the checkpoint at `from_seq`, 0 for none. Raises BadRecord."""
-        files = self._files
-        folding = Folding(files, checkpoint_path(self._directory, self._to_seq), self._rest)
+        files, path = self._files, checkpoint_path(self._directory, self._to_seq)
+        folding = Folding(files, path, self._rest)
         try:
             log = look_at(self._directory, files)
             end, time_ms = self._read_log(log, from_seq, folding)
             before = self._entries(checkpoint_path(self._directory, from_seq)) if from_seq else iter(())
+            if is_dry_run:
+                return write_state(files, path, None, log.whose[0], end, time_ms, folding.entries(before))
             made = write_checkpoint(files, self._directory, log.whose[0], end, time_ms, folding.entries(before))
         finally:
             for name in files.listdir(self._directory / DIRECTORY):
                 if name.endswith(".tmp"):
                     files.unlink(self._directory / DIRECTORY / name)
         # The log before it will go: so it is seen that the disk has it.
-        if _read_again(files, made.path, self._rest) != made:
+        if read_from_disk(files, made.path, self._rest) != made:
             raise BadRecord("what was written is not what can be read")
         return made
 

@@ -239,13 +239,14 @@ def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
     checkpoints, newest = cluster["B"].checkpoints, cluster["B"].checkpoints.newest
     assert newest is not None
     checkpoints.newest = replace(newest, end=replace(newest.end, seq=newest.end.seq - 1))  # the one after it is due
-    checkpoints._is_to_forget = True
+    checkpoints._verified = [checkpoints.seq]
+    checkpoints.on_sealed()
     outputs = checkpoints._turn.outputs
     checkpoints.sweep()
     assert ([type(op) for op in outputs.disk], outputs.folds) == ([ForgetFront], ())
     checkpoints.sweep()
     assert outputs.folds == ()
-    checkpoints.on_forgotten(cluster.hosts["B"].log.base)
+    checkpoints.on_forgotten(cluster.hosts["B"].log.base, [])
     checkpoints.sweep()
     assert [fold.seq for fold in outputs.folds] == [newest.end.seq]
 

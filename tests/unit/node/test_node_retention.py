@@ -1,0 +1,194 @@
+"""Retention, scrubbing of checkpoints, and checkpoints on small disks, in virtual time."""
+
+from random import Random
+
+import pytest
+
+from kvnode.log.backup.copy import NoStateError, read_copy
+from kvnode.log.checkpoint import checkpoint_path, verify_checkpoint
+from kvnode.log.record import BadRecord
+from kvnode.log.retention import plan_retention
+from kvnode.log.segment import segment_name
+from tests.simulation.rot import intact_restore_points
+from tests.unit.node.small_cluster import DIRECTORY, led_by
+from tests.unit.node.test_node_checkpoints import rot, seqs
+
+
+def with_checkpoints(count, **settings):
+    """Return a single node, which has no peer to repair it, with 10 kB of log before each checkpoint."""
+    cluster = led_by("A", "A", **settings)
+    for _ in range(count):
+        cluster.client("A").ask([b"SET", b"key", bytes(10_000)])
+        cluster.client("A").ask("BGSAVE")
+        cluster.run(300)
+    return cluster, cluster.hosts["A"]
+
+
+def info(host):
+    return dict(host.up.checkpoints.fields())
+
+
+def events(host):
+    return [text for _, text, _ in host.log_events]
+
+
+def limit_disk(host, free, total=None):
+    host.disk.room = host.disk.bytes_used + free
+    host.disk.size_in_all = total or host.disk.room
+    host.has_other_room = True
+
+
+def restart(cluster):
+    cluster.crash("A")
+    cluster.hosts["A"].begin()
+
+
+@pytest.mark.parametrize("free", [6000, 30_000])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_corrupt_newest_checkpoint_is_rebuilt_before_history_is_deleted(free, restarts):
+    cluster, host = with_checkpoints(3, retain_bytes=0)
+    newest = seqs(host)[-1]
+    rot(host, newest)
+    if restarts:
+        restart(cluster)
+    limit_disk(host, free, total=1_000_000)
+    cluster.client("A").send("SET other 1")
+    cluster.run(3000)
+    assert intact_restore_points(host.disk, DIRECTORY) == {newest}
+    restart(cluster)
+    assert cluster.local("A", "key") == bytes(10_000)
+
+
+def test_nothing_is_deleted_while_the_newest_checkpoint_cannot_be_rebuilt():
+    cluster, host = with_checkpoints(3, retain_bytes=0)
+    older, newest = seqs(host)
+    rot(host, newest)
+    host.rot(older + 1)
+    host.post("on_disk_full", "No space left on device")
+    cluster.run(3000)
+    assert (seqs(host), host.log.base.seq) == ([older, newest], older)
+
+
+def test_scrub_rebuilds_an_older_checkpoint():
+    cluster, host = with_checkpoints(6, retain_bytes=25_000, scrub_pause_ms=0)
+    kept = seqs(host)
+    rot(host, kept[1])
+    cluster.run(11_000)
+    assert intact_restore_points(host.disk, DIRECTORY) == set(kept)
+    assert "a checkpoint was damaged: it is made anew" in events(host)
+
+
+def test_scrub_reports_and_deletes_a_corrupt_oldest_checkpoint():
+    cluster, host = with_checkpoints(6, retain_bytes=25_000, scrub_pause_ms=0)
+    oldest, *others = seqs(host)
+    rot(host, oldest)
+    cluster.run(11_000)
+    assert seqs(host) == others
+    assert info(host)["earliest_restorable_seq"] == others[0]
+    assert "an older checkpoint is damaged and cannot be rebuilt: deleting it" in events(host)
+
+
+def test_verification_detects_every_flipped_byte_and_every_change_of_length():
+    cluster = led_by("A", "A")
+    cluster.client("A").send("SET key value", "BGSAVE")
+    cluster.run(300)
+    host = cluster.hosts["A"]
+    path = checkpoint_path(DIRECTORY, seqs(host)[0])
+    data = bytes(host.disk.file(path).data)
+    verify_checkpoint(host.disk, path, lambda: None)
+    for at in range(len(data)):
+        for corrupt in data[:at], data + bytes(at + 1), data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]:
+            host.disk.put(path, corrupt)
+            with pytest.raises(BadRecord):
+                verify_checkpoint(host.disk, path, lambda: None)
+
+
+@pytest.mark.parametrize("count", [0, 1, 6])
+def test_earliest_restorable_point_matches_restore_and_survives_a_restart(count):
+    cluster, host = with_checkpoints(count, retain_bytes=25_000)
+    cluster.client("A").ask("SET other 1")
+    cluster.run(200)
+    seq, time_ms = info(host)["earliest_restorable_seq"], info(host)["earliest_restorable_ms"]
+    if count < 6:
+        assert (seq, time_ms) == (1, host.records[0].time_ms)
+    else:
+        assert seq == host.log.base.seq, "all of the retained log is restorable"
+        assert read_copy(host.disk, DIRECTORY, seq).source.begin_ms == time_ms
+        with pytest.raises(NoStateError):
+            read_copy(host.disk, DIRECTORY, seq - 1)
+    restart(cluster)
+    assert (info(host)["earliest_restorable_seq"], info(host)["earliest_restorable_ms"]) == (seq, time_ms)
+
+
+def test_earliest_restorable_point_is_after_a_gap_in_the_history():
+    cluster, host = with_checkpoints(6, retain_bytes=25_000)
+    kept = seqs(host)
+    cluster.crash("A")
+    host.disk.remove(DIRECTORY / segment_name(kept[1] + 1))
+    cluster.start("A")
+    cluster.run(1000)
+    assert info(host)["earliest_restorable_seq"] == kept[2]
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_history_is_restorable_and_bounded_however_often_checkpoints_are_made(seed):
+    random = Random(seed)
+    retain, data = random.choice((0, 100, 1000)), random.choice((1, 100, 3000))
+    interval = random.choice((5, 100, 3000))
+    checkpoints, segments, written = {}, [], 0
+    for seq in range(1, 300):
+        segments.append((seq, random.randint(1, interval)))
+        written += segments[-1][1]
+        kept, log_start = plan_retention({**checkpoints, seq: data}, segments, retain, 0)
+        checkpoints = {each: data for each in kept if each}
+        segments = [each for each in segments if each[0] > log_start]
+        assert (kept[0], kept[-2:]) == (log_start, [seq - 1, seq])
+        assert min(retain, written) <= sum(size for _, size in segments) <= retain + max(retain // 4, data) + interval
+        assert len(checkpoints) <= min(7, 4 + retain // data)
+
+
+@pytest.mark.parametrize("small", ["AB", "A", "B"])
+def test_checkpoints_come_early_enough_on_small_disks(small):
+    cluster = led_by("A")
+    cluster.client("A").ask("HSET hash field value")
+    cluster.crash("C")
+    for id in small:
+        limit_disk(cluster.hosts[id], 640_000)
+    client = cluster.client("A")
+    for number in range(400):
+        assert client.ask([b"SET", b"%d" % (number % 60), bytes(3000)]) == b"OK"
+        cluster.run(50)
+    assert "no checkpoint was made" not in events(cluster.hosts[small[0]])
+
+
+def test_space_for_the_first_checkpoint_is_reserved_until_every_member_has_connected():
+    cluster = led_by("A", down="C")
+    for id in "AB":
+        limit_disk(cluster.hosts[id], 640_000)
+    client = cluster.client("A")
+    for number in range(250):
+        reply = client.ask([b"SET", b"%d" % (number % 60), bytes(3000)])
+        cluster.run(20)
+    assert "node A needs 1 MiB more disk space" in reply
+    assert "disk space is low, but the log cannot be compacted" in events(cluster.hosts["A"])
+    cluster.start("C")
+    cluster.run(12_000)
+    assert client.ask("SET key value") == b"OK"
+
+
+def test_adding_the_reported_space_lets_the_checkpoint_and_writes_continue():
+    cluster, host = with_checkpoints(0)
+    client = cluster.client("A")
+    for number in range(100):
+        client.ask([b"SET", b"%d" % (number % 30), bytes(3000)])
+    cluster.run(300)
+    limit_disk(host, 10_000)
+    client.ask("SET key value")
+    cluster.run(1000)
+    needed = info(host)["disk_bytes_needed"]
+    assert 80_000 < needed < 200_000, "it follows the size of the data, not of the log"
+    assert client.ask("SET key value").startswith("-MISCONF")
+    limit_disk(host, 10_000 + needed)
+    cluster.run(1000)
+    assert client.ask("SET key value") == b"OK"
+    assert info(host)["disk_bytes_needed"] == 0
