@@ -244,7 +244,7 @@ class ForgetFront:
         else:
             log.forget(self.verified, self.retain_bytes, log.space().history_to_delete, self.given_seq)
         points = restore_points(log.files, log.directory, self.verified[-1])
-        return "on_forgotten", (log.base, [point for point in points if point.seq in (0, *self.verified)])
+        return "on_forgotten", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
 
 
 @dataclass(frozen=True, slots=True)
