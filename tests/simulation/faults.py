@@ -193,6 +193,10 @@ class Faults:
             host.disk.size_in_all = random.choice((0, 16 * 2000))  # little is left below 2,000 bytes, or never
             self.world.say(f"{host.id}: the disk is full")
             self.world.after(random.choice((50, 500, 2000)), self._make_room, host)
+            may_rot = self.world.options.rot_every_ms != DAMAGE_NONE and host in self._lossy
+            if may_rot and self._can_be_spared(host) and rot.corrupt_newest_checkpoint(host.disk, DIRECTORY, random):
+                self._spoiled(host)
+                self.world.say(f"{host.id}: the newest checkpoint is corrupt")
 
     def _make_room(self, host: Host) -> None:
         host.disk.room = None
