@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 
 from kvclient.calls import NodeStatus
@@ -49,7 +50,26 @@ def details(members: Sequence[Fields], main: Fields) -> list[str]:
     """Return the last lines of both status commands. `main` is the leader, if there is one."""
     conflicts = main.get("incompatible_members") if main.get("leader") else None
     lines = [f"A member is refused: {conflicts}"] if conflicts else []
-    return lines + amounts(main) + _versions(members)
+    for fields in members:
+        if needed := int(fields.get("disk_bytes_needed", 0)):
+            lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
+    return lines + amounts(main) + _restorable(main) + _clock_skew(members) + _versions(members)
+
+
+def _restorable(fields: Fields) -> list[str]:
+    seq = fields.get("earliest_restorable_seq")
+    if not seq:
+        return []
+    seconds, ms = divmod(int(fields["earliest_restorable_ms"]), 1000)
+    when = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
+    return [f"Earliest restorable time at {fields['node']}: {when}.{ms:03}Z (seq {seq})."]
+
+
+def _clock_skew(members: Sequence[Fields]) -> list[str]:
+    skews = [
+        f"{fields['node']} {int(fields['clock_skew_ms']):+,} ms" for fields in members if "clock_skew_ms" in fields
+    ]
+    return [f"Clock skew: {', '.join(skews)}."] if skews else []
 
 
 def _versions(members: Sequence[Fields]) -> list[str]:

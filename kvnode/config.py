@@ -107,7 +107,9 @@ class Config:
     batch_bytes_max: int = _key(1 * MIB, "commands of this size together make one record", KIB, 16 * MIB)
     segment_bytes: int = _key(64 * MIB, "a file of the log is sealed when it is this long", 4 * KIB, 4096 * MIB)
     checkpoint_min_bytes: int = _key(64 * MIB, "a checkpoint is made after so much log", 4 * KIB, 4096 * MIB)
-    retain_bytes: int = _key(256 * MIB, "kept of the log before the checkpoints", 0, 1024 * 1024 * MIB)
+    retain_bytes: int = _key(
+        256 * MIB, "minimum log kept restorable before the newest checkpoint", 0, 1024 * 1024 * MIB
+    )
     scrub_bytes_per_second: int = _key(4 * MIB, "read again in the background to find damage; 0: never", 0, 4096 * MIB)
     scrub_pause_ms: int = _key(3_600_000, "between two such readings of the whole log", 0, 30 * 86_400_000)
     uncommitted_bytes_max: int = _key(64 * MIB, "logged but not yet committed; more has to wait", KIB, 4096 * MIB)

@@ -139,6 +139,7 @@ class NodeStatus:
         yield "log_bytes", raft.index.bytes
         yield "oldest_seq", raft.index.base_seq + 1
         yield "checkpoint_bytes", self.checkpoints.newest.size if self.checkpoints.newest else 0
+        yield from self.checkpoints.retention_fields()
         yield "keys", len(self._applier.keyspace)
         yield "memory_bytes", info.resident_bytes()
         yield "members", info.members(self.config)

@@ -103,6 +103,13 @@ class Checkpoints:
             "on_history": self.on_history,
         }
 
+    def retention_fields(self) -> Iterable[tuple[str, object]]:
+        """Yield the INFO fields that `status` also needs."""
+        earliest = self._earliest_restorable()
+        yield "earliest_restorable_seq", max(1, earliest.seq) if earliest else 0
+        yield "earliest_restorable_ms", earliest.time_ms if earliest else 0
+        yield "disk_bytes_needed", self._disk.bytes_needed
+
     def fields(self) -> Iterable[tuple[str, object]]:
         """For INFO; the last three by Redis's names."""
         newest = self.newest
@@ -111,10 +118,7 @@ class Checkpoints:
         yield "checkpoint_bytes", newest.size if newest else 0
         yield "checkpoint_in_progress", int(self.is_folding)
         yield "oldest_seq", self._raft.index.base_seq + 1
-        earliest = self._earliest_restorable()
-        yield "earliest_restorable_seq", max(1, earliest.seq) if earliest else 0
-        yield "earliest_restorable_ms", earliest.time_ms if earliest else 0
-        yield "disk_bytes_needed", self._disk.bytes_needed
+        yield from self.retention_fields()
         yield "rdb_bgsave_in_progress", int(self.is_folding)
         yield "rdb_last_save_time", int(self.folded_wall_ms / 1000)
         yield "rdb_last_bgsave_status", "err" if self._failed_seq else "ok"

@@ -140,3 +140,26 @@ def test_a_target_that_is_none_is_refused() -> None:
         result = CliRunner().invoke(main, ["status", *arguments])
         assert result.exit_code == 2
         assert result.stderr.count("\n") == 1
+
+
+def test_a_refused_member_with_a_higher_term_does_not_hide_the_leader():
+    conflict = {"incompatible_members": "B and C were not restored from the same state"}
+    statuses = [member("B", "leader") | conflict, member("C", "follower", term=9, leader="") | conflict]
+    assert find_leader(statuses) == "B"
+    assert "A member is refused: B and C were not restored" in summary(statuses, "B")
+
+
+def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
+    new = {"kvnode_version": "0.3.0", "cluster_version": 1, "cluster_version_max": 2, "cluster_version_supported": 2}
+    history = {"earliest_restorable_seq": 7, "earliest_restorable_ms": 1_798_192_680_005}
+    statuses = [
+        member("A", "follower") | new | {"clock_skew_ms": -2500, "cluster_version_max": 1, "disk_bytes_needed": 2**21},
+        member("B", "leader") | new | history | {"clock_skew_ms": 1},
+        member("C", "follower"),
+    ]
+    assert summary(statuses, "B").splitlines()[1:] == [
+        "A needs 2.0 MiB more disk space.",
+        "Earliest restorable time at B: 2026-12-25T09:58:00.005Z (seq 7).",
+        "Clock skew: A -2,500 ms, B +1 ms.",
+        "Cluster version: 1; kvnode releases: A 0.3.0 (holds version 1), B 0.3.0, C 0.2.0 or older.",
+    ]
