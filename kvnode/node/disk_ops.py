@@ -236,10 +236,13 @@ class ForgetFront:
     verified: list[int]
     retain_bytes: int
     given_seq: int
-    deletes_all_history: bool
+    may_free_space: bool
+    is_full: bool
 
     def perform(self, log: WriteAheadLog) -> Event:
-        if self.deletes_all_history:
+        if not self.may_free_space:
+            log.forget(self.verified, self.retain_bytes, 0, self.given_seq)
+        elif self.is_full:
             log.forget(self.verified, 0, sys.maxsize)
         else:
             log.forget(self.verified, self.retain_bytes, log.space().history_to_delete, self.given_seq)

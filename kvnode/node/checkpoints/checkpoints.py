@@ -78,6 +78,7 @@ class Checkpoints:
         self._restore_points = recovered.restore_points if recovered.commit_seq else []
         self._awaits_first_record = not recovered.commit_seq
         self._space = UNLIMITED
+        self._may_free_space = False
         self._unfit_bytes: int | None = None  # The size of the checkpoint that did not fit; 0 if it is unknown.
         self._free_space_due_ms = -inf
         self._asked_early = 0, 0  # The term and the newest checkpoint at the last request.
@@ -192,8 +193,8 @@ class Checkpoints:
         if self._verified:
             self._is_at_front = self._is_forgetting = True
             verified, self._verified = self._verified, []
-            op = ForgetFront(verified, self._config.retain_bytes, self._records.given_seq(), self._is_out_of_space())
-            turn.outputs.disk.append(op)
+            kept = verified, self._config.retain_bytes, self._records.given_seq()
+            turn.outputs.disk.append(ForgetFront(*kept, self._may_free_space, self._is_out_of_space()))
         elif not self._has_read_history:
             self._is_at_front = True
             turn.outputs.reads.append(ReadHistory())
@@ -214,6 +215,8 @@ class Checkpoints:
             seq = self.seq
         else:
             return
+        # Safety: freeing space may leave a single checkpoint, so it needs a verification begun after the shortage.
+        self._may_free_space = lacks_space or self._space.needs_checkpoint
         self.is_folding = True
         self._turn.outputs.folds += (MakeCheckpoint(seq),)
 

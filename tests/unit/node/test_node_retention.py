@@ -192,3 +192,16 @@ def test_adding_the_reported_space_lets_the_checkpoint_and_writes_continue():
     cluster.run(1000)
     assert client.ask("SET key value") == b"OK"
     assert info(host)["disk_bytes_needed"] == 0
+
+
+def test_verification_from_before_the_disk_filled_up_does_not_count():
+    cluster, host = with_checkpoints(3, retain_bytes=0)
+    cluster.client("A").send("SET other 1", "BGSAVE")
+    previous = seqs(host)[-1]
+    while seqs(host)[-1] == previous:
+        cluster.run(1)
+    newest = seqs(host)[-1]
+    rot(host, newest)
+    limit_disk(host, 30_000, total=1_000_000)
+    cluster.run(3000)
+    assert intact_restore_points(host.disk, DIRECTORY) == {newest}
