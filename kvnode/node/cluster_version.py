@@ -58,8 +58,11 @@ class ClusterVersion:
         return names and f"not all members are known to understand it yet: {names} may be of an earlier version"
 
     def first_entry(self) -> Entry:
-        """Return the entry that opens a leader's term. A new cluster starts at the highest common version."""
-        version = 0 if self._raft.index.last_seq else min(self._advertised().values())
+        """Return the entry that opens a leader's term. A new cluster starts at the highest common version.
+
+        It has no data to roll back, so a member that has disconnected since its handshake still counts."""
+        allowed = [self._peers.links.levels.get(peer, 0) for peer in self._raft.peers]
+        version = 0 if self._raft.index.last_seq else min([self._config.cluster_version_max, *allowed])
         return ("LEVEL", version) if version else ("NOOP",)
 
     def maybe_log(self, propose: Callable[[Entry], None]) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.net.frames import frame
 from kvnode.node import cluster_version, wire
-from tests.unit.node.small_cluster import led_by
+from tests.unit.node.small_cluster import Cluster, led_by
 
 DELAY_MS = 3_000
 
@@ -28,6 +28,13 @@ def restart(cluster, members, version_max=2):
 @pytest.mark.parametrize("version", [0, 1, 2])
 def test_a_new_cluster_starts_at_the_highest_allowed_version(version):
     assert versions(led_by("A", cluster_version_max=version)) == {version}
+
+
+def test_a_new_cluster_gets_its_version_if_a_member_dies_before_the_first_election():
+    cluster = Cluster()
+    cluster.crash("C")
+    cluster.elect("A")
+    assert versions(cluster, "A") == {2}
 
 
 @pytest.mark.parametrize("holder", "AC")
