@@ -87,9 +87,10 @@ class ClusterTime:
         return self._keyspace.level >= versions.TIME_CORRECTIONS
 
     def begin_turn(self) -> None:
-        if abs(self._turn.wall_ms - self._turn.now_ms - self._wall_offset_ms) > CLOCK_STEP_MS:
+        turn = self._turn
+        if not -CLOCK_STEP_MS <= turn.wall_ms - turn.now_ms - self._wall_offset_ms <= CLOCK_STEP_MS:
             self._start_round()
-        self._keyspace.now_ms = self.now_ms
+        self._keyspace.now_ms = int(turn.now_ms + self._offset_ms) if self._is_set else self.now_ms
 
     def on_leader_change(self) -> None:
         """Discard all rounds, because the previous leader may have corrected the time after they started."""

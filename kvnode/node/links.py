@@ -242,7 +242,7 @@ class Links:
         if link.is_dialed and link.channel != wire.RECORDS:
             raise FrameError("a message on a connection that is for sending alone")
         message = wire.decode(body)
-        if isinstance(message, wire.OriginAdopted) and link.peer in self._peers:
+        if type(message) is wire.OriginAdopted and link.peer in self._peers:
             link.info = PeerInfo.parse([link.info.supported, message.origin])
             self._close_if_incompatible(link)
             return

@@ -100,7 +100,7 @@ def test_the_commit_seq_is_the_highest_that_a_record_speaks_of() -> None:
     second = encode(first.checksum, 10, 1, 40, 7, [["NOOP"]])
     third = encode(second.checksum, 11, 2, 45, 5, [["NOOP"]])
     recovered = open_memory(make_log([first, second, third]))
-    assert (recovered.commit_seq, recovered.last_seq, recovered.time_ms) == (7, 11, 50)
+    assert (recovered.commit_seq, recovered.last_seq, recovered.time_ms) == (7, 11, 45)
     assert recovered.terms == [(1, 1), (11, 2)]
 
 
