@@ -63,6 +63,7 @@ WAL = "unit/log/test_log_wal"
 NO_RUNTIME = "it runs nodes in a loop of its own"
 NOT_JUDGED = "it does not judge what is told of nodes and connections"
 NO_COSTS = "it does not measure what a turn takes"
+TESTS_ONLY = "the simulator is not run for this mutant"
 RARE_ROT = "there rot hardly ever meets what is above the mark"
 ONE_VERSION = "all its members are of one version"
 GOOD_MEMBERS = "its members say nothing wrong"
@@ -333,5 +334,178 @@ TABLE = {
     "M159": Row(_in(ORIGIN, "test_a_log_that_begins_later_than_its_checkpoint_ends_has_a_hole"), unseen=RARE_ROT),
     "M160": Row(
         _in("unit/store/test_store_keys", "test_a_dump_by_somebody_else"), unseen="its members share one process"
+    ),
+    "M161": Row(_in("cluster/test_backup", "test_the_last_node_that_runs_gives_what_it_has"), unseen=TESTS_ONLY),
+    "M162": Row(
+        _in("cluster/test_client_fork", "test_child_opens_its_own_connection_and_parent_keeps_its_own"),
+        unseen=TESTS_ONLY,
+    ),
+    "M163": Row(_in("cluster/test_client_scripts", "test_pipeline_cannot_end_its_own_transaction"), unseen=TESTS_ONLY),
+    "M164": Row(_in("cluster/test_client_scripts", "test_script_error_is_not_retried"), unseen=TESTS_ONLY),
+    "M165": Row(_in("cluster/test_replaced_package", "test_nodes_keep_serving_after_the_package_is_removed"), unseen=TESTS_ONLY),
+    "M166": Row(_in("cluster/test_retention", "test_node_does_not_run_a_replaced_package[edited]"), unseen=TESTS_ONLY),
+    "M167": Row(
+        _in("cluster/test_script_limits", "test_a_collection_during_a_command_on_a_nearly_full_stack"),
+        unseen=TESTS_ONLY,
+    ),
+    "M168": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[copied_arguments]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M169": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[empty_references]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M170": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[error_loops]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M171": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[native_index]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M172": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[rep_wraps]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M173": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[slow_loadstring]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M174": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[unbalanced]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M175": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[unclosed_quotes]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M176": Row(
+        _in("cluster/test_script_limits", "test_the_script_fails_and_the_node_keeps_serving[unpack_wraps]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M177": Row(
+        _in("unit/cli/test_cli_point_in_time", "test_a_time_that_is_crossed_more_than_once_is_refused"),
+        unseen=TESTS_ONLY,
+    ),
+    "M178": Row(_in("unit/log/test_log_origin", "test_the_front_goes_with_what_checkpoints_cover"), unseen=TESTS_ONLY),
+    "M179": Row(
+        _in("unit/node/test_node_cluster_time", "test_a_fast_follower_does_not_shorten_a_lock_when_elected"),
+        unseen=TESTS_ONLY,
+    ),
+    "M180": Row(
+        _in(
+            "unit/node/test_node_cluster_time",
+            "test_a_leader_without_readings_neither_computes_nor_applies_expiry_times",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M181": Row(
+        _in("unit/node/test_node_cluster_time", "test_a_minority_of_wrong_clocks_has_no_effect"), unseen=TESTS_ONLY
+    ),
+    "M182": Row(
+        _in("unit/node/test_node_cluster_time", "test_a_new_leader_at_version_1_does_not_go_below_the_last_timestamp"),
+        unseen=TESTS_ONLY,
+    ),
+    "M183": Row(
+        _in("unit/node/test_node_cluster_time", "test_clocks_that_are_wrong_one_after_the_other_are_no_quorum"),
+        unseen=TESTS_ONLY,
+    ),
+    "M184": Row(
+        _in("unit/node/test_node_cluster_time", "test_delayed_readings_do_not_move_time_back"), unseen=TESTS_ONLY
+    ),
+    "M185": Row(
+        _in("unit/node/test_node_cluster_time", "test_the_last_reading_of_a_stopped_member_does_not_count"),
+        unseen=TESTS_ONLY,
+    ),
+    "M186": Row(
+        _in("unit/node/test_node_cluster_time", "test_time_returns_after_all_clocks_were_ahead"), unseen=TESTS_ONLY
+    ),
+    "M187": Row(
+        _in("unit/node/test_node_cluster_version", "test_an_older_release_is_refused_in_both_directions_at_version_2"),
+        unseen=TESTS_ONLY,
+    ),
+    "M188": Row(
+        _in("unit/node/test_node_cluster_version", "test_one_member_holds_the_whole_cluster"), unseen=TESTS_ONLY
+    ),
+    "M189": Row(
+        _in("unit/node/test_node_cluster_version", "test_the_checkpoint_format_changes_only_at_version_2"),
+        unseen=TESTS_ONLY,
+    ),
+    "M190": Row(
+        _in("unit/node/test_node_cluster_version", "test_the_version_does_not_rise_while_a_member_is_down_or_silent"),
+        unseen=TESTS_ONLY,
+    ),
+    "M191": Row(
+        _in(
+            "unit/node/test_node_cluster_version", "test_the_version_survives_expiry_flushall_checkpoints_and_restarts"
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M192": Row(
+        _in(
+            "unit/node/test_node_cluster_version", "test_the_version_survives_expiry_flushall_checkpoints_and_restarts"
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M193": Row(
+        _in("unit/node/test_node_expiry", "test_listing_keys_in_a_transaction_deletes_expired_keys_first"),
+        unseen=TESTS_ONLY,
+    ),
+    "M194": Row(
+        _in("unit/node/test_node_expiry", "test_listing_keys_waits_until_expired_keys_are_deleted"), unseen=TESTS_ONLY
+    ),
+    "M195": Row(
+        _in("unit/node/test_node_expiry", "test_the_leader_sees_an_expired_key_until_it_deletes_it"), unseen=TESTS_ONLY
+    ),
+    "M196": Row(
+        _in("unit/node/test_node_origin", "test_a_member_restored_from_a_later_state_is_refused"), unseen=TESTS_ONLY
+    ),
+    "M197": Row(
+        _in("unit/node/test_node_origin", "test_a_restored_member_cannot_join_a_cluster_that_started_empty"),
+        unseen=TESTS_ONLY,
+    ),
+    "M198": Row(
+        _in("unit/node/test_node_origin", "test_an_adopted_origin_protects_the_data_after_a_restart"), unseen=TESTS_ONLY
+    ),
+    "M199": Row(
+        _in("unit/node/test_node_retention", "test_checkpoints_come_early_enough_on_small_disks"), unseen=TESTS_ONLY
+    ),
+    "M200": Row(
+        _in("unit/node/test_node_retention", "test_corrupt_newest_checkpoint_is_rebuilt_before_history_is_deleted"),
+        unseen=TESTS_ONLY,
+    ),
+    "M201": Row(
+        _in("unit/node/test_node_retention", "test_earliest_restorable_point_matches_restore_and_survives_a_restart"),
+        unseen=TESTS_ONLY,
+    ),
+    "M202": Row(_in("unit/node/test_node_retention", "test_scrub_rebuilds_an_older_checkpoint"), unseen=TESTS_ONLY),
+    "M203": Row(
+        _in("unit/node/test_node_retention", "test_verification_from_before_the_disk_filled_up_does_not_count"),
+        unseen=TESTS_ONLY,
+    ),
+    "M204": Row(
+        _in(
+            "unit/node/test_node_script_sources", "test_a_leader_that_lacks_a_sent_source_runs_nothing_until_it_has_it"
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M205": Row(
+        _in("unit/node/test_node_script_sources", "test_scripts_are_not_logged_below_version_2"), unseen=TESTS_ONLY
+    ),
+    "M206": Row(
+        _in("unit/runtime/test_runtime_fetching", "test_uncommitted_records_are_never_saved"), unseen=TESTS_ONLY
+    ),
+    "M207": Row(_in("unit/scripting/test_scripting_ends", "test_short_coroutines_check_the_clock"), unseen=TESTS_ONLY),
+    "M208": Row(
+        _in("unit/scripting/test_scripting_ends", "test_the_clock_is_checked_more_often_as_soon_as_a_string_is_large"),
+        unseen=TESTS_ONLY,
+    ),
+    "M209": Row(
+        _in("unit/scripting/test_scripting_ends", "test_the_clock_is_checked_more_often_with_large_arguments"),
+        unseen=TESTS_ONLY,
+    ),
+    "M210": Row(
+        _in("unit/scripting/test_scripting_isolation", "test_the_next_script_gets_all_its_memory"), unseen=TESTS_ONLY
     ),
 }
