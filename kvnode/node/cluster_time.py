@@ -10,7 +10,6 @@ Members that advertise version 1 are not asked. They send one-way readings, whic
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 from typing import Final
 
 from kvnode import versions
@@ -70,6 +69,7 @@ class ClusterTime:
         self._last_record_ms = last_record_ms
         self._wall_offset_ms = turn.wall_ms - turn.now_ms
         self._drift_checked_ms = turn.now_ms
+        self._lead_ms = 0.0
         self._rounds: list[Round] = []  # oldest first
         self._round_number = first_round
         self._round_due_ms = turn.now_ms
@@ -196,10 +196,11 @@ class ClusterTime:
                 self._confirm()
             return False
         bounds = quorum_bounds(list(readings.values()), self._raft.quorum)
+        highest_ms = bounds.high_ms + self._allowed_lead_ms(self._offset_ms - bounds.high_ms)
         if self._offset_ms < bounds.low_ms:
             self._step_to(bounds.low_ms, by)
-        elif TOLERANCE_MS < self._offset_ms - bounds.high_ms <= self._step_back_max_ms():
-            self._step_to(bounds.high_ms, by)
+        elif self._offset_ms > highest_ms + TOLERANCE_MS:
+            self._step_to(highest_ms, by)
         if bounds.high_ms - bounds.low_ms <= JITTER_MS:
             self._drift_checked_ms = self._turn.now_ms
         self._is_set = True
@@ -211,14 +212,17 @@ class ClusterTime:
         levels = self._peers.links.levels
         return not self._keyspace.level and any(levels.get(peer) == 0 for peer in self._raft.peers)
 
-    def _step_back_max_ms(self) -> float:
-        """Below version 2 the leader may not report its time. A follower then discards what its own drift explains,
-        and keeps a larger lead over the wall clocks, because the leader has that lead too."""
+    def _allowed_lead_ms(self, lead_ms: float) -> float:
+        """Return how much of its present lead over the quorum's wall clocks this node keeps.
+
+        Below version 2 the leader keeps all of it, and may not report its time. A follower then discards any gain that
+        its own drift explains. It keeps a larger jump, because the leader has that lead too."""
         if self.may_decrease:
-            return inf
-        if self._raft.leading is not None:
             return 0.0
-        return JITTER_MS + DRIFT_MAX * (self._turn.now_ms - self._drift_checked_ms)
+        drift_ms = JITTER_MS + DRIFT_MAX * (self._turn.now_ms - self._drift_checked_ms)
+        if self._raft.leading is not None or not 0 <= lead_ms - self._lead_ms <= drift_ms:
+            self._lead_ms = max(0.0, lead_ms)
+        return self._lead_ms
 
     def _step_to(self, offset_ms: float, by: Round) -> None:
         step_ms = offset_ms - self._offset_ms

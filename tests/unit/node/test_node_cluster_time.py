@@ -81,6 +81,22 @@ def test_a_fast_follower_does_not_shorten_a_lock_when_elected(version: int, is_p
     assert cluster.client("B").ask("SET lock second NX") == b"OK"
 
 
+@pytest.mark.parametrize("cause", ["fast leader", "clocks were ahead"])
+def test_a_fast_follower_keeps_no_gain_at_version_1_while_time_is_ahead(cause):
+    cluster = led_by("B", cluster_version_max=1)
+    if cause == "fast leader":
+        drift(cluster, "B", 10)
+    else:
+        set_clocks(cluster, "ABC", 2 * HOUR_MS)
+    cluster.client("B").ask("SET k v")
+    set_clocks(cluster, "AC", 0)
+    cluster.elect("A")
+    drift(cluster, "B", 30)
+    assert cluster.client("A").ask("SET lock first PX 3000") == b"OK"
+    cluster.elect("B")
+    assert cluster.client("B").ask("PTTL lock") > 2900
+
+
 def test_a_fast_leader_is_corrected() -> None:
     cluster = led_by("A")
     drift(cluster, "A", 10)
