@@ -24,7 +24,7 @@ from kvnode.node.sessions.session import (
     RequestBatch,
     Session,
 )
-from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError
 from kvnode.store.commands.scans import LISTS_KEYS, read_wide
@@ -32,6 +32,7 @@ from kvnode.store.commands.spec import CommandSpec, Reading
 from kvnode.store.commands.table import GET, resolve
 from kvnode.store.committed import Committed
 
+EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
 BLOCKED: Final = "blocked"
 """What a long read yields when it cannot continue in this turn."""
 
@@ -176,7 +177,9 @@ class Reads:
         while True:
             time_ms = keyspace.now_ms - int(turn.now_ms - arrived_ms)  # Cluster time may be corrected meanwhile.
             if not self.committed.may_have_expired(time_ms):
+                pending.timeout_error = ""
                 return
+            pending.timeout_error = EXPIRY_PENDING
             yield BLOCKED if keyspace.deadlines.is_indexed(time_ms) else True
 
     def _evaluate(self, pending: PendingReply) -> None:
@@ -272,4 +275,4 @@ class Reads:
         waiting += self._long
         for pending in waiting:
             if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
-                self._sessions.answer_refused(pending)
+                self._sessions.answer_refused(pending, pending.timeout_error or NO_LEADER)

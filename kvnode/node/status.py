@@ -70,7 +70,7 @@ class NodeStatus:
         return {
             "Server": info.server(self.config, self.turn.now_ms - self._started_ms),
             "Clients": info.clients(self.config, len(self._sessions.clients), len(self._sessions.waiting)),
-            "Memory": info.memory(),
+            "Memory": self._memory(),
             "Persistence": self._persistence(),
             "Stats": self._counts(),
             "Raft": self._consensus(),
@@ -79,6 +79,12 @@ class NodeStatus:
             "Commandstats": self._stats.fields(),
             "Keyspace": self._keyspace(),
         }
+
+    def _memory(self) -> Fields:
+        scripts = self._applier.keyspace.scripts
+        yield from info.memory()
+        yield "loaded_scripts", len(scripts.sources)
+        yield "loaded_scripts_bytes", scripts.size
 
     def _persistence(self) -> Fields:
         has_room, scrubbing = self._raft.has_room, self._scrubbing
@@ -234,7 +240,8 @@ class NodeStatus:
             "strays": raft.strays is not None,
             "no vote": not raft.may_vote,
         }
-        return ", ".join(name for name, is_so in troubles.items() if is_so)
+        state = ", ".join(name for name, is_so in troubles.items() if is_so)
+        return state or ("catching up" if self.standing().is_syncing else "")
 
     def why_no_leader(self) -> str:
         """And what to do; "" where this node knows a leader."""

@@ -22,18 +22,18 @@ class LoadedScripts:
 
     def __init__(self) -> None:
         self.sources: dict[bytes, bytes] = {}
-        self._size = 0
+        self.size = 0
 
     def has_space_for(self, source: bytes) -> bool:
-        return len(self.sources) < LOADED_SCRIPTS_MAX and self._size + len(source) <= LOADED_BYTES_MAX
+        return len(self.sources) < LOADED_SCRIPTS_MAX and self.size + len(source) <= LOADED_BYTES_MAX
 
     def add(self, source: bytes) -> None:
         self.sources[sha_of(source)] = source
-        self._size += len(source)
+        self.size += len(source)
 
     def copy(self) -> LoadedScripts:
         copy = LoadedScripts()
-        copy.sources, copy._size = self.sources.copy(), self._size
+        copy.sources, copy.size = self.sources.copy(), self.size
         return copy
 
 

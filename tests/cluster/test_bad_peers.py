@@ -12,6 +12,7 @@ import pytest
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import frame
 from kvnode.node.wire import MAGIC, VERSION
+from kvnode.versions import SUPPORTED
 from tests.cluster.harness import Cluster, eventually, links_dropped
 from tests.cluster.wire import Wire
 
@@ -37,7 +38,7 @@ def hello(
     receiver: Any = "A",
     channel: Any = "data",
 ) -> bytes:
-    return frame([magic, version, cluster, sender, receiver, channel])
+    return frame([magic, version, cluster, sender, receiver, channel, None, None, 0, None, SUPPORTED, ""])
 
 
 BEFORE_THE_HANDSHAKE = {

@@ -87,6 +87,15 @@ DIFFERENCES = (
         "MULTI", "`WAIT`, `BGSAVE`, and commands that change how a connection is answered are not queued.", is_same=True
     ),
     Difference("EXEC", "Outside a transaction, one with too many arguments leaves keys watched.", is_same=True),
+    Difference(
+        "EVAL EVALSHA EVAL_RO EVALSHA_RO",
+        "The leader runs it, also after `READONLY`. A script that exceeds a [limit](LIMITS.md) is rolled back.",
+        is_same=True,
+    ),
+    Difference(
+        "SCRIPT|LOAD SCRIPT|FLUSH", "It is a durable write at every member ([limits](LIMITS.md)).", is_same=True
+    ),
+    Difference("WATCH", "A leader change also aborts the transaction.", is_same=True),
     Difference("SCAN", "A cursor goes on at any node, and after a restart.", _is_in_midst),
     Difference("HSCAN SSCAN ZSCAN", "The cursors are others.", _is_in_midst),
     Difference(

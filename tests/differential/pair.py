@@ -8,7 +8,9 @@ from random import Random
 
 from hiredis import pack_command
 
+from kvnode.store.commands.scripts import is_eval
 from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.script_sources import sha_of
 from tests.cluster.wire import Wire
 from tests.differential.commands import Command, Speaker
 from tests.differential.replies import Typed, are_same, read, shown
@@ -24,6 +26,8 @@ VALUE_OF = {
     b"stream": [b"XRANGE", b"?", b"-", b"+"],
 }
 QUEUED = ("+", b"QUEUED")
+KEPT_SCRIPT = "kept script"
+"""kvnode keeps the EVAL scripts of an aborted transaction. Once a command uses one, the servers' data may differ."""
 
 Explained = Callable[[str, Command, Typed, Typed], bool]
 
@@ -64,6 +68,8 @@ class Pair:
         replies = self._ask([*begin, *commands, [b"RESET"], [b"KEYS", b"*"]])
         asked = [*commands, [b"RESET"], [b"KEYS", b"*"]]
         difference = self._first_difference(asked, replies[len(begin) :])
+        if difference is not None and difference[1] == KEPT_SCRIPT:
+            return None
         if difference is None:
             asked = list(self._questions(replies[-1][1]))
             difference = self._first_difference(asked, self._ask(asked))
@@ -108,6 +114,7 @@ class Pair:
         self, commands: Sequence[Command], replies: Sequence[tuple[Typed, Typed]]
     ) -> tuple[int, str, Typed, Typed] | None:
         queue: list[Command] = []
+        kept: set[bytes] = set()
         for at, (command, (ours, theirs)) in enumerate(zip(commands, replies, strict=True)):
             name = self._name(command)
             if ours == theirs == QUEUED:
@@ -116,12 +123,14 @@ class Pair:
             parts = [(command, ours, theirs)]
             if name == "EXEC" and ours[0] == theirs[0] == "*" and len(ours[1] or ()) == len(theirs[1] or ()) > 0:
                 parts = list(zip(queue, ours[1], theirs[1], strict=True))
+            else:
+                kept |= {sha_of(each[1]) for each in queue if is_eval(each)}
             if name in ("EXEC", "DISCARD"):  # also where it is refused: what was queued is then never run
                 queue = []
             for part, *pair in parts:
                 name = self._name(part)
                 if not are_same(name, *pair) and not self._is_on_purpose(name, part, *pair):
-                    return at, name, *pair
+                    return at, KEPT_SCRIPT if kept.intersection(part) else name, *pair
         return None
 
     def _name(self, command: Command) -> str:

@@ -342,7 +342,9 @@ TABLE = {
     ),
     "M163": Row(_in("cluster/test_client_scripts", "test_pipeline_cannot_end_its_own_transaction"), unseen=TESTS_ONLY),
     "M164": Row(_in("cluster/test_client_scripts", "test_script_error_is_not_retried"), unseen=TESTS_ONLY),
-    "M165": Row(_in("cluster/test_replaced_package", "test_nodes_keep_serving_after_the_package_is_removed"), unseen=TESTS_ONLY),
+    "M165": Row(
+        _in("cluster/test_replaced_package", "test_nodes_keep_serving_after_the_package_is_removed"), unseen=TESTS_ONLY
+    ),
     "M166": Row(_in("cluster/test_retention", "test_node_does_not_run_a_replaced_package[edited]"), unseen=TESTS_ONLY),
     "M167": Row(
         _in("cluster/test_script_limits", "test_a_collection_during_a_command_on_a_nearly_full_stack"),

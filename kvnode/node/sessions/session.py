@@ -85,6 +85,8 @@ class PendingReply:
     """CLIENT REPLY SKIP took its reply away, and would again."""
     reading: Generator[Any, None, bytes] | None = None
     """The read of the whole key space that is under way, in slices; returns the encoded reply."""
+    timeout_error = ""
+    """The reply to a read that times out for another reason than a missing leader."""
     read_seq = 0
     """Of a read that is evaluated at the end: what must have been applied by then at least."""
 

@@ -68,10 +68,7 @@ class Queue:
         except CommandError as error:
             reply = CommandError(command.text) if isinstance(command, Refused) else error
             self.fault = ABORTED
-        if self.fault:
-            self.commands.clear()  # it will not be run
-        else:
-            self.commands.append(command)
+        self.commands.append(command)
         return reply
 
 
@@ -106,6 +103,8 @@ class Transactions:
                 break
             else:
                 replies.append(queue.add(command, bytes_max))
+                if queue.fault:
+                    self._drop_commands(session, queue)
         if not replies:
             self._take(session, batch)
             return True
@@ -129,6 +128,7 @@ class Transactions:
             except CommandError:
                 if queue is not None:
                     queue.fault = ABORTED
+                    self._drop_commands(session, queue)
                 if name == "EXEC":
                     session.queue, session.watch = None, b""
                 raise
@@ -157,6 +157,12 @@ class Transactions:
         except CommandError as error:
             reply = error
         self._sessions.answer(self._sessions.start(session, batch), reply)
+
+    def _drop_commands(self, session: Session, queue: Queue) -> None:
+        """Free the commands of a transaction that will be aborted."""
+        for command in queue.commands:
+            remember_scripts(self._store, session.scripts, command)
+        queue.commands.clear()
 
     def _watch(self, session: Session, keys: list[bytes]) -> Command:
         is_first = not session.watch

@@ -104,7 +104,7 @@ def test_only_readonly_listings_work_while_an_expiry_cannot_be_logged() -> None:
     cluster.run(2000)
     client = cluster.client("B").send("KEYS *")
     cluster.run(4100)
-    assert str(client.take()[0]).startswith("-CLUSTERDOWN")
+    assert str(client.take()[0]).startswith("-CLUSTERDOWN timed out waiting for expired keys")
     assert (client.ask("READONLY"), client.ask("KEYS *")) == (b"OK", [])
 
 

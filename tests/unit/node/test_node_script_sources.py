@@ -65,8 +65,9 @@ def forwarded_bytes(cluster, client, *commands):
         [load(CREDIT)],
         ["MULTI", eval_(CREDIT), "EXEC"],
         ["WATCH w", "SET w 1", "MULTI", eval_(CREDIT), "EXEC"],
+        ["MULTI", eval_(CREDIT), "NOSUCHCOMMAND", "EXEC"],
     ],
-    ids=["eval", "load", "multi", "aborted"],
+    ids=["eval", "load", "multi", "watch", "execabort"],
 )
 def test_a_connection_keeps_its_scripts_across_a_leader_change(version, at, next_leader, first_use):
     cluster = led_by("A", cluster_version_max=version)
@@ -137,6 +138,7 @@ def test_script_load_is_refused_past_the_limit(monkeypatch):
     monkeypatch.setattr(script_sources, "LOADED_SCRIPTS_MAX", 1)
     client = led_by("A").client("B")
     assert pipeline(client, load(CREDIT), load(CREDIT)) == [sha_of(CREDIT)] * 2
+    assert b"loaded_scripts:1\r\nloaded_scripts_bytes:%d" % len(CREDIT) in client.ask("INFO memory")
     assert client.ask(load(LONG)).startswith("-ERR too many loaded scripts")
     assert pipeline(client, evalsha(CREDIT), "SCRIPT FLUSH", load(LONG)) == [1, b"OK", sha_of(LONG)]
 

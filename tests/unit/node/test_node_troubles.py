@@ -124,6 +124,7 @@ def test_a_node_is_not_serving_while_it_catches_up(fault: str) -> None:
     assert cluster["C"].raft.leader == "A"
     assert cluster["C"].receiving.is_active == (fault == "needs a checkpoint")
     assert b"serving:0" in cluster.client("C").ask("INFO replication")
+    assert cluster["C"].status.state() == "catching up"
     assert b"serving:1" in cluster.client("B").ask("INFO replication")
     cluster.start_disk("C")
     cluster.run(3000)
