@@ -150,6 +150,10 @@ def _best(found: Sequence[Source | Copy], new_id: str) -> Source:
     for other in sources:
         if other.cluster_id != first.cluster_id:
             raise Refusal(f"{first.path} and {other.path} are of different clusters")
+    origins = {each.source.path: each.restored_from for each in found if isinstance(each, Copy) and each.restored_from}
+    if len(set(origins.values())) > 1:
+        listed = "; ".join(f"{path} started from {origin}" for path, origin in origins.items())
+        raise Refusal(f"these directories have different histories: {listed}. Name only those of the right history")
     if first.cluster_id == new_id:
         raise Refusal(
             "--cluster-name: that is the name of the old cluster; give another one, or its members would be taken for "

@@ -10,6 +10,7 @@ from typing import Final
 
 from kvnode import __version__, versions
 from kvnode.config import Config
+from kvnode.log.identity import EMPTY_ORIGIN
 from kvnode.node import info
 from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
@@ -234,6 +235,7 @@ class NodeStatus:
         raft = self._raft
         troubles = {
             "cut off": len(self._away()) > len(raft.members) - raft.quorum,
+            "incompatible": raft.leader is None and bool(self._conflicts()),
             "disk full": not raft.has_room,
             "slow disk": raft.is_disk_stalled,
             "damage": self._scrubbing.damaged_entries > 0,
@@ -262,7 +264,9 @@ class NodeStatus:
                 "them"
             )
         if raft.may_vote:
-            return f"{raft.id} waits for an election, which takes about a second where a majority may vote"
+            is_restored = self._peers.links.compatibility.origin not in ("", EMPTY_ORIGIN)
+            hint = "; after a restore, check that a quorum of the members was restored" if is_restored else ""
+            return f"{raft.id} waits for an election, which takes about a second where a majority may vote{hint}"
         missing = ", ".join(self._admission.missing())
         if missing:
             return f"{raft.id} may not vote before it has heard of {missing}: start what does not run"

@@ -49,6 +49,8 @@ class Copy:
     node_id: str
     members: tuple[str, ...]
     may_vote: bool
+    restored_from: str
+    """The origin in its identity, or "" if none is recorded."""
 
 
 def read_copy(
@@ -104,6 +106,7 @@ def read_copy(
         whose[1],
         notes.identity.members if notes.identity else (),
         notes.identity is not None and notes.identity.may_vote,
+        notes.identity.origin if notes.identity else "",
     )
 
 

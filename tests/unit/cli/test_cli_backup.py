@@ -200,6 +200,12 @@ def test_the_name_of_the_old_cluster_is_refused() -> None:
     assert both == "one and two are of different clusters"
 
 
+def test_directories_that_were_restored_from_different_states_are_refused():
+    done("restore", "A", *NEW, "--data", "right", "--until-seq", "10")
+    done("restore", "A", *NEW, "--data", "wrong")
+    assert "different histories" in refused("restore", "right", "wrong", "--cluster-name", "x", "--id", "A")
+
+
 def test_copies_say_how_far_they_go() -> None:
     segments = sorted(Path("A").glob("*.log"))
     shutil.copytree("A", "B")

@@ -66,6 +66,7 @@ def test_a_member_restored_from_a_later_state_is_refused(seq):
     assert f"C from seq {seq} " in reason
     assert reason in refusals(cluster, "C")
     assert reason in cluster["C"].status.why_no_leader()
+    assert "incompatible" in cluster["C"].status.state()
 
     cluster.crash("C")
     restore(cluster, "C", MONDAY)
