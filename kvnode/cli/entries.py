@@ -49,6 +49,7 @@ _OPERANDS = {
     "NOOP": (),
     "CHECKPOINT": (),
     "LEVEL": ("level",),
+    "VERSION": ("version",),
     "SCRIPTLOAD": ("source",),
     "SCRIPTFLUSH": (),
 }

@@ -12,7 +12,7 @@ from kvnode.cli.common import INTERRUPTED, Failure, Refusal
 
 VERBS = (
     *("SET", "UPD", "APPEND", "SETRANGE", "HSET", "HDEL", "EXPIREAT", "PERSIST", "DEL", "FLUSHALL"),
-    *("NOOP", "CHECKPOINT", "LEVEL", "SCRIPTLOAD", "SCRIPTFLUSH", "TX"),
+    *("NOOP", "CHECKPOINT", "LEVEL", "VERSION", "SCRIPTLOAD", "SCRIPTFLUSH", "TX"),
 )
 EXCLUDED = {
     "--diff": ("--records", "--segments", "--follow", "--from", "--to", "--last", "--key", "--verb", "--term"),

@@ -8,7 +8,7 @@
     ["end", blocks, entries, digest]                                      BLAKE2b, 16 bytes, of all before
 
 From cluster version 2 on, the format number is 2 and the header ends with the cluster version. Callers see that field
-as a first entry ["LEVEL", version]. SCRIPTLOAD entries follow it, before the first key.
+as a first entry ["VERSION", version]. SCRIPTLOAD entries follow it, before the first key.
 
 Each is a frame of record.py. The bytes are a function of the log up to that seq: members compare digests, and one can
 go on with a file that another has begun to send.
@@ -38,7 +38,7 @@ DIRECTORY: Final = "checkpoints"
 MAGIC: Final = "kvnode checkpoint"
 HEADER_TYPES: Final = {1: [str, int, int, int, int], 2: [str, int, int, int, int, int]}
 """The types of the header's fields for each format number."""
-PREAMBLE: Final = ("LEVEL", "SCRIPTLOAD")
+PREAMBLE: Final = ("VERSION", "SCRIPTLOAD")
 """The entries before the first key."""
 BLOCK_BYTES: Final = 64 * 1024
 DIGEST_BYTES: Final = 16
@@ -98,7 +98,7 @@ def write_state(
     fields = [cluster_id, end.seq, end.term, end.checksum, time_ms]
     rest = iter(entries)
     first = next(rest, None)
-    if first is not None and first[0] == "LEVEL":
+    if first is not None and first[0] == "VERSION":
         writer.write(writer.pack([MAGIC, 2, *fields, first[1]]))
     else:
         writer.write(writer.pack([MAGIC, 1, *fields]))
@@ -192,7 +192,7 @@ def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any],
         if head[1] == 2:
             if head[7] > versions.SUPPORTED:
                 raise ForeignLogError(f"{path} needs cluster version {head[7]}. Use a newer release of kvnode.")
-            yield (("LEVEL", head[7]),)
+            yield (("VERSION", head[7]),)
         digest = blake2b(digest_size=DIGEST_BYTES)
         size = count = entries = 0
         while True:

@@ -115,7 +115,7 @@ class Applier:
         self.applied_seq = record.last_seq
         if is_checkpoint(record):
             self.checkpoint_seq = record.last_seq
-        elif record.entries[0][0] == "LEVEL":
+        elif record.entries[0][0] in ("LEVEL", "VERSION"):
             self.keyspace.take(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
 
     def _next_effects(self, record: Record) -> Sequence[Entry]:

@@ -1,7 +1,7 @@
 """Decides when the leader raises the cluster version, which enables new kinds of entries and messages.
 
-The version is part of the replicated state and only grows. A LEVEL entry raises it when the entry commits. Version 1
-is also implied by any entry that needs it, so a command does not have to wait for the LEVEL entry.
+The version is part of the replicated state and only grows. A log entry raises it when the entry commits. Version 1
+is also implied by any entry that needs it, so a command does not have to wait for the leader to raise it.
 
 Safety: the version rises only while every member is connected and advertises it. A member that is down may have been
 stopped for a rollback, whatever it advertised before.
@@ -22,6 +22,11 @@ from kvnode.store.effects import Entry
 
 RAISE_DELAY_MS: Final = 60_000.0
 """How long all members must stay connected after an upgrade before the version rises."""
+
+
+def _entry(version: int) -> Entry:
+    """Release 0.2.0 accepts LEVEL with any number. It must not start on a log whose version it does not support."""
+    return ("LEVEL" if version == 1 else "VERSION", version)
 
 
 class ClusterVersion:
@@ -54,6 +59,8 @@ class ClusterVersion:
         needed = versions.HASHES_AND_EXPIRY
         if self._keyspace.level >= needed:
             return ""
+        if self._config.cluster_version_max < needed:
+            return f"this needs cluster version {needed}, but cluster_version_max holds it at 0 on {self._config.id}"
         names = ", ".join(member for member, version in self._advertised().items() if version < needed)
         return names and f"not all members are known to understand it yet: {names} may be of an earlier version"
 
@@ -63,7 +70,7 @@ class ClusterVersion:
         It has no data to roll back, so a member that has disconnected since its handshake still counts."""
         allowed = [self._peers.links.levels.get(peer, 0) for peer in self._raft.peers]
         version = 0 if self._raft.index.last_seq else min([self._config.cluster_version_max, *allowed])
-        return ("LEVEL", version) if version else ("NOOP",)
+        return _entry(version) if version else ("NOOP",)
 
     def maybe_log(self, propose: Callable[[Entry], None]) -> None:
         """Report a new version and, on the leader, propose the next one when it is due. Call this periodically."""
@@ -79,4 +86,4 @@ class ClusterVersion:
             self._target, self._target_since_ms = target, now_ms
         elif target > version and now_ms >= self._target_since_ms + RAISE_DELAY_MS:
             self._target_since_ms = now_ms
-            propose(("LEVEL", target))
+            propose(_entry(target))

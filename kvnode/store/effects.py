@@ -13,7 +13,8 @@
     ["TX", [effect, …]]        several of the above at once, for one command on several keys; never nested
     ["NOOP"]                   nothing; the first entry of a leader's term
     ["CHECKPOINT"]             nothing, in a record of its own: members make a checkpoint of all up to there
-    ["LEVEL", n]               raise the cluster version to n, in a record of its own
+    ["LEVEL", 1]               raise the cluster version to 1, in a record of its own
+    ["VERSION", n]             the same for versions from 2 on
     ["SCRIPTLOAD", source]     add a script to those that every member knows; may be part of a TX
     ["SCRIPTFLUSH"]            remove all of those scripts; may be part of a TX
 

@@ -12,7 +12,6 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
-from kvnode import versions
 from kvnode.invariant import InvariantError
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KEY_EFFECTS, MARKERS, SCRIPT_EFFECTS, KeySpace
@@ -35,7 +34,7 @@ class Preamble:
         self._flushed_scripts = False
 
     def add(self, entry: Entry) -> None:
-        if entry[0] == "LEVEL":
+        if entry[0] == "VERSION":
             self._level = max(self._level, entry[1])
         elif entry[0] == "SCRIPTLOAD":
             self._scripts.add(entry[1])
@@ -50,14 +49,14 @@ class Preamble:
         level, scripts = self._level, set(self._scripts)
         keys: Iterator[Entry] = iter(())
         for entry in before:
-            if entry[0] == "LEVEL":
+            if entry[0] == "VERSION":
                 level = max(level, entry[1])
             elif entry[0] != "SCRIPTLOAD":
                 keys = chain([entry], before)
                 break
             elif not self._flushed_scripts:
                 scripts.add(entry[1])
-        preamble: list[Entry] = [("LEVEL", level)] if level >= versions.VERSIONED_CHECKPOINTS else []
+        preamble: list[Entry] = [("VERSION", level)] if level else []
         preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]
         return preamble, keys
 
@@ -90,7 +89,7 @@ class Changes:
             elif verb == "FLUSHALL":
                 self.forgets_all = True
                 values.clear()
-            elif verb == "LEVEL" or verb in SCRIPT_EFFECTS:
+            elif verb == "VERSION" or verb in SCRIPT_EFFECTS:
                 self.preamble.add(entry)
             elif verb not in MARKERS:
                 raise InvariantError(f"an entry that cannot be folded: {entry!r:.200}")

@@ -151,6 +151,7 @@ MARKERS: Final[dict[str, Effect]] = {
     "NOOP": Effect(_nothing, ""),
     "CHECKPOINT": Effect(_nothing, "", level=1),
     "LEVEL": Effect(_level, "n", level=1),
+    "VERSION": Effect(_level, "n"),
 }
 """They change no key, and are in no TX."""
 SCRIPT_EFFECTS: Final[dict[str, Effect]] = {

@@ -182,7 +182,7 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
             return {key: None}
         case ["APPEND", key, operand]:
             return {key: (read(key) or b"") + operand}
-        case ["NOOP" | "CHECKPOINT"] | ["LEVEL" | "PERSIST", _] | ["EXPIREAT", _, _]:
+        case ["NOOP" | "CHECKPOINT"] | ["LEVEL" | "VERSION" | "PERSIST", _] | ["EXPIREAT", _, _]:
             return {}
         case ["TX", effects]:
             changes: Changes = {}

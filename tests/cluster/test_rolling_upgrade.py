@@ -84,3 +84,15 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
         told = writers.stop()
     told.check(cluster.client("C"))
     cluster.wait_until_equal()
+
+
+def test_release_0_2_0_does_not_start_at_version_2(make_cluster):
+    cluster = started(make_cluster("A"))
+    cluster.client("A").set("k", "v")
+    cluster.stop("A")
+    cluster.environments["A"] = release_environment("0.2.0")
+    code, output = cluster.refused_start("A")
+    assert code != 0
+    assert "VERSION" in output
+    cluster.environments.clear()
+    assert started(cluster).client("A").get("k") == b"v"

@@ -140,7 +140,7 @@ class History:
             self._put(seq, operands[0], b"" if fields or verb == "SETRANGE" else None)
         elif verb == "NOOP":
             self._terms.append(seq)
-        elif verb not in ("CHECKPOINT", "LEVEL", "EXPIREAT", "PERSIST", "SCRIPTLOAD", "SCRIPTFLUSH"):
+        elif verb not in ("CHECKPOINT", "LEVEL", "VERSION", "EXPIREAT", "PERSIST", "SCRIPTLOAD", "SCRIPTFLUSH"):
             raise Violation(f"an entry that nobody wrote, at seq {seq}: {entry}")
 
 

@@ -139,7 +139,7 @@ class Checkpoints:
         if self._raft.leader is None:
             return "there is no leader that could log it"
         if self._peers.links.levels.get(self._raft.leader, 0) < versions.CHECKPOINTS:
-            return "the leader is of an earlier version, which makes no checkpoints"
+            return "the leader runs an earlier version without checkpoints, or has cluster_version_max at 0"
         self._peers.send(self._raft.leader, CheckpointWanted(self._raft.term))
         return None
 

@@ -59,7 +59,7 @@ def test_members_make_the_same_and_the_log_gets_shorter() -> None:
 def test_it_is_not_logged_before_all_members_know_what_it_is() -> None:
     cluster = led_by("A", checkpoint_min_bytes=2000, cluster_version_max=0)
     assert "earlier version" in str(cluster.client("B").ask("BGSAVE"))
-    assert "earlier version" in str(cluster.client("A").ask("BGSAVE"))
+    assert "cluster_version_max" in str(cluster.client("A").ask("BGSAVE"))
     write(cluster, 60)
     assert not seqs(cluster.hosts["A"])
     cluster.settings["cluster_version_max"] = 1

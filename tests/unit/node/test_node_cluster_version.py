@@ -69,7 +69,7 @@ def test_the_version_rises_only_when_its_entry_commits():
     restart(cluster, "ABC")
     cluster.stop_disk("B", "C")
     cluster.run(DELAY_MS + 200)
-    assert cluster.log("A")[-1] == ("LEVEL", 2)
+    assert cluster.log("A")[-1] == ("VERSION", 2)
     assert versions(cluster) == {1}
 
 

@@ -68,7 +68,7 @@ def test_a_refused_forward_runs_through_the_new_leader_once() -> None:
     cluster.let_go("B>C")
     cluster.run(100)
     assert client.take() == [1]
-    assert cluster.log("C") == [("LEVEL", 2), ("NOOP",), ("SET", b"n", b"1")]
+    assert cluster.log("C") == [("VERSION", 2), ("NOOP",), ("SET", b"n", b"1")]
 
 
 def test_a_forward_that_was_taken_is_not_run_again_when_its_leader_is_deposed() -> None:

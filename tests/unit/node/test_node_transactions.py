@@ -123,7 +123,7 @@ def test_a_script_that_ran_over_its_time_has_done_nothing(at: str) -> None:
     script = b"redis.call('SET', KEYS[1], 'half') while true do end"
     assert client.ask([b"EVAL", script, b"1", b"k"]).startswith("-ERR script ended: it ran for more than")
     assert client.ask("GET k") is None
-    assert cluster.log("A") == [("LEVEL", 2)]
+    assert cluster.log("A") == [("VERSION", 2)]
 
 
 # MULTI to EXEC in one write, as pipelines of client libraries send it
