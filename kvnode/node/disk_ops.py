@@ -240,12 +240,13 @@ class ForgetFront:
     is_full: bool
 
     def perform(self, log: WriteAheadLog) -> Event:
-        if not self.may_free_space:
-            log.forget(self.verified, self.retain_bytes, 0, self.given_seq)
-        elif self.is_full:
+        if self.may_free_space and self.is_full:
             log.forget(self.verified, 0, sys.maxsize)
+        elif self.may_free_space and (excess := log.space().history_to_delete):
+            # This ignores `given_seq`: a transfer can start again, but the next checkpoint has to fit.
+            log.forget(self.verified, self.retain_bytes, excess)
         else:
-            log.forget(self.verified, self.retain_bytes, log.space().history_to_delete, self.given_seq)
+            log.forget(self.verified, self.retain_bytes, 0, self.given_seq)
         points = restore_points(log.files, log.directory, self.verified[-1])
         return "on_forgotten", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
 

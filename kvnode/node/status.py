@@ -40,6 +40,12 @@ AHEAD_MS: Final = 86_400_000.0
 SKEW_MS: Final = 1000.0
 SKEW_DURATION_MS: Final = 5000.0
 """A wall clock that differs from cluster time by SKEW_MS for this long is logged once."""
+OVERDUE_MS: Final = 5000.0
+"""At cluster version 0, a checkpoint that has been due for this long is reported."""
+VERSION_0: Final = (
+    "cluster version 0 has no checkpoints, so the log keeps growing; start all members, upgrade those that run release "
+    "0.1.0, and remove cluster_version_max where it is 0"
+)
 
 
 @dataclass
@@ -63,6 +69,8 @@ class NodeStatus:
         self._disk, self._stats = sessions.disk, sessions.stats
         self._started_ms = self._leader_ms = self._clock_agreed_ms = self.turn.now_ms
         self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
+        self._checkpoint_due_ms = self.turn.now_ms
+        self._is_checkpoint_overdue = False
 
     # INFO
 
@@ -226,6 +234,18 @@ class NodeStatus:
         if not self._has_told_ahead and -skew_ms > AHEAD_MS and not self._time.may_decrease:
             self._has_told_ahead = True
             turn.log_event("warning", AHEAD, {"days": round(-skew_ms / 86_400_000)})
+        self._check_checkpoint_overdue()
+
+    def _check_checkpoint_overdue(self) -> None:
+        """Followers check too, because a leader that runs release 0.1.0 reports nothing."""
+        turn, checkpoints = self.turn, self.checkpoints
+        if self._applier.keyspace.level >= versions.CHECKPOINTS or not checkpoints.is_interval_reached(checkpoints.seq):
+            self._checkpoint_due_ms, self._is_checkpoint_overdue = turn.now_ms, False
+        elif self._raft.leader is None or self.standing().is_syncing:
+            self._checkpoint_due_ms = turn.now_ms  # This node may not know the current version yet.
+        elif not self._is_checkpoint_overdue and turn.now_ms - self._checkpoint_due_ms > OVERDUE_MS:
+            self._is_checkpoint_overdue = True
+            turn.log_event("warning", "checkpoint overdue", {"reason": VERSION_0})
 
     def _skew_ms(self) -> int:
         return int(self.turn.wall_ms) - self._time.now_ms
@@ -243,7 +263,10 @@ class NodeStatus:
             "no vote": not raft.may_vote,
         }
         state = ", ".join(name for name, is_so in troubles.items() if is_so)
-        return state or ("catching up" if self.standing().is_syncing else "")
+        state = state or ("catching up" if self.standing().is_syncing else "")
+        if self._is_checkpoint_overdue or self.checkpoints.is_package_replaced:
+            return f"{state}, no checkpoints" if state else "no checkpoints"
+        return state
 
     def why_no_leader(self) -> str:
         """And what to do; "" where this node knows a leader."""

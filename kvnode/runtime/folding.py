@@ -30,7 +30,7 @@ from kvnode.log.checkpoint import Checkpoint, checkpoint_path, checkpoint_seqs
 from kvnode.log.files import REAL, file_size
 from kvnode.log.mark import Mark
 from kvnode.log.space import measure_space, segment_sizes
-from kvnode.node.checkpoints.job import failure, run_job
+from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure, run_job
 from kvnode.node.disk_ops import Event, MakeCheckpoint
 
 WORK_S: Final = 0.005
@@ -38,9 +38,17 @@ RESTS: Final = 9.0
 LOOK_S: Final = 0.25
 AHEAD_S: Final = 10.0
 """About what a fold takes without rests: these go by how long the log will be by then, if it grows on as it has."""
-BOOTSTRAP: Final = (
-    "import sys; sys.path[:] = sys.argv[2:]; from kvnode.runtime.folding import serve; serve(int(sys.argv[1]))"
-)
+BOOTSTRAP: Final = """
+import sys
+sys.path[:] = sys.argv[2:]
+try:
+    from kvnode.runtime.folding import serve
+except Exception as error:
+    import json, os
+    os.write(int(sys.argv[1]), json.dumps({"import_error": repr(error)}).encode() + b"\\n")
+else:
+    serve(int(sys.argv[1]))
+"""
 """Uses the node's module search path, so that it finds the same package."""
 REPLACED: Final = "the kvnode package has been replaced since this node started; restart the node"
 
@@ -92,9 +100,9 @@ class FoldingProcess:
         try:
             answer = self._run(op.seq)
         except (OSError, ValueError) as error:
-            reason = f"the checkpoint process failed: {error}"
-            has_ended = isinstance(error, ChildProcessError)
-            return failure(op.seq, REPLACED if has_ended and _fingerprint() != LOADED_FINGERPRINT else reason)
+            if isinstance(error, ChildProcessError) and _fingerprint() != LOADED_FINGERPRINT:
+                return failure(op.seq, REPLACED, PACKAGE_REPLACED)
+            return failure(op.seq, f"the checkpoint process failed: {error}")
         if "failed" in answer:
             return failure(op.seq, answer["failed"], answer["cause"], answer["size"])
         cluster_id, end, time_ms, entries, size, digest = answer["made"]
@@ -124,7 +132,10 @@ class FoldingProcess:
                     answer = answers.readline()
         if not answer:
             raise ChildProcessError(f"it exited with status {process.returncode}")
-        return json.loads(answer)
+        result = json.loads(answer)
+        if "import_error" in result:
+            raise ChildProcessError(result["import_error"])
+        return result
 
 
 class Pace:

@@ -96,7 +96,7 @@ def install(source, target):
         shutil.copytree(source / package, target / package)
 
 
-@pytest.mark.parametrize("change", ["edited", "removed"])
+@pytest.mark.parametrize("change", ["edited", "truncated", "removed"])
 def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
     packages = tmp_path / "packages"
     install(ROOT, packages)
@@ -107,11 +107,15 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
     if change == "edited":
         with (packages / "kvnode/store/folding.py").open("a") as file:
             file.write("def fold(before, changes): return iter(())\n")
+    elif change == "truncated":
+        (packages / "kvnode/store/folding.py").write_text("def fold(")
     else:
         shutil.rmtree(packages)
     client.bgsave()
     eventually(lambda: "restart the node" in cluster.log_text("A"), "the node asks for a restart")
     assert persistence(cluster)["rdb_last_bgsave_status"] == "err"
+    assert cluster.info("A")["state"] == "no checkpoints"
+    assert "Traceback" not in cluster.log_text("A")
     assert client.get("key") == b"value"
 
     cluster.stop("A")

@@ -510,4 +510,16 @@ TABLE = {
     "M210": Row(
         _in("unit/scripting/test_scripting_isolation", "test_the_next_script_gets_all_its_memory"), unseen=TESTS_ONLY
     ),
+    "M211": Row(
+        _in("unit/node/test_node_retention", "test_fetched_checkpoint_does_not_fill_a_small_disk"), unseen=TESTS_ONLY
+    ),
+    "M212": Row(
+        _in("unit/node/test_node_retention", "test_fetched_checkpoint_does_not_fill_a_small_disk"), unseen=TESTS_ONLY
+    ),
+    "M213": Row(
+        _in(
+            "unit/node/test_node_retention", "test_checkpoint_that_did_not_fit_is_retried_as_soon_as_history_is_deleted"
+        ),
+        unseen=TESTS_ONLY,
+    ),
 }

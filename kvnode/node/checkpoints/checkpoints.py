@@ -57,6 +57,7 @@ class Checkpoints:
     ) -> None:
         self.newest = newest = recovered.checkpoint
         self.is_folding = False
+        self.is_package_replaced = False
         self.folded_wall_ms = float(newest.time_ms) if newest else turn.wall_ms
         self._has_read_history = peers.raft.index.base_seq == 0
         self._config = config
@@ -172,7 +173,12 @@ class Checkpoints:
         may_help = self.seq >= last_seq or self._turn.now_ms >= self._logged_ms + FOLD_AGAIN_MS
         if self._is_wanted or (self._has_freed and may_help and not self.is_folding):
             return True
-        size = raft.index.bytes_until(raft.index.last_seq) - raft.index.bytes_until(last_seq)
+        return self.is_interval_reached(last_seq)
+
+    def is_interval_reached(self, seq: int) -> bool:
+        """Return whether the log after `seq` is long enough for a checkpoint."""
+        index = self._raft.index
+        size = index.bytes_until(index.last_seq) - index.bytes_until(seq)
         return size >= max(self._config.checkpoint_min_bytes, self.newest.size if self.newest else 0)
 
     # Each member
@@ -225,7 +231,7 @@ class Checkpoints:
 
     def on_made(self, made: Checkpoint, verified: list[int], repaired: list[str], lost: list[str]) -> None:
         """A job has succeeded. `repaired` and `lost` describe the corrupt checkpoints that it found."""
-        self.is_folding = False
+        self.is_folding = self.is_package_replaced = False
         self._verified = verified
         self._check_due_ms = self._turn.now_ms + self._check_pause_ms
         if made.end.seq >= self._failed_seq:
@@ -252,9 +258,12 @@ class Checkpoints:
         fields: dict[str, object] = {"seq": seq, "reason": reason}
         if cause == job.NO_SPACE:
             self._unfit_bytes = size
-            self._update_bytes_needed()
-            fields["disk_bytes_needed"] = self._disk.bytes_needed
-        self._turn.log_event("warning", "no checkpoint was made", fields)
+            self.on_full()
+            if self._disk.bytes_needed:  # It is 0 under a quota, or if a fetched checkpoint has taken the space.
+                fields["disk_bytes_needed"] = self._disk.bytes_needed
+        was_replaced, self.is_package_replaced = self.is_package_replaced, cause == job.PACKAGE_REPLACED
+        if not (was_replaced and self.is_package_replaced):
+            self._turn.log_event("warning", "no checkpoint was made", fields)
         if seq == self.seq:
             self._failed_seq = max(self._failed_seq, seq)
             self._check_due_ms = self._free_space_due_ms = now_ms + 2 * FOLD_AGAIN_MS
@@ -330,8 +339,12 @@ class Checkpoints:
 
     def on_forgotten(self, base: Mark, points: list[RestorePoint]) -> None:
         self._is_at_front = self._is_forgetting = self._awaits_first_record = False
-        if points != self._restore_points:  # Otherwise another attempt to free space would be useless for now.
-            self._free_space_due_ms = -inf
+        if points != self._restore_points or base.seq > self._raft.index.base_seq:
+            self._free_space_due_ms = -inf  # If nothing has changed, another attempt would be useless for now.
+            if self._unfit_bytes is not None:
+                self._fold_due_ms = -inf
+        if self._records.given_seq() not in [point.seq for point in points]:
+            self._records.unpin()
         self._free_space_due_ms = min(self._free_space_due_ms, self._turn.now_ms + FOLD_AGAIN_MS)
         self._restore_points = points
         if base.seq > self._raft.index.base_seq:

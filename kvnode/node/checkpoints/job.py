@@ -18,6 +18,7 @@ from kvnode.node.checkpoints.fold import FoldError, Rest, make_checkpoint, measu
 UNSEALED: Final = "unsealed"
 CORRUPT: Final = "corrupt"
 NO_SPACE: Final = "no space"
+PACKAGE_REPLACED: Final = "package replaced"
 OTHER: Final = "other"
 
 

@@ -80,6 +80,11 @@ class RecordServer:
             self._given_ms = self._turn.now_ms
         self._links.answer(link_id, piece_of(token, seq, size, data))
 
+    def unpin(self) -> None:
+        """Stop keeping the log after the fetched checkpoint, so that a later transfer can pin its own."""
+        if self.given_seq():  # A pin that has expired must not start again.
+            self._given_seq = 0
+
     def given_seq(self) -> int:
         """Of the checkpoint that a member fetches, or has fetched just now: it will need the log after it. 0 for none,
         and when it takes too long."""

@@ -1,5 +1,6 @@
 """Retention, scrubbing of checkpoints, and checkpoints on small disks, in virtual time."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -9,6 +10,9 @@ from kvnode.log.checkpoint import checkpoint_path, verify_checkpoint
 from kvnode.log.record import BadRecord
 from kvnode.log.retention import plan_retention
 from kvnode.log.segment import segment_name
+from kvnode.log.space import UNLIMITED
+from kvnode.node.checkpoints.job import NO_SPACE, PACKAGE_REPLACED
+from kvnode.node.wire import FetchCheckpoint
 from tests.simulation.rot import intact_restore_points
 from tests.unit.node.small_cluster import DIRECTORY, led_by
 from tests.unit.node.test_node_checkpoints import rot, seqs
@@ -205,3 +209,86 @@ def test_verification_from_before_the_disk_filled_up_does_not_count():
     limit_disk(host, 30_000, total=1_000_000)
     cluster.run(3000)
     assert intact_restore_points(host.disk, DIRECTORY) == {newest}
+
+
+def fetch_newest(cluster):
+    """Read the start of A's newest checkpoint, as a backup or a member does, and return its seq."""
+    cluster.inject("B", "A", FetchCheckpoint(1, 0, 0, 100))
+    cluster.run(10)
+    return cluster["A"].checkpoints.seq
+
+
+def overwrite(cluster, count):
+    client = cluster.client("A")
+    for number in range(count):
+        assert client.ask([b"SET", b"%d" % (number % 60), bytes(3000)]) == b"OK"
+        cluster.run(50)
+
+
+def add_checkpoints(cluster, count):
+    for _ in range(count):
+        cluster.client("A").send("INCR counter", "BGSAVE")
+        cluster.run(300)
+
+
+def test_fetched_checkpoint_does_not_fill_a_small_disk():
+    cluster = led_by("A", "AB", retain_bytes=0)
+    host = cluster.hosts["A"]
+    limit_disk(host, 640_000)
+    overwrite(cluster, 100)
+    fetch_newest(cluster)
+    overwrite(cluster, 150)
+    assert "no checkpoint was made" not in events(host)
+
+    limit_disk(host, 10_000_000)
+    fetched = fetch_newest(cluster)
+    add_checkpoints(cluster, 3)
+    assert host.log.base.seq == seqs(host)[0] == fetched, "the deleted checkpoint is no longer the pinned one"
+
+
+def test_checkpoint_that_did_not_fit_is_retried_as_soon_as_history_is_deleted():
+    cluster, host = with_checkpoints(3)
+    kept = seqs(host)
+    # This shortage is over before anything is deleted, which postpones the next attempt to free space.
+    host.post("on_space", replace(UNLIMITED, free=0, margin=1, history=1))
+    cluster.run(300)
+    assert seqs(host) == kept
+    host.post("on_no_checkpoint", kept[-1] + 1, "a quota is exceeded", NO_SPACE, 0)
+    add_checkpoints(cluster, 2)
+    assert seqs(host)[0] >= kept[-1]
+    assert seqs(host)[-1] > kept[-1]
+
+
+def test_warning_omits_an_unknown_amount_of_space():
+    cluster, host = with_checkpoints(1)
+    host.post("on_no_checkpoint", 99, "a quota is exceeded", NO_SPACE, 10_000)
+    cluster.run(10)
+    (fields,) = [fields for _, text, fields in host.log_events if text == "no checkpoint was made"]
+    assert "disk_bytes_needed" not in fields
+
+
+def test_replaced_package_is_logged_once_and_shown_until_a_job_succeeds():
+    cluster, host = with_checkpoints(1)
+    for _ in range(2):
+        host.post("on_no_checkpoint", seqs(host)[-1], "restart the node", PACKAGE_REPLACED, 0)
+    cluster.run(10)
+    assert (host.up.status.state(), events(host).count("no checkpoint was made")) == ("no checkpoints", 1)
+    add_checkpoints(cluster, 1)
+    assert host.up.status.state() == ""
+
+
+@pytest.mark.parametrize("cause", [{"down": "C"}, {"cluster_version_max": 0}])
+def test_overdue_checkpoint_at_version_0_is_shown_and_logged_once(cause):
+    cluster = led_by("A", checkpoint_min_bytes=20_000, **cause)
+    cluster.run(6000)
+    assert cluster["A"].status.state() == ""
+    overwrite(cluster, 10)
+    cluster.run(12_000)
+    for id in "AB":
+        assert cluster[id].status.state() == "no checkpoints"
+        assert events(cluster.hosts[id]).count("checkpoint overdue") == 1
+    if "down" in cause:
+        cluster.start("C")
+        cluster.run(6000)
+        assert [cluster[id].status.state() for id in "ABC"] == ["", "", ""]
+        assert "checkpoint overdue" not in events(cluster.hosts["C"])
