@@ -110,7 +110,8 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
     elif change == "truncated":
         (packages / "kvnode/store/folding.py").write_text("def fold(")
     else:
-        shutil.rmtree(packages)
+        shutil.rmtree(packages / "kvnode")
+        (packages / "kvnode.py").touch()  # Hide the identical copy that a build without a compiler installs.
     client.bgsave()
     eventually(lambda: "restart the node" in cluster.log_text("A"), "the node asks for a restart")
     assert persistence(cluster)["rdb_last_bgsave_status"] == "err"
