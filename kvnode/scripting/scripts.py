@@ -55,9 +55,6 @@ class Scripts:
         script = self._texts.get(sha.lower())
         return None if script is None else script.text
 
-    def has(self, sha: bytes) -> bool:
-        return sha.lower() in self._texts
-
     def flags_of(self, sha: bytes) -> frozenset[bytes]:
         """Of the script's first line, `#!lua flags=no-writes`: whoever has the commands sees to them."""
         script = self._texts.get(sha.lower())

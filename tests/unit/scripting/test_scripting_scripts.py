@@ -52,11 +52,11 @@ def test_a_script_is_kept_by_the_sha1_of_its_text(scripts: Scripts) -> None:
     sha = scripts.load(b"return 1")
     assert sha == hashlib.sha1(b"return 1").hexdigest().encode()
     assert scripts.load(b"return 1") == sha
-    assert scripts.has(sha.upper())
+    assert scripts.text_of(sha.upper())
     assert scripts.text_of(sha.upper()) == b"return 1"
     assert scripts.run(sha.upper(), [], [], Commands()) == 1
     scripts.flush()
-    assert not scripts.has(sha)
+    assert not scripts.text_of(sha)
     assert scripts.text_of(sha) is None
     with pytest.raises(CommandError) as caught:
         scripts.run(sha, [], [], Commands())
@@ -69,13 +69,13 @@ def test_the_oldest_unused_script_goes_first(scripts: Scripts) -> None:
         scripts.load(b"return %d" % number)
     scripts.run(first, [], [], Commands())
     scripts.load(b"return 'one too many'")
-    assert scripts.has(first)
-    assert not scripts.has(second)
+    assert scripts.text_of(first)
+    assert not scripts.text_of(second)
 
 
 def test_the_bytes_of_scripts_are_bounded(scripts: Scripts) -> None:
     shas = [scripts.load(b"return %d --" % number + b"x" * 900_000) for number in range(4)]
-    assert [scripts.has(sha) for sha in shas] == [False, False, True, True]
+    assert [scripts.text_of(sha) for sha in shas] == [False, False, True, True]
     with pytest.raises(CommandError, match="script is too long"):
         scripts.load(b"return 1 --" + b"x" * 2 * MIB)
 
