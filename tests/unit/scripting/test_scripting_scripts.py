@@ -52,11 +52,9 @@ def test_a_script_is_kept_by_the_sha1_of_its_text(scripts: Scripts) -> None:
     sha = scripts.load(b"return 1")
     assert sha == hashlib.sha1(b"return 1").hexdigest().encode()
     assert scripts.load(b"return 1") == sha
-    assert scripts.text_of(sha.upper())
     assert scripts.text_of(sha.upper()) == b"return 1"
     assert scripts.run(sha.upper(), [], [], Commands()) == 1
     scripts.flush()
-    assert not scripts.text_of(sha)
     assert scripts.text_of(sha) is None
     with pytest.raises(CommandError) as caught:
         scripts.run(sha, [], [], Commands())
@@ -75,7 +73,7 @@ def test_the_oldest_unused_script_goes_first(scripts: Scripts) -> None:
 
 def test_the_bytes_of_scripts_are_bounded(scripts: Scripts) -> None:
     shas = [scripts.load(b"return %d --" % number + b"x" * 900_000) for number in range(4)]
-    assert [scripts.text_of(sha) for sha in shas] == [False, False, True, True]
+    assert [scripts.text_of(sha) is not None for sha in shas] == [False, False, True, True]
     with pytest.raises(CommandError, match="script is too long"):
         scripts.load(b"return 1 --" + b"x" * 2 * MIB)
 
