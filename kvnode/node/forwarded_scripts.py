@@ -111,6 +111,9 @@ class ForwardedScripts:
     def on_reply(self, session: Session, reply: ForwardScripts) -> None:
         if reply.is_refused:
             self._sent.clear()
+        if reply.is_flushed:
+            session.scripts.clear()
+            self._store.scripts.flush()  # This node may not have applied the entry yet.
         for source in reply.sources:
             session.scripts.add(sha_of(source), source)
 
@@ -129,7 +132,7 @@ class ForwardedScripts:
                 continue
             source = received.get(sha) if given is SENT else given
             if source is None:
-                return ForwardScripts(session.request_id, True, [])
+                return ForwardScripts(session.request_id, True, False, [])
             received.add(sha, source)
             session.scripts.add(sha, source)
-        return ForwardScripts(session.request_id, False, found) if found else None
+        return ForwardScripts(session.request_id, False, False, found) if found else None

@@ -80,11 +80,14 @@ class ForwardReplies:
 
 @dataclass(frozen=True, slots=True)
 class ForwardScripts:
-    """The leader's answer to a request's list of scripts. If `is_refused`, it lacks a source and ran no command.
-    Otherwise `sources` are the scripts that only its cache had."""
+    """Tells a follower about the scripts of a request. The request's connection must keep `sources`.
+
+    `is_refused`: the leader lacks a source and ran no command. `is_flushed`: it ran SCRIPT FLUSH, so the connection
+    must first drop its other scripts."""
 
     request_id: int
     is_refused: bool
+    is_flushed: bool
     sources: list[bytes]
 
 

@@ -135,7 +135,7 @@ local function caught(f, ok, value, ...)
   end
   if ending then error(ending, 0) end
   if type(value) == "string" then
-    if sub(value, -17) == "not enough memory" then finish(MEMORY) end
+    if value == "not enough memory" then finish(MEMORY) end
     if find(value, "stack overflow", 1, true) or find(value, "error in error handling", 1, true) then finish(value) end
     if find(value, "^kvnode:") then
       local is_ours = f and getinfo(f, "S").source == "=kvnode"      -- then no line of the script is between

@@ -13,8 +13,6 @@ from collections.abc import Callable
 from importlib.resources import files
 from typing import Any, Final
 
-import msgpack
-
 from kvnode.reply import CommandError, Reply, Undone
 from kvnode.scripting import values
 from kvnode.scripting.functions import call_function
@@ -35,8 +33,10 @@ MEMORY_MIN: Final = 4 * 1024 * 1024
 COMPILED_BYTES_MAX: Final = 8 * 1024 * 1024  # Beyond this, the oldest scripts are compiled again when they next run.
 GARBAGE_BYTES_MAX: Final = 2 * 1024 * 1024  # More than this is collected between scripts.
 COMPILE_MS: Final = 250  # The time limit for compiling a script: half of the default election timeout.
-UNPACK_MS: Final = 1_000  # The time limit for unpacking many arguments.
-INTERNING_MAX: Final = 10**10  # Arguments times their total size: Lua may compare each new string with all the others.
+ARGUMENTS_MS: Final = 400  # The time limit for passing many arguments: less than the default election timeout.
+INTERNING_MAX: Final = 10**10
+"""Arguments per call times the size of all arguments: Lua may compare each new string with all the others."""
+ARGUMENT_OVERHEAD_BYTES: Final = 60
 
 TIME, MEMORY, BROKEN = 1, 2, 3  # why a script ended
 
@@ -86,7 +86,7 @@ class Machine:
         if isinstance(wrong, bytes):
             raise compile_error(values.one_line(wrong))
         if wrong == TIME:
-            raise compile_error(f"user_script: compiling took more than {COMPILE_MS} ms")
+            raise Undone(compile_error(f"user_script: compiling took more than {COMPILE_MS} ms").text)
         raise self._ended(MEMORY)
 
     def check_time(self) -> None:
@@ -106,7 +106,7 @@ class Machine:
         compiled = self._functions.get(script.sha)
         number = compiled[0] if compiled else self.compile(Text.checked(script.sha, script.text))
         count = len(keys) + len(args)
-        size = sum(map(len, keys)) + sum(map(len, args)) + 60 * count
+        size = sum(map(len, keys)) + sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * count
         # After _clean_up there is always room for small arguments.
         if size > 65536 and not self._has_room(size):
             raise self._ended(MEMORY)
@@ -117,8 +117,7 @@ class Machine:
                 self._deadline = self._clock() + self.time_max_ms / 1000
                 result = self._run(number, self._deadline, size, len(keys), *keys, *args)
             else:
-                packed = msgpack.packb([keys, args], use_bin_type=False)
-                self._unpack_arguments(packed, self._clock() + max(UNPACK_MS, self.time_max_ms) / 1000)
+                self._pass_in_pieces(keys, args, max(1, min(WORDS_MAX, INTERNING_MAX // 4 // size)))
                 self._deadline = self._clock() + self.time_max_ms / 1000
                 result = self._run(number, self._deadline, size)
         except lua51.LuaError:  # the end came just before the script or after it, where nothing in Lua catches it
@@ -137,6 +136,25 @@ class Machine:
         if result[0] == values.LIST:
             return [values.out_of_lua(item) for item in result[1:]]
         return self._result(script, *result)
+
+    def _pass_in_pieces(self, keys: list[bytes], args: list[bytes], step: int) -> None:
+        """Set KEYS and ARGV, `step` strings at a time. Raises Undone if that takes too much time or memory."""
+        limit_ms = max(ARGUMENTS_MS, self.time_max_ms)
+        deadline = self._clock() + limit_ms / 1000
+        self._reset_arguments()
+        try:
+            for name, words in ((b"KEYS", keys), (b"ARGV", args)):
+                for offset in range(0, len(words), step):
+                    piece = words[offset : offset + step]
+                    if not self._has_room(sum(map(len, piece)) + ARGUMENT_OVERHEAD_BYTES * len(piece)):
+                        raise self._ended(MEMORY)
+                    if self._clock() > deadline:
+                        what = f"passing its {len(keys) + len(args)} keys and arguments"
+                        raise Undone(f"ERR script ended: {what} took more than {limit_ms:g} ms")
+                    self._add_arguments(name, offset, *piece)
+        except Undone:
+            self._reset_arguments()
+            raise
 
     def _result(self, script: Text, kind: int, value: Any, line: int | None = None, source: bytes = b"") -> Reply:
         if kind == values.PACKED:
@@ -180,7 +198,8 @@ class Machine:
         load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
         kinds = (values.STATUS, values.ERROR, values.LIST, values.PACKED, values.ENDED, values.FAILED)
         exported = load(_SOURCES[b"world.lua"])(border, self._memory_max, TIME, MEMORY, *kinds)
-        self._compile, self._unpack_arguments, self._run, self._forget, self._stop, self._set_baseline = exported
+        self._compile, self._reset_arguments, self._add_arguments, self._run = exported[:4]
+        self._forget, self._stop, self._set_baseline = exported[4:]
         lua.gccollect()
         self._add_to_baseline(lua.get_memory_used())
 
@@ -211,7 +230,8 @@ class Machine:
 
     def _discard_runtime(self) -> None:
         self._lua = None
-        del self._compile, self._unpack_arguments, self._run, self._forget, self._stop, self._set_baseline
+        del self._compile, self._reset_arguments, self._add_arguments, self._run
+        del self._forget, self._stop, self._set_baseline
         self._functions.clear()
         self._baseline = 0
 

@@ -198,7 +198,7 @@ local function failed(value)
     value = (type(value) == "string" or type(value) == "number") and value .. "" or "ERR unknown error"
   elseif type(value) == "userdata" and value ~= guard.null then error(value, 0)   -- back into Python, whose it is
   else value = "ERR " .. tostring(guard.tidy(value, line)) end
-  if sub(value, -17) == "not enough memory" then return ENDED, MEMORY end
+  if value == "ERR not enough memory" then return ENDED, MEMORY end
   return FAILED, value, line, source
 end
 local function finished(ok, ...)
@@ -207,15 +207,17 @@ local function finished(ok, ...)
   return ...
 end
 
--- Sets KEYS and ARGV from two packed arrays, when there are too many for one call.
-local function unpack_arguments(packed, deadline)
-  guard.start(deadline, UNLIMITED, #packed / 1024)
-  local both = packing.read(packed, 1)
-  guard.stop()
-  globals.KEYS, globals.ARGV = both[1], both[2]
+-- When there are too many keys and arguments for one call, Python passes them in pieces and enforces the limits itself.
+local function reset_arguments()
+  guard.start(UNLIMITED, UNLIMITED, 0)
+  globals.KEYS, globals.ARGV = {}, {}
+end
+local function add_arguments(name, offset, ...)
+  local target, piece = globals[name], {...}
+  for i = 1, #piece do target[offset + i] = piece[i] end
 end
 
--- `size` is the memory that the arguments take, in bytes. `count` is the number of keys, or nil after unpack_arguments.
+-- `size` is the memory that the arguments take, in bytes. `count` is the number of keys, or nil after add_arguments.
 local function run(number, deadline, size, count, ...)
   if count then globals.KEYS, globals.ARGV = split(count, ...) end
   if high_before then high, low, high_before = high_before, low_before, nil end
@@ -237,4 +239,4 @@ local function run(number, deadline, size, count, ...)
 end
 
 for name in pairs(_G) do if name ~= "_G" then _G[name] = nil end end   -- also what C functions see
-return compile, unpack_arguments, run, forget, guard.stop, guard.set_baseline
+return compile, reset_arguments, add_arguments, run, forget, guard.stop, guard.set_baseline

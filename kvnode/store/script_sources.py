@@ -42,7 +42,7 @@ class RecentScripts:
 
     def __init__(self, *, is_bounded: bool = True) -> None:
         self.sources: OrderedDict[bytes, bytes] = OrderedDict()
-        self.has_evicted = False
+        self.has_evicted = self.was_cleared = False
         self._is_bounded = is_bounded
         self._size = 0
 
@@ -63,5 +63,5 @@ class RecentScripts:
 
     def clear(self) -> None:
         self.sources.clear()
-        self.has_evicted = False
+        self.has_evicted, self.was_cleared = False, True
         self._size = 0

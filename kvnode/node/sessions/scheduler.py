@@ -51,6 +51,10 @@ class Scheduler:
 
     def send_outcomes(self) -> None:
         if self._sessions.outcomes:
+            for session in self._sessions.script_flushes:
+                used_since = list(session.scripts.sources.values())
+                self._peers.send(session.peer, wire.ForwardScripts(session.request_id, False, True, used_since))
+            self._sessions.script_flushes.clear()
             outcomes, self._sessions.outcomes = self._sessions.outcomes, {}
             for peer, of_peer in outcomes.items():
                 self._peers.send(peer, wire.ForwardReplies(of_peer))

@@ -33,18 +33,19 @@ class ScriptCommands:
             client.scripts.clear()
         return OK
 
-    def replicated(self, session: Session, name: str, args: Command) -> Command | None:
-        """Return the internal command that replaces a session command, or None if this node answers it alone."""
+    def replicated(self, session: Session, name: str, args: Command, *, follows_flush: bool = False) -> Command | None:
+        """Return the internal command that replaces a session command, or None if this node answers it alone.
+
+        `follows_flush`: an earlier command of the same transaction is SCRIPT FLUSH, which has not run yet."""
         if self._store.keyspace.level < versions.SHARED_SCRIPTS:
             return None
         if name == "SCRIPT|LOAD":
             return [scripts.LOAD, args[2]]
         if name == "SCRIPT|EXISTS":
-            found = self._found(session, args[2:])
+            found = bytes(len(args) - 2) if follows_flush else self._found(session, args[2:])
             return None if all(found) else [scripts.EXISTS, found, *args[2:]]
         if name == "SCRIPT|FLUSH" and _is_valid_flush(args):
-            self.flush(session, args)
-            return [scripts.FLUSH]
+            return [scripts.FLUSH]  # Safety: nothing is removed before the leader runs it, because it may be refused.
         return None
 
     def _found(self, session: Session, shas: list[bytes]) -> bytes:

@@ -43,7 +43,7 @@ SHUTTING_DOWN: Final = "CLUSTERDOWN this node is shutting down; the command was 
 class Sessions:
     """`clients` by id. `runnable`: those whose commands are to be run in this turn. `waiting`: those that cannot go on
     now, by the number of the object. `outcomes`: member -> what became of requests that it has forwarded, to be sent at
-    the end of the turn."""
+    the end of the turn. `script_flushes`: those of the requests that ran SCRIPT FLUSH."""
 
     def __init__(
         self, config: Config, turn: Turn, raft: Raft, applier: Applier, disk: DiskHealth, stats: CommandStats
@@ -57,6 +57,7 @@ class Sessions:
         self.clients: dict[int, Session] = {}
         self.runnable: list[Session] = []
         self.outcomes: dict[str, list[list[Any]]] = {}
+        self.script_flushes: list[RemoteSession] = []
         self.bytes_sent = 0
         self.queue_bytes_max = SESSION_QUEUE_BYTES_MAX
         self.drains_since_ms = inf
@@ -317,6 +318,8 @@ class Sessions:
         remote = self._remote.pop(id(session), None)
         if remote is not None:
             remote.batches.clear()
+            if remote.scripts.was_cleared:
+                self.script_flushes.append(remote)
             self.outcome(
                 remote.peer, [remote.request_id, remote.done, b"".join(remote.collected), remote.last_write_seq]
             )

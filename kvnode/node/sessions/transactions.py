@@ -19,7 +19,7 @@ from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.session_commands import MODE_COMMANDS
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
-from kvnode.store.commands.scripts import as_eval, find_source, sha_in
+from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
 from kvnode.store.commands.spec import CommandSpec, Kind, finish
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
@@ -176,16 +176,20 @@ class Transactions:
         if session.scripts.has_evicted and any(self._lacks_script(session, command) for command in commands):
             raise CommandError(SCRIPT_EVICTED)
         prepared: list[Command] = []
-        inlined, clock = 0, self._sessions.stats.clock
+        inlined, follows_flush, clock = 0, False, self._sessions.stats.clock
         deadline_s = clock() + LOCAL_SECONDS_MAX
         for command in commands:
             spec = resolve(command)
             if spec.kind is Kind.SESSION and clock() > deadline_s:
                 raise CommandError(TAKES_TOO_LONG)
-            if spec.name == "SCRIPT|FLUSH":  # This node flushes its scripts now, before the earlier commands run.
+            if spec.name == "SCRIPT|FLUSH":
+                # The earlier commands may run after the flush: below version 2, or when the transaction is restarted.
                 prepared[inlined:] = [self._with_source(session, earlier) for earlier in prepared[inlined:]]
                 inlined = len(prepared)
-            prepared.append(self._run_locally(session, spec, command) if spec.kind is Kind.SESSION else command)
+            if spec.kind is Kind.SESSION:
+                command = self._run_locally(session, spec, command, follows_flush)
+                follows_flush |= command[0] == FLUSH
+            prepared.append(command)
         return prepared
 
     def _lacks_script(self, session: Session, command: Command) -> bool:
@@ -198,9 +202,10 @@ class Transactions:
         source = find_source(self._store, session.scripts, sha_in(command))
         return command if source is None else as_eval(command, source)
 
-    def _run_locally(self, session: Session, spec: CommandSpec, command: Command) -> Command:
+    def _run_locally(self, session: Session, spec: CommandSpec, command: Command, follows_flush: bool) -> Command:
         """Return an internal command that stands for a session command. Most carry only this node's reply."""
-        replicated = self._session_commands.script_commands.replicated(session, spec.name, command)
+        script_commands = self._session_commands.script_commands
+        replicated = script_commands.replicated(session, spec.name, command, follows_flush=follows_flush)
         if replicated is not None:
             return replicated
         try:

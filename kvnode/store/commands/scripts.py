@@ -1,7 +1,8 @@
 """EVAL, EVALSHA and the replicated forms of the SCRIPT subcommands.
 
 A script is one command, and its effects are one log entry, so other members never run it. If a script fails, its
-earlier writes stay, as in Redis. If it exceeds the time or memory limit, they are rolled back.
+earlier writes stay, as in Redis. If it exceeds a limit that Redis does not have, they are rolled back, and so is the
+transaction that contains it.
 
 EVALSHA looks for the source in three places: the scripts that the connection has used, the replicated scripts of
 SCRIPT LOAD, and the node's cache of compiled scripts.
@@ -122,7 +123,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
     loaded, sha = store.loaded_scripts(), sha_of(args[1])
     if sha not in loaded.sources:
         if not loaded.has_space_for(args[1]):
-            raise CommandError(
+            raise Undone(
                 f"ERR too many loaded scripts (the limit is {LOADED_SCRIPTS_MAX} scripts or {LOADED_BYTES_MAX} bytes); "
                 "remove them with SCRIPT FLUSH, or use EVAL"
             )
@@ -132,6 +133,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 def _flush(store: Evaluation, args: list[bytes]) -> Reply:
+    """Other connections keep the scripts that they have used, so that none of their transactions commits in part."""
     _require_shared_scripts(store)
     store.caller_scripts.clear()
     store.change_scripts(("SCRIPTFLUSH",))
@@ -141,7 +143,11 @@ def _flush(store: Evaluation, args: list[bytes]) -> Reply:
 def _exists(view: Evaluation | Committed, args: list[bytes]) -> Reply:
     """`args[1]` has one byte for each SHA1 that follows: 1 if the client's node has already found that script."""
     loaded = view.loaded_scripts().sources
-    return [int(bool(found) or sha.lower() in loaded) for found, sha in zip(args[1], args[2:], strict=False)]
+    used = view.caller_scripts if isinstance(view, Evaluation) else RecentScripts()
+    return [
+        int(bool(found) or sha.lower() in loaded or sha.lower() in used.sources)
+        for found, sha in zip(args[1], args[2:], strict=False)
+    ]
 
 
 INTERNAL_COMMANDS: Final = {

@@ -164,6 +164,84 @@ def test_script_commands_keep_their_order_in_a_transaction(version, at):
     assert replies == [sha_of(CREDIT), [1], 1, b"OK", [0]]
 
 
+@both_roles
+def test_a_refused_script_flush_removes_nothing(at):
+    cluster = led_by("A")
+    flushing, other = cluster.client(at), cluster.client(at)
+    for client in (flushing, other):
+        client.ask(eval_(CREDIT))
+    cluster.cut_off(at)
+    cluster.run(3_000)
+    flushing.send("SCRIPT FLUSH")
+    cluster.run(5_000)
+    assert flushing.take()[0].startswith("-CLUSTERDOWN")
+    cluster.heal()
+    cluster.run(3_000)
+    evict_caches(cluster)
+    assert [transaction(client, evalsha(CREDIT)) for client in (flushing, other)] == [[3], [4]]
+
+
+@both_roles
+@pytest.mark.parametrize("flushed_at", "ABC")
+def test_a_connection_keeps_its_scripts_when_another_one_flushes(at, flushed_at):
+    cluster = led_by("A")
+    client = cluster.client(at)
+    client.ask(eval_(CREDIT))
+    assert pipeline(cluster.client(flushed_at), "SCRIPT FLUSH") == [b"OK"]
+    assert transaction(client, "DECR debit", evalsha(CREDIT)) == [-1, 2]
+
+
+@both_versions
+@both_roles
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_script_flush_removes_only_the_earlier_scripts_of_its_connection(version, at, is_transaction):
+    cluster = led_by("A", cluster_version_max=version)
+    client = cluster.client(at)
+    commands = [eval_(CREDIT), "SCRIPT FLUSH", eval_(LONG)]
+    assert (transaction if is_transaction else pipeline)(client, *commands) == [1, b"OK", 2]
+    if version == 2 or not is_transaction:  # At version 1, the client's node flushes before the transaction runs.
+        assert pipeline(client, exists(CREDIT), exists(LONG)) == [[0], [1]]
+    if version == 2:  # At version 1, the leader's cache is not flushed from a follower.
+        assert pipeline(client, evalsha(CREDIT)) == [NOSCRIPT]
+    cluster.elect("C")
+    assert pipeline(client, evalsha(LONG)) == [3]
+
+
+@both_roles
+def test_an_aborted_transaction_flushes_nothing(at):
+    client = led_by("A").client(at)
+    pipeline(client, eval_(CREDIT), "WATCH w", "SET w 1")
+    assert transaction(client, "SCRIPT FLUSH") is None
+    assert pipeline(client, evalsha(CREDIT)) == [2]
+
+
+@both_roles
+def test_script_exists_sees_the_earlier_commands_of_its_transaction(at):
+    client = led_by("A").client(at)
+    client.ask(eval_(CREDIT))
+    replies = transaction(client, exists(CREDIT), "SCRIPT FLUSH", exists(CREDIT), eval_(LONG), exists(LONG))
+    assert replies == [[1], b"OK", [0], 2, [1]]
+
+
+@both_roles
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        (eval_(CREDIT + b" --" + b"x" * 300_000), "script is too long"),
+        (eval_(b"local function f(a, b, c, d, ...) end"), "more than 3 named parameters"),
+        (load(CREDIT), "too many loaded scripts"),
+    ],
+    ids=["length", "parameters", "loaded"],
+)
+def test_a_script_limit_that_redis_lacks_rolls_back_the_whole_transaction(at, command, error, monkeypatch):
+    monkeypatch.setattr(script_sources, "LOADED_SCRIPTS_MAX", 0)
+    client = led_by("A").client(at)
+    reply = transaction(client, "DECR debit", command)
+    assert isinstance(reply, str)
+    assert error in reply
+    assert client.ask("GET debit") is None
+
+
 def test_an_uncommitted_script_load_is_not_acknowledged_and_is_rolled_back():
     cluster = led_by("A")
     cluster.stop_disk("B", "C")

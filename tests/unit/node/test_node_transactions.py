@@ -266,6 +266,8 @@ def test_a_script_that_is_ended_after_reading_its_own_write_is_answered_at_once(
         (b"return tostring((struct.unpack('>L', string.rep('\\255', 8))))", b"1.844674407371e+19"),
         (b"local t, s = {}, string.rep('x', 1e6) for i = 1, 200 do t[i] = s end return t", "-ERR script ended"),
         (b"error('not enough memory for the order')", "-ERR user_script:1: not enough memory for the order"),
+        (b"error('quota: not enough memory')", "-ERR user_script:1: quota: not enough memory"),
+        (b"return select(2, pcall(error, 'quota: not enough memory'))", b"quota: not enough memory"),
         (b"return redis.call('DEL', " + b"'k', " * 40 + b"nil)", "-ERR Lua redis lib command arguments must be"),
     ],
 )

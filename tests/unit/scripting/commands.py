@@ -51,13 +51,14 @@ class Stop(CommandError):
 
 
 class TickingClock:
-    """A millisecond later each time that it is looked at: a script ends at the same instruction everywhere."""
+    """Advances by `step_s` at each reading, so a script is aborted at the same instruction on every machine."""
 
-    def __init__(self) -> None:
+    def __init__(self, step_s: float = 0.001) -> None:
         self.now = 0.0
+        self._step_s = step_s
 
     def __call__(self) -> float:
-        self.now += 0.001
+        self.now += self._step_s
         return self.now
 
 

@@ -189,3 +189,18 @@ def test_ordinary_use_of_what_is_limited_is_not_refused() -> None:
         return {log(1, 'x', 2, 3), all('d'), words, #long:upper(), sorted[1], sorted[1000], #long:gsub('%s+', '')}
     """
     assert run(text) == [2, b"a b c d", 50_000, 150_000, 0, 999, 100_000]
+
+
+def test_the_most_arguments_that_a_request_may_have_reach_the_script() -> None:
+    """The clock advances at each reading, so this fails if passing the arguments reads it for every few of them."""
+    scripts = Scripts(250, 16 * MIB, TickingClock(step_s=0.00001))
+    sha = scripts.load(b"return {#KEYS, KEYS[#KEYS], #ARGV, ARGV[1], ARGV[#ARGV]}")
+    words = [b"%d" % number for number in range(262_000)]
+    assert scripts.run(sha, words[:1_500], words[1_500:], Commands()) == [1_500, b"1499", 260_500, b"1500", b"261999"]
+
+
+def test_passing_arguments_has_its_own_time_limit() -> None:
+    scripts = Scripts(40, 16 * MIB, TickingClock())
+    with pytest.raises(CommandError, match="passing its 262000 keys and arguments took more than 400 ms"):
+        scripts.run(scripts.load(b"return 1"), [], [b"%d" % number for number in range(262_000)], Commands())
+    assert is_served(scripts)
