@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,8 +24,8 @@ from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord
-from kvnode.members import Address
-from kvnode.node.checkpoints.backup import summarize, write_backup
+from kvnode.members import Address, Member
+from kvnode.node.checkpoints.backup import Summary, summarize, write_backup
 from kvnode.runtime.fetching import Members, fetch_backup
 from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
 
@@ -54,6 +55,8 @@ def back_up(source: str, file: str, *, with_log: bool) -> None:
                 _fetch(node, made, place / "fetched", with_log=with_log)
             with Bar("verifying", made.stat().st_size) as report:
                 summary = summarize(REAL, made, made, report.add)
+            if node is not None and not node.is_committed:
+                _keep_newer_backup(target, summary)
             REAL.rename(made, target)
             REAL.fsync_dir(target.parent)
     except LogError as error:
@@ -67,6 +70,19 @@ def back_up(source: str, file: str, *, with_log: bool) -> None:
         warn(
             f"the backup's history starts at seq {summary.log[0] - 1}, although {source} reported history from seq "
             f"{node.restorable_seq}. If you need that history, try again or back up a data directory"
+        )
+
+
+def _keep_newer_backup(target: Path, made: Summary) -> None:
+    """Raise Failure if a backup from a node without a leader would replace a later one of the same cluster."""
+    try:
+        old = read_backup(REAL, target)
+    except (BadRecord, LogError, OSError):
+        return
+    if old.cluster_id == made.cluster_id and old.end.seq > made.end.seq:
+        raise Failure(
+            f"no backup was made: the node has no leader and its log ends at seq {made.end.seq:,}, but {target} goes "
+            f"up to seq {old.end.seq:,}. Use another file name"
         )
 
 
@@ -117,8 +133,7 @@ def _ask(text: str) -> Node:
     name = str(address)
     try:
         fields, warning = _info_after_read(name)
-        with KVClient(name, timeouts=Timeouts(ANSWER_S, ANSWER_S, ANSWER_S)) as client:
-            cluster_name = client.execute(command("CONFIG", "GET", "cluster_name"))
+        cluster_name = _ask_cluster_name(name)
     except (NoAnswer, KVError) as error:
         _refuse_peer_port(address)
         raise Refusal(f"{name}: {str(error).rpartition(f'{name}: ')[2]}") from None
@@ -127,11 +142,19 @@ def _ask(text: str) -> Node:
     if "checkpoint_seq" not in fields:
         version = fields.get("kvnode_version", "an earlier version")
         raise Refusal(f"{name} runs kvnode {version}, which gives no backups: name its data directory instead")
+    members = parse_members(str(fields["members"]))
+    if warning and (serving := _find_serving_member(members, fields, cluster_name)):
+        address, fields = serving
+        warning = ""
+        click.echo(f"kvnode: {name} cannot confirm that it is up to date, so the backup comes from {address}", err=True)
+    if warning and fields.get("leader", "") not in ("", fields["node"]):
+        raise Refusal(
+            f"{name} cannot confirm that it is up to date, and no other member answers: "
+            f"name the leader ({fields['leader']}), or try again later"
+        )
     if warning:
         click.echo(f"kvnode: {warning}", err=True)
-    members = parse_members(str(fields["members"]))
     others = [Address(each.peer_host, each.peer_port) for each in members if each.id != fields["node"]]
-    own_name = _text(cluster_name[b"cluster_name"] if isinstance(cluster_name, dict) else cluster_name[1])
     if warning:
         # Safety: the end of this node's log may be uncommitted, so no other member can stand in for it.
         target, others = Mark(int(fields["durable_seq"])), []
@@ -139,12 +162,28 @@ def _ask(text: str) -> Node:
         target = Mark(int(fields["applied_seq"]), int(fields["term"]), int(str(fields["log_checksum"]), 16))
     return Node(
         (Address(address.host, int(fields["peer_port"])), *others),
-        cluster_id([each.id for each in members], own_name),
+        cluster_id([each.id for each in members], cluster_name),
         target,
         not warning,
         fields["oldest_seq"] == 1,
         int(fields.get("earliest_restorable_seq", 0)),
     )
+
+
+def _find_serving_member(
+    members: Sequence[Member], asked: dict[str, str | int], cluster_name: str
+) -> tuple[Address, dict[str, str | int]] | None:
+    """Return the address and INFO of another member that answers a linearizable read, if there is one."""
+    for member in members:
+        name = member.client_address
+        with suppress(NoAnswer, KVError):
+            if member.id == asked["node"] or not ask_info(name, "server raft", ANSWER_S).get("leader"):
+                continue
+            fields, warning = _info_after_read(name)
+            found = fields["node"], fields.get("members"), _ask_cluster_name(name)
+            if not warning and found == (member.id, asked["members"], cluster_name) and "checkpoint_seq" in fields:
+                return parse_address(name), fields
+    return None
 
 
 def _info_after_read(name: str) -> tuple[dict[str, str | int], str]:
@@ -174,8 +213,11 @@ def _read_once(name: str) -> str:
     return ""
 
 
-def _text(name: bytes | str) -> str:
-    return name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
+def _ask_cluster_name(address: str) -> str:
+    with KVClient(address, timeouts=Timeouts(ANSWER_S, ANSWER_S, ANSWER_S)) as client:
+        reply = client.execute(command("CONFIG", "GET", "cluster_name"))
+    name = reply.get(b"cluster_name", b"") if isinstance(reply, dict) else b"".join(reply[1:])
+    return str(name, "utf-8", "surrogateescape")
 
 
 def _refuse_peer_port(address: Address) -> None:

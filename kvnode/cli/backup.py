@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 
 import click
@@ -26,8 +27,12 @@ def backup(source: str, file: str, with_log: bool) -> None:
     """
     from kvnode.cli.backing_up import back_up
 
+    # An exception, unlike the default action, removes the unfinished files.
+    handler = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
     try:
         back_up(source, file, with_log=with_log)
     except KeyboardInterrupt:
         click.echo("kvnode: interrupted; there is no new backup", err=True)
         sys.exit(INTERRUPTED)
+    finally:
+        signal.signal(signal.SIGTERM, handler)

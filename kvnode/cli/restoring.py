@@ -20,7 +20,7 @@ from kvnode.config import Config
 from kvnode.log.backup.copy import Copy, NoStateError, read_copy
 from kvnode.log.backup.file import read_backup
 from kvnode.log.backup.founding import found_member, refuse_filled
-from kvnode.log.backup.source import Source, latest
+from kvnode.log.backup.source import Source, contradicts, latest
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.directory import LOCK
 from kvnode.log.discard import DISCARDED
@@ -162,7 +162,22 @@ def _best(found: Sequence[Source | Copy], new_id: str) -> Source:
     best = latest(sources)
     if best.end.seq == 0:
         raise Refusal(f"{best.path}: nothing was ever written there")
+    for each in found:
+        other = _source(each)
+        # Safety: unrelated clusters with the same name and members have the same id, and either may have a higher term.
+        if other is not best and contradicts(best, other, _commit_seq(each)):
+            raise Refusal(
+                f"{best.path} and {other.path} have different histories: the first lacks entries that the second has "
+                "committed. They may be from unrelated clusters. Name only the sources of the right history"
+            )
     return best
+
+
+def _commit_seq(found: Source | Copy) -> int:
+    """Return the seq up to which a source is known to be committed."""
+    if isinstance(found, Copy):
+        return found.commit_seq
+    return max(found.begin.seq, min(found.end.seq, max((record.commit_seq for record in found.records()), default=0)))
 
 
 # What is said
@@ -212,5 +227,6 @@ def _next(config: Config, again: Sequence[str]) -> Iterator[str]:
         yield f"A majority of the members has to be restored so, {len(members) // 2 + 1} of {', '.join(members)}:"
         yield f"  kvnode restore {shlex.join(again)} --id ID --data DIR"
         yield f"Then start all with --cluster-name {name}; the others with an empty directory."
+        yield "Once this cluster has accepted writes, a member that loses its disk must start empty: do not restore it."
     else:
         yield f"Now start it with --cluster-name {name}."

@@ -81,7 +81,10 @@ def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
             f"{', '.join(wanted.members)}. Nothing was touched. The set of members of a cluster can not be changed."
         )
     if found.cluster_id != wanted.cluster_id:
+        advice = "Start it with the --cluster-name that it was created with"
+        if not (found.may_vote or found.set_aside):
+            advice += ", or move the directory away if that name was a mistake: it has never had a vote"
         raise ForeignLogError(
             f"{place} belongs to another cluster (id {found.cluster_id}, this node's is {wanted.cluster_id}): the "
-            "cluster's name differs. Nothing was touched."
+            f"cluster's name differs. Nothing was touched. {advice}."
         )

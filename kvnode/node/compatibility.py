@@ -64,7 +64,8 @@ class Compatibility:
             (a, origin_a), (b, origin_b) = sorted([(self._node_id, self.origin), (peer, info.origin)])
             return (
                 f"{a} and {b} were not restored from the same state: {a} started from {origin_a}, {b} from {origin_b}. "
-                "Stop the wrong member, move its data directory away and repeat the right restore there."
+                "Stop the wrong member and move its data directory away. If the others have accepted writes, start it "
+                "empty; otherwise repeat the right restore there."
             )
         version = self._cluster_version()
         if info.supported < version:

@@ -165,6 +165,35 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     assert len(backing_up._ask(address(cluster, "C")).addresses) == 1, "no other member may supply its log"
 
 
+def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    """The member is stale because it was restored from an earlier backup, so the others refuse it."""
+    cluster = started(make_cluster())
+    monday, tuesday, nightly = tmp_path / "monday", tmp_path / "tuesday", tmp_path / "nightly"
+    for backup in (monday, tuesday):
+        cluster.client("A").set("day", backup.name)
+        done("backup", address(cluster, "A"), backup)
+    cluster.kill(*"ABC")
+    for id, backup in zip("ABC", (tuesday, tuesday, monday), strict=True):
+        cluster.wipe(id)
+        restore(cluster, id, backup)
+    cluster.options["cluster_name"] = NAME
+    cluster.start("A", "B")
+    cluster.client(cluster.wait_for_leader()).set("day", "wednesday")
+    digest = cluster.wait_until_equal()
+    cluster.start("C")
+
+    run = kvnode("backup", address(cluster, "C"), nightly)
+    assert run.returncode == 0, run.stderr
+    assert "cannot confirm that it is up to date, so the backup comes from" in run.stderr
+    assert f"digest {digest}\n" in run.stdout
+
+    cluster.kill("A", "B")
+    run = kvnode("backup", address(cluster, "C"), nightly)
+    assert run.returncode == 1, run.stderr
+    assert "Use another file name" in run.stderr
+    assert digest in done("verify", nightly)
+
+
 def test_backup_fails_if_only_a_deposed_leader_remains(
     make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

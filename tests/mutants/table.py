@@ -522,4 +522,12 @@ TABLE = {
         ),
         unseen=TESTS_ONLY,
     ),
+    "M214": Row(
+        _in("unit/node/test_node_script_sources", "test_a_refused_script_flush_removes_nothing"), unseen=TESTS_ONLY
+    ),
+    "M215": Row(
+        _in("unit/cli/test_cli_backup", "test_sources_from_unrelated_clusters_with_the_same_name_are_refused"),
+        unseen=TESTS_ONLY,
+    ),
+    "M216": Row(_in("cluster/test_backup", "test_a_stale_member_does_not_supply_the_backup"), unseen=TESTS_ONLY),
 }

@@ -36,3 +36,20 @@ def latest(sources: Iterable[Source]) -> Source:
     """**S** The one whose log ends with the highest (term, seq), as in an election: of a majority of the members it has
     all that was committed."""
     return max(sources, key=lambda source: (source.end.term, source.end.seq))
+
+
+def contradicts(best: Source, other: Source, commit_seq: int) -> bool:
+    """Return whether `best`, which `latest` chose, lacks entries that `other` has committed up to `commit_seq`.
+
+    That cannot happen within one history. Sources whose ranges do not overlap may differ without being detected."""
+    if commit_seq > best.end.seq:
+        return True
+    if commit_seq < max(1, best.begin.seq, other.begin.seq):
+        return False
+    return _checksum_at(best, commit_seq) != _checksum_at(other, commit_seq)
+
+
+def _checksum_at(source: Source, seq: int) -> int:
+    if seq == source.begin.seq:
+        return source.begin.checksum
+    return next((record.checksum for record in source.records() if record.last_seq >= seq), source.end.checksum)

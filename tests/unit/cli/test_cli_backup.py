@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import threading
 from collections.abc import Iterator
@@ -16,14 +17,15 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from kvnode.cli import main, restoring
+from kvnode.cli import backing_up, main, restoring
 from kvnode.cli.entries import time_text
 from kvnode.cli.moments import parse_moment
 from kvnode.log.backup.founding import found_member
 from kvnode.log.directory import lock
 from kvnode.log.files import REAL, RealFiles
 from tests.cluster.harness import free_ports
-from tests.unit.cli.damaged_logs import make
+from tests.crash.log_maker import chain
+from tests.unit.cli.damaged_logs import make, open_one, records
 
 NEW = ("--cluster-name", "new", "--id", "A")
 
@@ -204,6 +206,36 @@ def test_directories_that_were_restored_from_different_states_are_refused():
     done("restore", "A", *NEW, "--data", "right", "--until-seq", "10")
     done("restore", "A", *NEW, "--data", "wrong")
     assert "different histories" in refused("restore", "right", "wrong", "--cluster-name", "x", "--id", "A")
+
+
+@pytest.mark.parametrize("count", [5, 40, 60])
+@pytest.mark.parametrize("are_backups", [False, True])
+def test_sources_from_unrelated_clusters_with_the_same_name_are_refused(count, are_backups):
+    log = open_one(Path("staging"))
+    log.save_hard_state(3, None)
+    log.append(chain(count, term=3))
+    log.close()
+    sources = ["A", "staging"]
+    if are_backups:
+        for source in sources:
+            done("backup", source, f"{source}.backup", "--with-log")
+        sources = [f"{source}.backup" for source in sources]
+    assert "different histories" in refused("restore", *sources, *NEW, "--data", "new")
+
+
+def test_an_uncommitted_suffix_is_not_a_different_history():
+    log = open_one(Path("B"), node="B")
+    log.save_hard_state(3, None)
+    common = records(39)
+    log.append([*common, *chain(1, entries=1, term=3, after=common[-1])])
+    log.close()
+    assert "keys of B at seq 79, " in done("restore", "A", "B", *NEW, "--data", "new")
+
+
+def test_a_terminated_backup_leaves_no_files(monkeypatch):
+    monkeypatch.setattr(backing_up, "summarize", lambda *_: signal.raise_signal(signal.SIGTERM))
+    assert run("backup", "A", "one").exit_code == 128 + signal.SIGTERM
+    assert not list(Path().glob("one*"))
 
 
 def test_copies_say_how_far_they_go() -> None:
