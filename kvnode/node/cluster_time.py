@@ -70,6 +70,7 @@ class ClusterTime:
         self._wall_offset_ms = turn.wall_ms - turn.now_ms
         self._drift_checked_ms = turn.now_ms
         self._lead_ms = 0.0
+        self._unshared_ms = 0.0  # Below version 2: the drift that this node has gained as leader since its last record.
         self._rounds: list[Round] = []  # oldest first
         self._round_number = first_round
         self._round_due_ms = turn.now_ms
@@ -107,6 +108,8 @@ class ClusterTime:
     def on_record(self, time_ms: int) -> None:
         """Take note of an appended record. Its age is unknown, so it can only move the time forward."""
         self._last_record_ms = time_ms
+        if self._unshared_ms and self._raft.leading is not None:
+            self._unshared_ms = 0.0
         if time_ms - self._turn.now_ms > self._offset_ms:
             self._set(time_ms - self._turn.now_ms)
 
@@ -196,12 +199,13 @@ class ClusterTime:
                 self._confirm()
             return False
         bounds = quorum_bounds(list(readings.values()), self._raft.quorum)
-        highest_ms = bounds.high_ms + self._allowed_lead_ms(self._offset_ms - bounds.high_ms)
+        clocks_agree = bounds.high_ms - bounds.low_ms <= JITTER_MS
+        highest_ms = bounds.high_ms + self._allowed_lead_ms(self._offset_ms - bounds.high_ms, clocks_agree)
         if self._offset_ms < bounds.low_ms:
             self._step_to(bounds.low_ms, by)
         elif self._offset_ms > highest_ms + TOLERANCE_MS:
             self._step_to(highest_ms, by)
-        if bounds.high_ms - bounds.low_ms <= JITTER_MS:
+        if clocks_agree:
             self._drift_checked_ms = self._turn.now_ms
         self._is_set = True
         self._confirm()
@@ -212,16 +216,26 @@ class ClusterTime:
         levels = self._peers.links.levels
         return not self._keyspace.level and any(levels.get(peer) == 0 for peer in self._raft.peers)
 
-    def _allowed_lead_ms(self, lead_ms: float) -> float:
+    def _allowed_lead_ms(self, lead_ms: float, clocks_agree: bool) -> float:
         """Return how much of its present lead over the quorum's wall clocks this node keeps.
 
         Below version 2 the leader keeps all of it, and may not report its time. A follower then discards any gain that
-        its own drift explains. It keeps a larger jump, because the leader has that lead too."""
+        its own drift explains. It keeps a larger jump, because the leader has that lead too.
+
+        Safety: followers learn the leader's time only from its records, so a former leader also discards the drift
+        that it has gained since its last one."""
         if self.may_decrease:
             return 0.0
         drift_ms = JITTER_MS + DRIFT_MAX * (self._turn.now_ms - self._drift_checked_ms)
-        if self._raft.leading is not None or not 0 <= lead_ms - self._lead_ms <= drift_ms:
+        leads = self._raft.leading is not None
+        if leads and abs(lead_ms - self._lead_ms) <= drift_ms:
+            self._unshared_ms += max(0.0, lead_ms) - self._lead_ms
+        if leads or not 0 <= lead_ms - self._lead_ms <= drift_ms:
             self._lead_ms = max(0.0, lead_ms)
+        if clocks_agree:
+            self._unshared_ms = min(self._unshared_ms, self._lead_ms)
+            if not leads:
+                self._lead_ms, self._unshared_ms = self._lead_ms - max(0.0, self._unshared_ms), 0.0
         return self._lead_ms
 
     def _step_to(self, offset_ms: float, by: Round) -> None:

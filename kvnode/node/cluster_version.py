@@ -40,9 +40,12 @@ class ClusterVersion:
         self._target = 0  # the version that all members have advertised since `_target_since_ms`
         self._target_since_ms = turn.now_ms
         applier.evaluation.why_not_new = self.why_not_version_1
-        if self._reported > config.cluster_version_max:
+        self._warn_if_not_held()
+
+    def _warn_if_not_held(self) -> None:
+        if self._reported > self._config.cluster_version_max:
             event = "cluster_version_max has no effect: the cluster version is already higher"
-            turn.log_event("warning", event, {"version": self._reported})
+            self._turn.log_event("warning", event, {"version": self._reported})
 
     def _advertised(self) -> dict[str, int]:
         """Return the version that each member allows now. A disconnected or silent member allows none."""
@@ -78,6 +81,7 @@ class ClusterVersion:
         if version > self._reported:
             self._turn.log_event("info", "cluster version raised", {"previous": self._reported, "version": version})
             self._reported = version
+            self._warn_if_not_held()  # The entry may have been logged before this node restarted.
         if version >= versions.SUPPORTED:
             return
         can_propose = leader is not None and leader.has_committed and not leader.is_handing_over

@@ -100,7 +100,7 @@ class FoldingProcess:
         try:
             answer = self._run(op.seq)
         except (OSError, ValueError) as error:
-            if isinstance(error, ChildProcessError) and _fingerprint() != LOADED_FINGERPRINT:
+            if isinstance(error, (ChildProcessError, FileNotFoundError)) and _fingerprint() != LOADED_FINGERPRINT:
                 return failure(op.seq, REPLACED, PACKAGE_REPLACED)
             return failure(op.seq, f"the checkpoint process failed: {error}")
         if "failed" in answer:

@@ -2,9 +2,13 @@
 
 import shutil
 import subprocess
+import sys
 
 import pytest
 
+from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure
+from kvnode.node.disk_ops import MakeCheckpoint
+from kvnode.runtime import folding
 from tests.cluster.harness import ROOT, eventually, node_environment, program
 from tests.releases import release_environment, release_source
 
@@ -122,6 +126,14 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
     cluster.stop("A")
     install(ROOT, packages)
     assert start(cluster).get("key") == b"value"
+
+
+def test_a_removed_virtual_environment_counts_as_a_replaced_package(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "bin/python"))
+    monkeypatch.setattr(folding, "__file__", str(tmp_path / "kvnode/runtime/folding.py"))
+    events = []
+    folding.FoldingProcess(tmp_path, 0, events.extend).perform([MakeCheckpoint(1)])
+    assert events == [failure(1, folding.REPLACED, PACKAGE_REPLACED)]
 
 
 def test_previous_release_makes_checkpoints_after_its_package_is_upgraded(make_cluster, tmp_path):

@@ -530,4 +530,8 @@ TABLE = {
         unseen=TESTS_ONLY,
     ),
     "M216": Row(_in("cluster/test_backup", "test_a_stale_member_does_not_supply_the_backup"), unseen=TESTS_ONLY),
+    "M217": Row(
+        _in("unit/node/test_node_cluster_time", "test_a_former_leader_keeps_no_gain_that_its_followers_never_saw"),
+        unseen=TESTS_ONLY,
+    ),
 }

@@ -97,6 +97,22 @@ def test_a_fast_follower_keeps_no_gain_at_version_1_while_time_is_ahead(cause):
     assert cluster.client("B").ask("PTTL lock") > 2900
 
 
+@both_versions
+@pytest.mark.parametrize("lead_ms", [0, 2 * HOUR_MS])
+def test_a_former_leader_keeps_no_gain_that_its_followers_never_saw(version: int, lead_ms: int) -> None:
+    cluster = led_by("C", cluster_version_max=version)
+    set_clocks(cluster, "ABC", lead_ms)
+    cluster.client("C").ask("SET k v")
+    set_clocks(cluster, "ABC", 0)
+    drift(cluster, "C", 30)
+    cluster.elect("A")
+    cluster.run(400)
+    assert cluster.client("A").ask("SET lock first PX 3000") == b"OK"
+    cluster.crash("A")
+    cluster.elect("C")
+    assert 2800 < cluster.client("C").ask("PTTL lock") <= 3000
+
+
 def test_a_fast_leader_is_corrected() -> None:
     cluster = led_by("A")
     drift(cluster, "A", 10)

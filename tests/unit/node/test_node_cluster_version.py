@@ -104,3 +104,12 @@ def test_an_older_release_is_refused_in_both_directions_at_version_2(version, is
     host.post("on_link_bytes", 999, frame(["welcome", 1]))
     host.turn()
     assert host.outputs.link_closes == ([998, 999] if is_refused else [])
+
+
+@pytest.mark.parametrize("members", ["A", "ABC"])
+def test_a_hold_below_the_cluster_version_is_reported(members):
+    cluster = led_by("A", members)
+    restart(cluster, members, version_max=1)
+    cluster.run(3_000)
+    events = [event for _, event, _ in cluster.hosts["A"].log_events]
+    assert events.count("cluster_version_max has no effect: the cluster version is already higher") == 1
