@@ -107,12 +107,16 @@ class Garbled(BaseRequestHandler):
 
     def handle(self) -> None:
         with suppress(OSError), socket.create_connection(self.server.node, ANSWER_S_MAX) as node:
+            sides = [self.request, node]
             while True:
-                for side in select([self.request, node], [], [])[0]:
+                for side in select(sides, [], [])[0]:
                     data = side.recv(65536)
-                    if not data:
+                    if not data and side is node:
                         return
-                    if side is self.request:
+                    if not data:  # A client that has closed its sending side still gets the replies that are due.
+                        sides.remove(side)
+                        node.shutdown(socket.SHUT_WR)
+                    elif side is self.request:
                         node.sendall(data)
                     elif (told := self.server.garbled(data)) is not None:
                         self.request.sendall(told)

@@ -216,7 +216,8 @@ def test_what_a_fuzzer_should_not_hear_is_found(
     with Garbler(cluster.address("A"), garbled) as garbler:
         fuzzer = Fuzzer(shared, {"A": garbler.address}, "fuzzer", seed=1, answer_s_max=2.0, pause_ms=5.0)
         with Clients(shared, {}, [], answer_s_max=2.0, seed=1, others=[fuzzer]):
-            eventually(lambda: shared.faults or shared.overdue, "something is found")
+            is_missing_reply = found in ("hung", "closed")
+            eventually(lambda: shared.overdue if is_missing_reply else shared.faults, "something is found")
     with pytest.raises(Violation, match=found):
         judge.check_replies(shared, [])
 
