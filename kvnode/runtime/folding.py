@@ -197,7 +197,11 @@ def _answer(node_fd: int, directory: Path, seq: int, due_bytes: int) -> str:
 def serve(fd: int) -> None:
     """The entry point of the checkpoint process: answer one request on the socket `fd`."""
     os.set_blocking(fd, True)
-    with open(fd, "rb", closefd=False) as requests, open(fd, "wb", closefd=False) as answers:
+    with (
+        suppress(ConnectionError),  # The node was killed.
+        open(fd, "rb", closefd=False) as requests,
+        open(fd, "wb", closefd=False) as answers,
+    ):
         fingerprint, *request = json.loads(requests.readline())
         if fingerprint != LOADED_FINGERPRINT:
             os._exit(1)

@@ -1,6 +1,8 @@
 """Retention and the checkpoint process on real nodes."""
 
+import json
 import shutil
+import socket
 import subprocess
 import sys
 
@@ -134,6 +136,16 @@ def test_a_removed_virtual_environment_counts_as_a_replaced_package(tmp_path, mo
     events = []
     folding.FoldingProcess(tmp_path, 0, events.extend).perform([MakeCheckpoint(1)])
     assert events == [failure(1, folding.REPLACED, PACKAGE_REPLACED)]
+
+
+def test_the_checkpoint_process_exits_silently_if_the_node_cannot_read_its_answer(tmp_path):
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.sendall(json.dumps([folding.LOADED_FINGERPRINT, str(tmp_path), 1, 1]).encode() + b"\n")
+        ours.shutdown(socket.SHUT_RD)
+        command = [sys.executable, "-c", folding.BOOTSTRAP, str(theirs.fileno()), *sys.path]
+        run = subprocess.run(command, pass_fds=[theirs.fileno()], capture_output=True, text=True, timeout=60)
+    assert (run.returncode, run.stderr) == (0, "")
 
 
 def test_previous_release_makes_checkpoints_after_its_package_is_upgraded(make_cluster, tmp_path):

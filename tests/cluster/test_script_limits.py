@@ -103,6 +103,7 @@ def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, v
     pipeline = client.pipeline().set("k", "v")
     for number in range(100):
         pipeline.script_load(f"local a = {number} return a" + " or a" * 16_000)
-    with pytest.raises(redis.ResponseError, match=r"take more than|takes too long"):
+    # On a slow machine, one script alone exceeds the time limit for compiling.
+    with pytest.raises(redis.ResponseError, match=r"take more than|takes too long|compiling took more than"):
         pipeline.execute()
     assert client.get("k") is None
