@@ -69,6 +69,6 @@ class Timer(Client):
             raise Violation(f"S19 there {self._asked_ms - last_ms:.0f} ms after its time: {request}")
 
     def _is_time_known(self) -> bool:
-        """Of two clocks the one that is behind counts, and after a while without a leader the log's time needs them."""
-        is_behind = any(host.wall_offset_ms < -60_000 for host in self.hosts)
+        """If one clock is behind and a member is down, no quorum can confirm how long the cluster was stopped."""
+        is_behind = any(host.wall_offset_ms < 0 for host in self.hosts)
         return not is_behind or all(host.life == 1 for host in self.hosts)
