@@ -60,15 +60,15 @@ HARMFUL = {"MIGRATE", "SCRIPT|DEBUG", "SCRIPT|KILL", "FUNCTION|KILL"}
 
 
 def rows_of_redis(wire: Wire) -> list[CommandSpec]:
-    """What a redis-server has for data, as COMMAND DOCS tells it."""
+    """Return Redis's data commands from COMMAND DOCS. They are sorted, because Redis's order changes at each start."""
     port = wire.socket.getpeername()[1]
     command = ["redis-cli", "-h", HOST, "-p", str(port), "--json", "COMMAND", "DOCS"]
     docs = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
     return [
         CommandSpec(name.upper(), 0, Kind.SESSION, row["summary"], row["group"], arguments=_arguments(row))
-        for command, about in docs.items()
+        for command, about in sorted(docs.items())
         if about["group"] in DATA_GROUPS and "syscmd" not in about.get("doc_flags", ())
-        for name, row in (about.get("subcommands") or {command: about}).items()
+        for name, row in sorted((about.get("subcommands") or {command: about}).items())
         if name.upper() not in HARMFUL
     ]
 
