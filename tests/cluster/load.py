@@ -110,7 +110,8 @@ class Writer:
             batch[f"{self._prefix}:{self._number}"] = str(self._number).rjust(self._value_bytes, ".")
         try:
             client.ping()  # connects: what is cut off from here on had been sent
-        except (redis.ConnectionError, redis.TimeoutError):
+        except (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterDownError):
+            # A node that is entering repair refuses even PING.
             self._ends.wait(POLL_S)
             return
         began = time.monotonic()
