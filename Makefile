@@ -84,10 +84,10 @@ types: $(READY)  ## mypy --strict
 	$(BIN)/mypy
 
 # The unit tests import the source and need no build. The CLI's tests start nodes, so they run with the cluster tests.
-UNIT := tests/checker tests/crash tests/mutants tests/scenarios \
+UNIT := tests/checker tests/crash tests/mutants tests/raft \
   $(filter-out %/cli %/__pycache__,$(wildcard tests/unit/*))
 SIMULATION := tests/simulation/test_simulation.py
-MATRIX := $(filter-out %/test_rows.py,$(wildcard tests/matrix/test_*.py))
+MATRIX := $(filter-out %/test_rows.py,$(wildcard tests/fault_matrix/test_*.py))
 WITHOUT_MATRIX := tests $(addprefix --ignore=,$(MATRIX))
 CLUSTER := $(WITHOUT_MATRIX) $(addprefix --ignore=,$(UNIT) $(SIMULATION))
 CRASH := tests/crash tests/cluster/test_crash_replay.py tests/faults/test_crashes.py
@@ -126,7 +126,7 @@ test-programs: $(BUILT) $(PROGRAMS)/.python $(if $(shell command -v npm),$(PROGR
 	$(PYTEST) -n $(if $(KVNODE_PROGRAMS_SERVER),0,2) tests/programs -m long
 
 test-fault-matrix: $(BUILT)  ## every row of the fault matrix at full length
-	KVNODE_TEST_MATRIX=full KVNODE_TEST_FSYNCS=50 $(PYTEST) tests/matrix tests/faults/test_failed_calls.py
+	KVNODE_TEST_MATRIX=full KVNODE_TEST_FSYNCS=50 $(PYTEST) tests/fault_matrix tests/faults/test_io_errors.py
 
 test-mutants: $(READY)  ## remove each safety rule from a copy of the source and check that a test fails
 	$(BIN)/python -m tests.mutants --all

@@ -17,15 +17,17 @@ from setuptools import Extension, setup
 
 COMPILED = {
     "kvnode": "invariant packing record_head reply versions",
-    "kvnode/log": "checkpoint files mark notes operations packed record recovery segment stored wal watched window",
-    "kvnode/log/healing": "runs",
+    "kvnode/log": "checkpoint files mark metadata operations packed record recovery segment stored timed_files wal "
+    "window",
+    "kvnode/log/repair": "runs",
     "kvnode/net": "frames replies requests shapes",
-    "kvnode/node": "applying batches catch_up clocks cluster_time command_stats disk_health disk_ops follower_service "
-    "foreign_records forwarded_scripts leader_service links node peers reads storage tail turn voter_admission wire",
+    "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops forwarded_scripts links "
+    "node peers record_validation storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "fold",
-    "kvnode/node/sessions": "clients scheduler session sessions transactions waits",
+    "kvnode/node/service": "batches follower leader reads scheduler transactions waits",
+    "kvnode/node/sessions": "clients session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
-    "kvnode/runtime": "connections disk loop writing",
+    "kvnode/runtime": "connections disk log_writer loop",
     "kvnode/scripting": "known scripts texts",
     "kvnode/store": "before committed contents deadlines evaluation folding keyspace limits partitions scan_order "
     "script_sources slices snapshot values watches",

@@ -41,7 +41,7 @@ from kvnode.members import (
     parse_members,
     split_members,
 )
-from kvnode.values import COUNTS, KIB, MIB, SIZES, TIMES, clean, decode_file, parse_number
+from kvnode.parsing import COUNTS, KIB, MIB, SIZES, TIMES, clean, decode_file, parse_number
 
 __all__ = ["DEFAULT_CLUSTER", "KEYS", "KIB", "MIB", "PEER_PORT_OFFSET", "Config", "ConfigError", "Member", "load"]
 __all__ += ["load_members", "parse_address", "parse_members", "without_ignored"]

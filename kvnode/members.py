@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from ipaddress import IPv6Address
 from typing import NamedTuple
 
-from kvnode.values import clean
+from kvnode.parsing import clean
 
 DEFAULT_CLUSTER = "A=127.0.0.1:3000,B=127.0.0.1:3001,C=127.0.0.1:3002"
 PEER_PORT_OFFSET = 10_000

@@ -28,16 +28,16 @@ EXCLUDED_TESTS = (
     # These need npm or take at least 30 seconds each.
     "tests/programs/",
     # These make three torture runs each and would use up most of the time.
-    "tests/matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[D1]",
-    "tests/matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[N10]",
+    "tests/fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[D1]",
+    "tests/fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[N10]",
     # `make test` runs these.
-    "tests/matrix/test_rows.py",
+    "tests/fault_matrix/test_rows.py",
     # These assert an elapsed time or a rate, as the tests marked `alone` do.
     "tests/cluster/test_failover.py::test_two_of_three_killed_a_follower_survives",
-    "tests/matrix/test_clocks.py",
-    "tests/matrix/test_network.py::test_n07_",
-    "tests/matrix/test_network.py::test_n11_",
-    "tests/matrix/test_processes.py::test_p11_",
+    "tests/fault_matrix/test_clocks.py",
+    "tests/fault_matrix/test_network.py::test_n07_",
+    "tests/fault_matrix/test_network.py::test_n11_",
+    "tests/fault_matrix/test_processes.py::test_p11_",
     # This depends on the kernel finding free huge pages.
     "tests/cluster/test_huge_pages.py",
 )
@@ -45,7 +45,7 @@ EXCLUDED_TESTS = (
 
 DETERMINISTIC_SUITES = (
     "tests/crash/",
-    "tests/scenarios/",
+    "tests/raft/",
     "tests/simulation/",
     *(f"tests/unit/{package}/" for package in ("log", "net", "node", "raft", "store")),
 )
@@ -67,8 +67,8 @@ def collect_tests(markers: str, *arguments: str) -> list[Case]:
 def eligible_cases() -> list[list[Case]]:
     """Return the fault matrix cases, the long tests and the mutants."""
     return [
-        collect_tests(ELIGIBLE_MARKERS, "tests/matrix"),
-        collect_tests(f"long and {ELIGIBLE_MARKERS}", "--ignore=tests/matrix"),
+        collect_tests(ELIGIBLE_MARKERS, "tests/fault_matrix"),
+        collect_tests(f"long and {ELIGIBLE_MARKERS}", "--ignore=tests/fault_matrix"),
         [
             ("-m", "tests.mutants", "--seeds", "0", id)
             for id, row in TABLE.items()

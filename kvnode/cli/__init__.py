@@ -2,7 +2,7 @@
 
 Exit codes: 0 done; 1 it ended badly, or the answer is no; 2 it did not begin (bad usage, configuration, port,
 directory), with one line on standard error that says why; 74 standard output
-cannot be written. `start` has some of its own: kvnode/runtime/ending.py, and 5
+cannot be written. `start` has some of its own: kvnode/runtime/exit_codes.py, and 5
 where the address or the name to listen on is not there yet.
 
 What is imported on the way to `start` delays every start of a node: the other commands import what they need when they

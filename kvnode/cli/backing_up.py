@@ -12,21 +12,21 @@ import click
 
 from kvclient import KVClient, KVError, Timeouts
 from kvclient.requests import command
+from kvnode.backup.build import Summary, summarize, write_backup
+from kvnode.backup.data_dir import read_copy
+from kvnode.backup.download import Members, fetch_backup
+from kvnode.backup.file import BackupWriter, read_backup
 from kvnode.cli.backup_file import path_of, refuse_bad_target, told, unfinished
 from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, warn
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import refuse_no_directory
 from kvnode.config import parse_address, parse_members
-from kvnode.log.backup.copy import read_copy
-from kvnode.log.backup.file import BackupWriter, read_backup
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord
 from kvnode.members import Address, Member
-from kvnode.node.checkpoints.backup import Summary, summarize, write_backup
-from kvnode.runtime.fetching import Members, fetch_backup
 from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
 
 ANSWER_S = 5.0

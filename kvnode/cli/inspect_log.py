@@ -42,7 +42,7 @@ def key_bytes(text: str) -> bytes:
 
 def timestamp(text: str) -> int:
     """Parse a time as `kvnode restore --until-time` does."""
-    from kvnode.cli.moments import parse_moment
+    from kvnode.cli.timestamps import parse_moment
 
     try:
         return parse_moment(text)
@@ -124,8 +124,8 @@ def inspect_log(
         raise Refusal(f"--from {from_seq} is above --to {to_seq}")
     if from_time is not None and to_time is not None and from_time > to_time:
         raise Refusal("--from-time is later than --to-time")
-    from kvnode.cli.choose import Choice
     from kvnode.cli.diff_view import show_diff
+    from kvnode.cli.filters import Choice
     from kvnode.cli.state_view import show_state
     from kvnode.cli.views import count, show, show_segments
     from kvnode.log.errors import LogError

@@ -48,8 +48,8 @@ def restore(
 
     Exit code 0 when DIR is made, 1 when it could not be, 2 when nothing was begun.
     """
-    from kvnode.cli.moments import parse_moment
     from kvnode.cli.restoring import restore_member
+    from kvnode.cli.timestamps import parse_moment
     from kvnode.log.record import SEQ_MAX
 
     try:

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import click
 
+from kvnode.backup.data_dir import NoStateError
+from kvnode.backup.source import Source
 from kvnode.cli import entries
 from kvnode.cli.common import Refusal
 from kvnode.cli.progress import Bar
-from kvnode.log.backup.copy import NoStateError
-from kvnode.log.backup.source import Source
 from kvnode.log.checkpoint import RECEIVED, WHOLE, checkpoint_path, checkpoint_seqs, log_time
 from kvnode.log.directory import segment_paths
 from kvnode.log.files import REAL

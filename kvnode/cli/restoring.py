@@ -9,6 +9,11 @@ from pathlib import Path
 
 import click
 
+from kvnode.backup.bootstrap import found_member, refuse_filled
+from kvnode.backup.build import Summary, write_founding_state
+from kvnode.backup.data_dir import Copy, NoStateError, read_copy
+from kvnode.backup.file import read_backup
+from kvnode.backup.source import Source, contradicts, latest
 from kvnode.cli.backup_file import path_of, refuse_other_files
 from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.entries import time_text
@@ -17,10 +22,6 @@ from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_a
 from kvnode.cli.surroundings import refuse_no_directory
 from kvnode.cli.views import count
 from kvnode.config import Config
-from kvnode.log.backup.copy import Copy, NoStateError, read_copy
-from kvnode.log.backup.file import read_backup
-from kvnode.log.backup.founding import found_member, refuse_filled
-from kvnode.log.backup.source import Source, contradicts, latest
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.directory import LOCK
 from kvnode.log.discard import DISCARDED
@@ -28,7 +29,6 @@ from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX, BadRecord
-from kvnode.node.checkpoints.backup import Summary, write_founding_state
 
 
 def restore_member(

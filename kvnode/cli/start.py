@@ -42,7 +42,7 @@ def _serve(config: Config) -> NoReturn:
     gc.disable()
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", module="google_crc32c")  # what it has to say `serve` says, with what to do
-        from kvnode.runtime.ending import limit_of_machine
+        from kvnode.runtime.exit_codes import limit_of_machine
         from kvnode.runtime.opening import StartError
         from kvnode.runtime.operator_log import close_log
         from kvnode.runtime.serve import serve

@@ -11,7 +11,7 @@ from pathlib import Path
 from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count, terminal_width, write
-from kvnode.log.backup.file import Backup
+from kvnode.log.backup_format import Backup
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, read_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL

@@ -51,7 +51,7 @@ def repair(data: Path, members: tuple[str, ...]) -> None:
 
     Exit code 0 when nothing is damaged any more, 1 when something is.
     """
-    from kvnode.cli.healing import heal
+    from kvnode.cli.repair import heal
 
     try:
         heal(data, members)
@@ -66,7 +66,7 @@ def verify_directory(data: Path) -> dict[str, Any]:
     """What --json prints. With a progress bar. Raises Refusal where there is nothing that can be verified."""
     from kvnode.cli.progress import Bar
     from kvnode.cli.surroundings import refuse_no_directory
-    from kvnode.cli.verdict import examine
+    from kvnode.cli.verify_report import examine
     from kvnode.log.errors import LogError
 
     try:
@@ -81,7 +81,7 @@ def verify_directory(data: Path) -> dict[str, Any]:
 
 def show(verdict: dict[str, Any], *, as_json: bool = False, only_bad: bool = False) -> NoReturn:
     """On standard output, and then exit; for people with colours, and if so wanted without the checks that are OK."""
-    from kvnode.cli.verdict import lines
+    from kvnode.cli.verify_report import lines
 
     click.echo(json.dumps(verdict, indent=2) if as_json else "\n".join(lines(verdict, only_bad=only_bad)))
     sys.exit(1 if verdict["status"] == "FAILURE" else 0)

@@ -16,7 +16,7 @@ import click
 
 from kvclient.streams import end_if_unread
 from kvnode.cli import entries
-from kvnode.cli.choose import Choice
+from kvnode.cli.filters import Choice
 from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
 from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, find_key, key_entries, log_time

@@ -19,7 +19,7 @@ from kvnode.log.files import Files, make_directories, read_file, settle_file
 from kvnode.log.hard_state import HardState, decode_hard_state
 from kvnode.log.identity import Identity, decode_identity, refuse_foreign
 from kvnode.log.mark import Mark, decode_mark
-from kvnode.log.notes import NOTE_BYTES_MAX, NewerNote
+from kvnode.log.metadata import NOTE_BYTES_MAX, NewerNote
 from kvnode.log.record import READ_ERRORS, BadRecord, SegmentHeader, damage_of
 from kvnode.log.segment import first_seq_of, read_header, refuse_newer, written_size
 

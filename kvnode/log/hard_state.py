@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode.log.notes import NewerNote, decode_note, encode_note
+from kvnode.log.metadata import NewerNote, decode_note, encode_note
 from kvnode.log.record import BadRecord
 
 KIND = "kvnode ballot"

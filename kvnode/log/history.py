@@ -12,9 +12,9 @@ from pathlib import Path
 
 from kvnode.log.directory import segment_paths
 from kvnode.log.files import Files, read_piece
-from kvnode.log.healing.runs import Run
 from kvnode.log.mark import Mark
 from kvnode.log.record import HEADER_BYTES, BadRecord, decode_head, decode_header
+from kvnode.log.repair.runs import Run
 from kvnode.log.segment import HEADER_BYTES_MAX, refuse_newer, why_header_is_wrong
 
 PIECE_BYTES = 256 * 1024

@@ -18,7 +18,7 @@ import msgpack
 
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.mark import Mark
-from kvnode.log.notes import decode_note, encode_note
+from kvnode.log.metadata import decode_note, encode_note
 from kvnode.log.record import BadRecord
 
 KIND = "kvnode identity"

@@ -24,11 +24,11 @@ from kvnode.log.checkpoint import (
 from kvnode.log.directory import read_hard_state, segment_paths
 from kvnode.log.files import Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
-from kvnode.log.healing.mend import save_mark
-from kvnode.log.healing.runs import read_runs
 from kvnode.log.identity import Identity
 from kvnode.log.mark import Mark
 from kvnode.log.record import SEQ_MAX, BadRecord, damage_of, encode_header
+from kvnode.log.repair.mend import save_mark
+from kvnode.log.repair.runs import read_runs
 from kvnode.log.segment import header_after, read_header, segment_name
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode.log.notes import decode_note, encode_note
+from kvnode.log.metadata import decode_note, encode_note
 from kvnode.log.record import BadRecord
 
 KIND: Final = "kvnode mark"

@@ -49,14 +49,14 @@ from kvnode.log.discard import Cut, discarded
 from kvnode.log.errors import DamageError, LogError
 from kvnode.log.files import REAL, Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
-from kvnode.log.healing.mend import cut_off, save_mark, take_right_away
-from kvnode.log.healing.origin import BeginState, find_origin
-from kvnode.log.healing.picture import resolve
-from kvnode.log.healing.survey import Notes, Outcome, Survey, judge, read_segments
 from kvnode.log.identity import Identity, encode_identity, refuse_foreign
 from kvnode.log.installing import install_received
 from kvnode.log.mark import BEGINNING, Mark, encode_mark
 from kvnode.log.record import Record, encode_header
+from kvnode.log.repair.layout import resolve
+from kvnode.log.repair.mend import cut_off, save_mark, take_right_away
+from kvnode.log.repair.origin import BeginState, find_origin
+from kvnode.log.repair.survey import Notes, Outcome, Survey, judge, read_segments
 from kvnode.log.reserve import Reserve
 from kvnode.log.retention import RestorePoint, restore_points
 from kvnode.log.segment import Segment, header_after, segment_name

@@ -13,12 +13,12 @@ from kvnode.log import checkpoint as checkpoints
 from kvnode.log.directory import segment_paths
 from kvnode.log.errors import DiskError, NoSpaceError
 from kvnode.log.files import Files, file_size, read_piece
-from kvnode.log.healing.reread import BadRange, Piece, find_bad
-from kvnode.log.healing.runs import Run
 from kvnode.log.history import segments_before
 from kvnode.log.identity import Identity
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord, decode_at, decode_header
+from kvnode.log.repair.runs import Run
+from kvnode.log.repair.scrub import BadRange, Piece, find_bad
 from kvnode.log.retention import plan_retention
 from kvnode.log.segment import HEADER_BYTES_MAX, Segment, segment_after, segment_to_follow
 from kvnode.log.space import Space, measure_space, segment_sizes

@@ -38,8 +38,6 @@ from kvnode.log.discard import Cut, copy_end, move_segments
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.files import Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
-from kvnode.log.healing.draft import write_anew
-from kvnode.log.healing.reread import place_header, place_records
 from kvnode.log.identity import Identity, encode_identity
 from kvnode.log.mark import BEGINNING, Mark, encode_mark
 from kvnode.log.operations import Operations
@@ -50,10 +48,12 @@ from kvnode.log.record import (
     encode_header,
     why_not_next,
 )
+from kvnode.log.repair.draft import write_anew
+from kvnode.log.repair.scrub import place_header, place_records
 from kvnode.log.reserve import Reserve
 from kvnode.log.segment import Segment, header_after, segment_name
 from kvnode.log.stored import StoredLog
-from kvnode.log.watched import Counters, WatchedFiles
+from kvnode.log.timed_files import Counters, WatchedFiles
 
 LAID_OUT_RECORDS_MIN: Final = 16
 """So many writes like the present one must find room in the zeros that it has to wait for."""

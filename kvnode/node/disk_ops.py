@@ -13,10 +13,10 @@ from typing import Any
 
 from kvnode.log.checkpoint import read_part
 from kvnode.log.errors import DiskError, DoesNotFit, NoSpaceError
-from kvnode.log.healing.damaged import DamagedLog
 from kvnode.log.incoming import find_part, receive, save_piece
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord, Record, split
+from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.retention import restore_points
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node.checkpoints.job import run_job

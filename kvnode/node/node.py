@@ -16,7 +16,6 @@ from kvnode.config import Config
 from kvnode.log.recovery import Recovered
 from kvnode.node import applying, wire
 from kvnode.node.applying import Applier, LateApplier
-from kvnode.node.batches import Batches
 from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.transfer import Receiving
@@ -27,21 +26,22 @@ from kvnode.node.command_stats import CommandStats
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
-from kvnode.node.follower_service import FollowerService
-from kvnode.node.leader_service import LeaderService
-from kvnode.node.leaving import INTERVAL_MS, Leaving
 from kvnode.node.links import Link, Message
 from kvnode.node.peers import Peers
-from kvnode.node.reads import Reads
 from kvnode.node.repair.divergence import Comparing
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
+from kvnode.node.restart import INTERVAL_MS, Leaving
+from kvnode.node.service.batches import Batches
+from kvnode.node.service.follower import FollowerService
+from kvnode.node.service.leader import LeaderService
+from kvnode.node.service.node_commands import NodeCommands
+from kvnode.node.service.reads import Reads
+from kvnode.node.service.scheduler import Scheduler
+from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.clients import Clients
-from kvnode.node.sessions.node_commands import NodeCommands
-from kvnode.node.sessions.scheduler import Scheduler
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.sessions.transactions import Transactions
-from kvnode.node.sessions.waits import Waits
 from kvnode.node.slow_log import SlowLog
 from kvnode.node.status import NodeStatus
 from kvnode.node.storage import Storage

@@ -16,7 +16,7 @@ from kvnode.log.record import BadRecord, Record, split
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # for those who shake hands
 from kvnode.net.frames import FrameError, frame, unpack
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.foreign_records import find_damage
+from kvnode.node.record_validation import find_damage
 from kvnode.raft import messages as m
 
 CONTROL: Final = "control"

@@ -20,9 +20,9 @@ from kvnode.config import Config, Member
 from kvnode.members import Address
 from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
-from kvnode.node.repair.set_aside import SetAside
+from kvnode.node.repair.repair_mode import SetAside
 from kvnode.runtime.loading import LoadingClient
-from kvnode.runtime.unread import Unread
+from kvnode.runtime.output_limits import Unread
 
 UNANSWERED_MS_MAX: Final = 5000
 """A connection on which sent bytes are not acknowledged for so long is given up (TCP_USER_TIMEOUT)."""

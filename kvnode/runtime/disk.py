@@ -3,7 +3,7 @@
 The writer performs disk operations in order. Appends that queued up while it waited for the disk are made one: one
 write, one fdatasync (group commit). The reader serves members that catch up. Whatever goes wrong in either is given to
 `on_failure` and ends the process: after a failed write or fsync nobody knows what is on the disk. A full disk is no
-failure: see writing.py.
+failure: see log_writer.py.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
 from kvnode.node.disk_ops import AppendRecords
-from kvnode.runtime.writing import Performable
+from kvnode.runtime.log_writer import Performable
 
 GROUP_BYTES: Final = 256 * 1024
 """Appends that are written and synced together, unless one alone is larger. A member that catches up has megabytes of

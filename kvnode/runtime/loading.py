@@ -15,9 +15,9 @@ from kvnode.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
 from kvnode.node import info
+from kvnode.node.service.session_commands import NOTHING, Here, SessionCommands
+from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.session import Command, Session
-from kvnode.node.sessions.session_commands import NOTHING, Here, SessionCommands
-from kvnode.node.sessions.transactions import ABORTED, Queue
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.commands.session_commands import NEED_DATA

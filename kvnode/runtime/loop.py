@@ -14,18 +14,18 @@ from collections import deque
 from typing import Any, Final
 
 from kvnode.config import Config
-from kvnode.log.healing.damaged import DamagedLog
+from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
-from kvnode.node.repair.set_aside import SetAside
+from kvnode.node.repair.repair_mode import SetAside
+from kvnode.runtime.checkpoint_process import FoldingProcess
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk import Worker
-from kvnode.runtime.folding import FoldingProcess
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
+from kvnode.runtime.log_writer import Reading, Writing
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.watchdog import Watchdog
-from kvnode.runtime.writing import Reading, Writing
 
 # The clock of the event loop, but finer than its whole milliseconds.
 _monotonic: Final = time.monotonic

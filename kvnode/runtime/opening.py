@@ -17,15 +17,15 @@ from typing import Any, Final, TypeVar
 
 from kvnode.config import Config
 from kvnode.log.errors import DamageError, DiskError, LogError
-from kvnode.log.healing.damaged import DamagedLog
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
 from kvnode.log.record import BadRecord
 from kvnode.log.recovery import Recovered, open_log
+from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
 from kvnode.node.node import Node
-from kvnode.node.repair.set_aside import SetAside
+from kvnode.node.repair.repair_mode import SetAside
 from kvnode.runtime.loading import PROGRESS
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits

@@ -26,7 +26,7 @@ from kvnode.log.errors import DiskError
 from kvnode.node.wire import CHANNELS
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.dialing import keep_dialing
-from kvnode.runtime.ending import EXIT_STOPPED, tell_why
+from kvnode.runtime.exit_codes import EXIT_STOPPED, tell_why
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.opening import StartError, open_machine
 from kvnode.runtime.operator_log import make_logger

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from kvnode.runtime.ending import EXIT_FAILED
+from kvnode.runtime.exit_codes import EXIT_FAILED
 from kvnode.runtime.operator_log import close_log
 
 TURN_S_MAX: Final = 10

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvnode.net.refused import Refused
-from kvnode.node.sessions.transactions import NOT_QUEUED, QUEUED, REFUSED
+from kvnode.node.service.transactions import NOT_QUEUED, QUEUED, REFUSED
 from kvnode.reply import OK, CommandError
 from kvnode.store.commands.table import find, resolve
 

@@ -33,7 +33,7 @@ import hiredis
 from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.net.requests import Requests
-from kvnode.node.sessions.transactions import ABORTED, QUEUED
+from kvnode.node.service.transactions import ABORTED, QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.commands.running import evaluation_of

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from kvnode.backup import download
 from kvnode.cli import backing_up, main
-from kvnode.runtime import fetching
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import Cluster, eventually, node_environment, program
 
@@ -214,11 +214,11 @@ def test_backup_fails_if_only_a_deposed_leader_remains(
     def fetch_after_the_source_dies(*arguments: Any, **options: Any) -> None:
         cluster.kill(*others)
         cluster.start(deposed)
-        fetching.fetch_backup(*arguments, **options)
+        download.fetch_backup(*arguments, **options)
 
     monkeypatch.setattr(backing_up, "fetch_backup", fetch_after_the_source_dies)
     monkeypatch.setattr(backing_up, "NICENESS", 0)
-    monkeypatch.setattr(fetching, "PATIENCE_S", 0)
+    monkeypatch.setattr(download, "PATIENCE_S", 0)
     result = CliRunner().invoke(main, ["backup", address(cluster, source), str(tmp_path / "monday")])
     assert result.exit_code == 1, result.output
     assert "differs from the committed log" in result.stderr

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvnode.cli.moments import parse_moment
+from kvnode.cli.timestamps import parse_moment
 from tests.cluster.harness import ROOT, Cluster, node_environment, program
 
 PAGE = (ROOT / "docs/BACKUP.md").read_text(encoding="utf-8")

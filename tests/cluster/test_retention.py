@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure
 from kvnode.node.disk_ops import MakeCheckpoint
-from kvnode.runtime import folding
+from kvnode.runtime import checkpoint_process
 from tests.cluster.harness import ROOT, eventually, node_environment, program
 from tests.releases import release_environment, release_source
 
@@ -111,10 +111,10 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
     client = start(cluster)
     client.set("key", "value")
     if change == "edited":
-        with (packages / "kvnode/store/folding.py").open("a") as file:
+        with (packages / "kvnode/store/checkpoint_process.py").open("a") as file:
             file.write("def fold(before, changes): return iter(())\n")
     elif change == "truncated":
-        (packages / "kvnode/store/folding.py").write_text("def fold(")
+        (packages / "kvnode/store/checkpoint_process.py").write_text("def fold(")
     else:
         shutil.rmtree(packages / "kvnode")
         (packages / "kvnode.py").touch()  # Hide the identical copy that a build without a compiler installs.
@@ -132,18 +132,18 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
 
 def test_a_removed_virtual_environment_counts_as_a_replaced_package(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "executable", str(tmp_path / "bin/python"))
-    monkeypatch.setattr(folding, "__file__", str(tmp_path / "kvnode/runtime/folding.py"))
+    monkeypatch.setattr(checkpoint_process, "__file__", str(tmp_path / "kvnode/runtime/checkpoint_process.py"))
     events = []
-    folding.FoldingProcess(tmp_path, 0, events.extend).perform([MakeCheckpoint(1)])
-    assert events == [failure(1, folding.REPLACED, PACKAGE_REPLACED)]
+    checkpoint_process.FoldingProcess(tmp_path, 0, events.extend).perform([MakeCheckpoint(1)])
+    assert events == [failure(1, checkpoint_process.REPLACED, PACKAGE_REPLACED)]
 
 
 def test_the_checkpoint_process_exits_silently_if_the_node_cannot_read_its_answer(tmp_path):
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        ours.sendall(json.dumps([folding.LOADED_FINGERPRINT, str(tmp_path), 1, 1]).encode() + b"\n")
+        ours.sendall(json.dumps([checkpoint_process.LOADED_FINGERPRINT, str(tmp_path), 1, 1]).encode() + b"\n")
         ours.shutdown(socket.SHUT_RD)
-        command = [sys.executable, "-c", folding.BOOTSTRAP, str(theirs.fileno()), *sys.path]
+        command = [sys.executable, "-c", checkpoint_process.BOOTSTRAP, str(theirs.fileno()), *sys.path]
         run = subprocess.run(command, pass_fds=[theirs.fileno()], capture_output=True, text=True, timeout=60)
     assert (run.returncode, run.stderr) == (0, "")
 

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from kvnode.log.damage import Hole
 from kvnode.log.hard_state import HardState, decode_hard_state
-from kvnode.log.healing.damaged import DamagedLog
-from kvnode.log.healing.filling import take_missing
-from kvnode.log.healing.survey import Survey, survey
 from kvnode.log.identity import Identity, cluster_id, decode_identity
 from kvnode.log.mark import Mark, decode_mark
 from kvnode.log.record import Record
+from kvnode.log.repair.damaged import DamagedLog
+from kvnode.log.repair.filler import take_missing
+from kvnode.log.repair.survey import Survey, survey
 from kvnode.log.wal import LogOptions
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, segment_paths
 from tests.crash.memory_disk import MemoryDisk

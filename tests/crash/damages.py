@@ -10,10 +10,10 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kvnode.log.hard_state import HardState, encode_hard_state
-from kvnode.log.healing.survey import Outcome
 from kvnode.log.identity import cluster_id, encode_identity
 from kvnode.log.mark import Mark, encode_mark
 from kvnode.log.record import SegmentHeader, encode_header
+from kvnode.log.repair.survey import Outcome
 from kvnode.log.segment import segment_name
 from tests.crash.damage_maker import LOG, RECORDS, SEGMENTS, damaged_log, end_of, identity_of
 from tests.crash.log_maker import DIRECTORY, MEMBERS

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from kvnode.log.healing.origin import BeginState
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import Mark
 from kvnode.log.record import Record, encode
 from kvnode.log.recovery import Recovered, open_log
+from kvnode.log.repair.origin import BeginState
 from kvnode.log.wal import LogOptions
 from tests.crash.memory_disk import MemoryDisk
 

@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.log.backup.copy import read_copy
-from kvnode.log.backup.founding import found_member
+from kvnode.backup.bootstrap import found_member
+from kvnode.backup.build import Summary, write_founding_state
+from kvnode.backup.data_dir import read_copy
 from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX
 from kvnode.log.recovery import Recovered, open_log
-from kvnode.node.checkpoints.backup import Summary, write_founding_state
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 

@@ -25,7 +25,7 @@ def _in(file: str, *tests: str) -> tuple[str, ...]:
 
 
 def _scenario(*names: str) -> tuple[str, ...]:
-    return _in("scenarios/test_scenarios", *(f"test_scenario[{name}]" for name in names))
+    return _in("raft/test_scenarios", *(f"test_scenario[{name}]" for name in names))
 
 
 def _crash(model: str) -> tuple[str, ...]:
@@ -33,13 +33,13 @@ def _crash(model: str) -> tuple[str, ...]:
     return _in(CRASHES, f"test_every_crash_state_recovers[{model}]")
 
 
-CRASHES = "crash/test_crash_states"
+CRASHES = "crash/test_wal_power_loss"
 CHECKPOINT_CRASHES = "crash/test_checkpoint_crashes"
-COPIES = "unit/log/test_log_copy"
+COPIES = "unit/log/test_backup_data_dir"
 CHECKPOINTS = "unit/node/test_node_checkpoints"
 FOLDING = "unit/store/test_store_folding"
 ORIGIN = "unit/log/test_log_origin"
-DEADLINES = "unit/node/test_node_deadlines"
+DEADLINES = "unit/node/test_node_request_timeouts"
 DISK_FULL = "unit/node/test_node_disk_full"
 FOLLOWER_READS = "unit/node/test_node_follower_reads"
 EXPIRY = "unit/node/test_node_expiry"
@@ -48,10 +48,10 @@ JOINING = "unit/node/test_node_voter_admission"
 LEADER_REPLIES = "unit/node/test_node_leader_replies"
 LOST = "unit/node/test_node_lost_leadership"
 BAD_MESSAGES = "unit/node/test_node_bad_messages"
-COMPARING = "unit/node/test_node_comparing"
+COMPARING = "unit/node/test_node_divergence"
 COSTS = "unit/node/test_node_costs"
 LINKS = "unit/node/test_node_links"
-NAMES = "unit/runtime/test_runtime_names"
+NAMES = "unit/runtime/test_runtime_dns"
 NEW_LEADER = "unit/node/test_node_new_leader"
 PEERS = "unit/node/test_node_peers"
 RECORD = "unit/log/test_log_record"
@@ -100,7 +100,7 @@ TABLE = {
     "M20": Row(_crash("renames_first")),
     "M21": Row(_crash("kept")),
     "M22": Row(_in(RECORD, "test_every_bit_changed_and_every_length_is_bad")),
-    "M23": Row(_in("crash/test_cuts_and_flips", "test_every_byte_changed")),
+    "M23": Row(_in("crash/test_truncation_and_bit_flips", "test_every_byte_changed")),
     "M24": Row(_crash("torn_512")),
     "M25": Row(
         _in(CRASHES, "test_after_an_fsync_that_failed_nothing_is_acknowledged_and_the_next_start_is_a_good_one")
@@ -114,7 +114,10 @@ TABLE = {
     "M32": Row(_crash("kept")),
     "M33": Row(
         _in(WAL, "test_what_does_not_continue_the_log_is_not_written")
-        + _in("crash/test_cuts_and_flips", "test_a_valid_record_in_the_wrong_place_is_damage_even_above_the_mark")
+        + _in(
+            "crash/test_truncation_and_bit_flips",
+            "test_a_valid_record_in_the_wrong_place_is_damage_even_above_the_mark",
+        )
     ),
     "M34": Row(_scenario("corruption_is_not_conflict")),
     "M35": Row(
@@ -149,12 +152,12 @@ TABLE = {
     "M62": Row(_in(FORWARDS, "test_nothing_later_leaves_before_a_forward_is_resolved")),
     "M63": Row(_in(LEADER_REPLIES, "test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_committed")),
     "M64": Row(_scenario("majority_of_all_members")),
-    "M65": Row(_in("unit/log/test_log_damaged", "test_the_last_record_must_be_what_the_log_goes_on_from")),
-    "M66": Row(_in("crash/test_damage_crashes", "test_the_right_to_vote_goes_before_anything_is_mended")),
+    "M65": Row(_in("unit/log/test_log_repair", "test_the_last_record_must_be_what_the_log_goes_on_from")),
+    "M66": Row(_in("crash/test_repair_crashes", "test_the_right_to_vote_goes_before_anything_is_mended")),
     "M67": Row(_in(RECOVERY, "test_a_bad_note_takes_the_right_to_vote")),
     "M68": Row(_crash("synced")),
     "M69": Row(_scenario("vote_once")),
-    "M70": Row(_in("crash/test_cuts_and_flips", "test_a_torn_tail_is_kept_aside_and_reported")),
+    "M70": Row(_in("crash/test_truncation_and_bit_flips", "test_a_torn_tail_is_kept_aside_and_reported")),
     "M71": Row(_crash("synced")),
     "M72": Row(_in(DISK_FULL, "test_what_is_in_a_record_is_in_doubt_at_its_deadline")),
     "M73": Row(_in(COMPARING, "test_a_member_that_stands_aside_takes_part_in_nothing")),
@@ -164,30 +167,32 @@ TABLE = {
     "M77": Row(_in("unit/node/test_node_replyseq", "test_a_read_after_a_write_in_doubt_tells_only_what_is_committed")),
     "M78": Row(_in(LOST, "test_a_pipeline_keeps_its_order_its_number_of_replies_and_its_effects")),
     "M79": Row(_in(PEERS, "test_records_that_were_asked_for_in_another_term_are_not_sent")),
-    "M80": Row(_in("unit/log/test_log_damaged", "test_what_was_closed_is_durable")),
+    "M80": Row(_in("unit/log/test_log_repair", "test_what_was_closed_is_durable")),
     "M81": Row(_in(COMPARING, "test_a_leader_tells_others_only_when_it_has_committed")),
     "M82": Row(_scenario("question_without_a_vote")),
-    "M83": Row(_in("unit/node/test_node_put_off", "test_local_reads_at_a_follower_see_all_that_is_committed")),
+    "M83": Row(_in("unit/node/test_node_deferred_apply", "test_local_reads_at_a_follower_see_all_that_is_committed")),
     "M84": Row(_scenario("round_needs_a_majority")),
     "M85": Row(_in(NAMES, "test_a_late_answer_is_for_the_next_who_asks"), unseen=NO_RUNTIME),
     "M86": Row(_in(NAMES, "test_a_process_ends_without_its_look_ups"), unseen=NO_RUNTIME),
     "M87": Row(_in(NAMES, "test_a_name_that_can_not_be_is_an_ordinary_failure"), unseen=NO_RUNTIME),
     "M88": Row(
-        _in("unit/runtime/test_runtime_ending", "test_what_somebody_has_given_up_waiting_for_does_not_end_the_node"),
+        _in(
+            "unit/runtime/test_runtime_exit_codes", "test_what_somebody_has_given_up_waiting_for_does_not_end_the_node"
+        ),
         unseen=NO_RUNTIME,
     ),
     "M89": Row(
         _in(
-            "unit/runtime/test_runtime_strangers",
+            "unit/runtime/test_runtime_handshakes",
             "test_of_too_many_the_oldest_are_closed_and_it_is_told_of_now_and_then",
         ),
         unseen=NO_RUNTIME,
     ),
     "M90": Row(
-        _in("unit/runtime/test_runtime_unread", "test_who_reads_a_large_reply_slowly_gets_it"), unseen=NO_RUNTIME
+        _in("unit/runtime/test_runtime_output_limits", "test_who_reads_a_large_reply_slowly_gets_it"), unseen=NO_RUNTIME
     ),
     "M91": Row(_in("cluster/test_connections", "test_a_silent_client_is_asked_whether_it_is_there"), unseen=NO_RUNTIME),
-    "M92": Row(_in("cluster/test_refusals", "test_a_host_that_is_not_here"), unseen=NO_RUNTIME),
+    "M92": Row(_in("cluster/test_startup_errors", "test_a_host_that_is_not_here"), unseen=NO_RUNTIME),
     "M93": Row(
         _in("unit/runtime/test_runtime_watchdog", "test_what_is_no_turn_that_never_ends_may_take_longer"),
         unseen=NO_RUNTIME,
@@ -220,9 +225,9 @@ TABLE = {
     "M103": Row(_in(COSTS, "test_nobody_sees_a_part_of_a_record"), unseen="its records are small"),
     "M104": Row(_in(TRANSACTIONS, "test_it_is_one_entry")),
     "M105": Row(_in(COSTS, "test_who_holds_most_of_unfinished_requests_is_cut_off"), unseen="its clients send little"),
-    "M106": Row(_in("unit/node/test_node_set_back", "test_it_serves_nothing_and_says_why")),
+    "M106": Row(_in("unit/node/test_node_stale_directories", "test_it_serves_nothing_and_says_why")),
     "M107": Row(
-        _in("unit/node/test_node_company", "test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other")
+        _in("unit/node/test_node_group_commit", "test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other")
     ),
     "M108": Row(
         _in("unit/node/test_node_faulty_clients", "test_a_fault_behind_a_command_that_runs_again_at_the_next_leader")
@@ -238,10 +243,14 @@ TABLE = {
     ),
     "M113": Row(_in(LINKS, "test_long_messages_come_only_where_records_do"), unseen=GOOD_MEMBERS),
     "M114": Row(
-        _in("crash/test_cuts_and_flips", "test_a_bad_place_with_a_segment_behind_it_is_no_torn_write"), unseen=RARE_ROT
+        _in("crash/test_truncation_and_bit_flips", "test_a_bad_place_with_a_segment_behind_it_is_no_torn_write"),
+        unseen=RARE_ROT,
     ),
     "M115": Row(
-        _in("unit/runtime/test_runtime_mark", "test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that"),
+        _in(
+            "unit/runtime/test_runtime_durable_marker",
+            "test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that",
+        ),
         unseen=RARE_ROT,
     ),
     "M116": Row(
@@ -496,15 +505,19 @@ TABLE = {
         _in("unit/node/test_node_script_sources", "test_scripts_are_not_logged_below_version_2"), unseen=TESTS_ONLY
     ),
     "M206": Row(
-        _in("unit/runtime/test_runtime_fetching", "test_uncommitted_records_are_never_saved"), unseen=TESTS_ONLY
+        _in("unit/runtime/test_backup_download", "test_uncommitted_records_are_never_saved"), unseen=TESTS_ONLY
     ),
-    "M207": Row(_in("unit/scripting/test_scripting_ends", "test_short_coroutines_check_the_clock"), unseen=TESTS_ONLY),
+    "M207": Row(
+        _in("unit/scripting/test_scripting_limits", "test_short_coroutines_check_the_clock"), unseen=TESTS_ONLY
+    ),
     "M208": Row(
-        _in("unit/scripting/test_scripting_ends", "test_the_clock_is_checked_more_often_as_soon_as_a_string_is_large"),
+        _in(
+            "unit/scripting/test_scripting_limits", "test_the_clock_is_checked_more_often_as_soon_as_a_string_is_large"
+        ),
         unseen=TESTS_ONLY,
     ),
     "M209": Row(
-        _in("unit/scripting/test_scripting_ends", "test_the_clock_is_checked_more_often_with_large_arguments"),
+        _in("unit/scripting/test_scripting_limits", "test_the_clock_is_checked_more_often_with_large_arguments"),
         unseen=TESTS_ONLY,
     ),
     "M210": Row(

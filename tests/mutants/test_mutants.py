@@ -47,7 +47,7 @@ def test_the_tests_that_are_to_catch_mutants_exist() -> None:
             function, _, parameter = name.removesuffix("]").partition("[")
             assert f"def {function}(" in source, test
             if function == "test_scenario":
-                assert list((ROOT / "tests/scenarios").rglob(f"{parameter}.txt")), test
+                assert list((ROOT / "tests/raft").rglob(f"{parameter}.txt")), test
 
 
 def test_ten_mutants_are_caught() -> None:

@@ -15,7 +15,7 @@ from kvnode.config import Config, Member
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.wal import LogOptions
 from kvnode.node.disk_ops import AppendRecords, Event, Outputs
-from kvnode.node.repair.set_aside import SetAside
+from kvnode.node.repair.repair_mode import SetAside
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 from tests.simulation.machine import EPOCH_MS, Machine
 from tests.simulation.network import Connection, Network

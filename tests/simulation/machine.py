@@ -2,8 +2,8 @@
 is set aside.
 
 What the runtime does outside the simulator is small: event loop, sockets, threads and signals. All else is the product:
-`Node.turn`, `SetAside.turn`, `open_log`, the log's own writing (kvnode.runtime.writing). When turns are taken, and what
-becomes of bytes and of the work for the disk, is up to who drives the machine: chance in host.py, a test in stage.py.
+`Node.turn`, `SetAside.turn`, `open_log`, and the log writer (kvnode.runtime.log_writer). The caller decides when turns
+run, and what happens to network traffic and disk operations.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from kvnode.log.wal import LogOptions
 from kvnode.node.applying import Applier
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
-from kvnode.node.repair.set_aside import SetAside
-from kvnode.runtime.writing import Reading, Writing
+from kvnode.node.repair.repair_mode import SetAside
+from kvnode.runtime.log_writer import Reading, Writing
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.simulation.rot import intact_restore_points
@@ -108,7 +108,7 @@ class Machine:
             on_damage(str(damage))
             if not damage.holes:
                 raise
-            from kvnode.log.healing.damaged import DamagedLog
+            from kvnode.log.repair.damaged import DamagedLog
 
             self.log = DamagedLog.open(self.directory, **self.whose, files=self.disk)
             self.machine = SetAside(

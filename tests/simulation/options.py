@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from random import Random
 
-from kvnode.node import applying, batches, cluster_version, follower_service, leader_service, reads, tail, turn
+from kvnode.node import applying, cluster_version, tail, turn
 from kvnode.node.checkpoints import fold
+from kvnode.node.service import batches, follower, leader, reads
 from kvnode.node.sessions import session, sessions
 from kvnode.raft import Options as RaftOptions
 
@@ -109,9 +110,9 @@ class Options:
         reply_bytes_max = self.reply_bytes_max
         limits = (
             (tail, "TAIL_BYTES_MAX", self.tail_bytes_max),
-            (follower_service, "FORWARD_BYTES_MAX", self.forward_bytes_max),
+            (follower, "FORWARD_BYTES_MAX", self.forward_bytes_max),
             (reads, "REPLY_BYTES_MAX", reply_bytes_max),
-            (leader_service, "REPLY_BYTES_MAX", reply_bytes_max),
+            (leader, "REPLY_BYTES_MAX", reply_bytes_max),
             (sessions, "REPLY_BYTES_MAX", reply_bytes_max),
             (session, "OUTCOMES_BYTES_MAX", reply_bytes_max),
             (sessions, "SESSION_QUEUE_BYTES_MAX", self.session_queue_bytes_max),

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.node import applying, batches, tail
+from kvnode.node import applying, tail
+from kvnode.node.service import batches
 from tests.cluster.harness import ROOT, is_installed_as_it_stands
 from tests.simulation.faults import Fault, plan
 from tests.simulation.options import draw

@@ -20,8 +20,8 @@ import kvnode
 from kvclient.cli import main as kvclient_main
 from kvclient.requests import READS
 from kvnode.cli import main as kvnode_main
-from kvnode.node.sessions import transactions
-from kvnode.node.sessions.node_commands import NodeCommands
+from kvnode.node.service import transactions
+from kvnode.node.service.node_commands import NodeCommands
 from kvnode.reply import CommandError
 from kvnode.store.commands import command_docs
 from kvnode.store.commands.spec import CommandSpec, Kind
@@ -32,8 +32,9 @@ MANUAL = [ROOT / "README.md", ROOT / "tests" / "README.md", *sorted((ROOT / "doc
 
 # An import must point to a lower rank, or stay within its own package. Equal ranks know nothing of each other.
 RANKS = {
-    "__main__": 6,
-    "cli": 5,
+    "__main__": 7,
+    "cli": 6,
+    "backup": 5,
     "runtime": 4,
     "node": 3,
     "config": 2,
@@ -47,7 +48,7 @@ RANKS = {
     "packing": 0,
     "record_head": 0,
     "reply": 0,
-    "values": 0,
+    "parsing": 0,
     "versions": 0,
     "__init__": 0,
 }

@@ -23,8 +23,7 @@ from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.disk_ops import AppendRecords, CutLog, Event, GrantRightToVote, ReadRecords, SaveHardState, SetAsideLog
 from kvnode.runtime import disk
 from kvnode.runtime.disk import GROUP_BYTES, Worker
-from kvnode.runtime.loop import Runtime
-from kvnode.runtime.writing import (
+from kvnode.runtime.log_writer import (
     IDLE_S,
     RESERVE_APPEND_BYTES_MAX,
     REST_S_MAX,
@@ -34,6 +33,7 @@ from kvnode.runtime.writing import (
     Reading,
     Writing,
 )
+from kvnode.runtime.loop import Runtime
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, raws, segment_paths
 from tests.crash.memory_disk import MemoryDisk
 

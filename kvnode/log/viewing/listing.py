@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.log import directory
-from kvnode.log.backup.file import Backup, is_backup, open_backup
+from kvnode.log.backup_format import Backup, is_backup, open_backup
 from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, Files, file_size

@@ -18,12 +18,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode.log.backup.file import HEAD_BYTES_MAX, Backup, trailer
+from kvnode.log.backup_format import HEAD_BYTES_MAX, Backup, trailer
 from kvnode.log.damage import entries
 from kvnode.log.files import REAL, Files
-from kvnode.log.healing.runs import Problem, Run, SegmentRuns, read_runs
 from kvnode.log.mark import Mark
 from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode, why_not_next
+from kvnode.log.repair.runs import Problem, Run, SegmentRuns, read_runs
 from kvnode.log.segment import read_header, refuse_newer, why_header_is_wrong, written_size
 from kvnode.log.viewing.listing import Listing, look_at, read_mark
 from kvnode.log.window import Window
@@ -310,7 +310,7 @@ class Reader:
         return Problem("segments", reason)
 
     def _may_be_torn(self, problem: Problem, run: Run | None, *, is_last: bool) -> bool:
-        """As healing/picture.py has it. Without the mark it is not known what was durable: then only the end of all may
+        """As repair/layout.py has it. Without the mark it is not known what was durable: then only the end of all may
         be torn."""
         if self._mark is None:
             return run is None and is_last

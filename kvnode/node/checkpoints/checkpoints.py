@@ -23,9 +23,9 @@ from typing import Final
 from kvnode import versions
 from kvnode.config import Config
 from kvnode.log.checkpoint import Checkpoint
-from kvnode.log.healing.runs import Run
 from kvnode.log.mark import Mark
 from kvnode.log.recovery import Recovered
+from kvnode.log.repair.runs import Run
 from kvnode.log.retention import RestorePoint
 from kvnode.log.space import UNLIMITED, Space
 from kvnode.node.applying import Applier

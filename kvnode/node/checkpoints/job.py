@@ -11,7 +11,7 @@ from kvnode.log.errors import LogError, NoSpaceError
 from kvnode.log.files import Files, file_size
 from kvnode.log.record import BadRecord
 from kvnode.log.segment import segment_name
-from kvnode.log.watched import ADVICE
+from kvnode.log.timed_files import ADVICE
 from kvnode.node.checkpoints.fold import FoldError, Rest, make_checkpoint, measure_checkpoint, read_from_disk
 
 # Why a job failed.

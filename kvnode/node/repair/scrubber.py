@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from math import inf
 
 from kvnode.config import Config
-from kvnode.log.healing.reread import BadRange
 from kvnode.log.mark import Mark
 from kvnode.log.record import BadRecord, split
+from kvnode.log.repair.scrub import BadRange
 from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS, HealRecords, ScrubRecords
 from kvnode.node.peers import Peers
 from kvnode.node.repair.record_fetcher import PAUSE_MS, Answer, RecordFetcher, records_after

@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from kvnode.backup.bootstrap import found_member
 from kvnode.cli import backing_up, main, restoring
 from kvnode.cli.entries import time_text
-from kvnode.cli.moments import parse_moment
-from kvnode.log.backup.founding import found_member
+from kvnode.cli.timestamps import parse_moment
 from kvnode.log.directory import lock
 from kvnode.log.files import REAL, RealFiles
 from tests.cluster.harness import free_ports

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvnode.cli.entries import moment
-from kvnode.cli.moments import parse_moment
+from kvnode.cli.timestamps import parse_moment
 
 SPELLINGS = {
     "2026-12-25T09:58:00.000Z": [

@@ -15,14 +15,14 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kvnode.cli import main, surroundings
-from kvnode.cli.verdict import examine
+from kvnode.cli.verify_report import examine
 from kvnode.log.damage import FAILURE
 from kvnode.log.errors import DamageError, LogError
-from kvnode.log.healing.damaged import DamagedLog
-from kvnode.log.healing.survey import Outcome
 from kvnode.log.identity import cluster_id
 from kvnode.log.record import encode
 from kvnode.log.recovery import Recovered, open_log
+from kvnode.log.repair.damaged import DamagedLog
+from kvnode.log.repair.survey import Outcome
 from tests.cluster.harness import program
 from tests.unit.cli.damaged_logs import (
     CLUSTER,

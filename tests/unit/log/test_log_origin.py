@@ -9,11 +9,11 @@ import pytest
 
 from kvnode.log.checkpoint import Checkpoint, write_checkpoint
 from kvnode.log.errors import DamageError, DoesNotFit
-from kvnode.log.healing.runs import Run
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import BEGINNING
 from kvnode.log.record import BadRecord, Record
 from kvnode.log.recovery import Recovered
+from kvnode.log.repair.runs import Run
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, open_memory, raws, segment_paths
 from tests.crash.memory_disk import MemoryDisk
 

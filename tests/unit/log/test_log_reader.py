@@ -13,11 +13,11 @@ import pytest
 
 from kvnode.log.errors import LogError
 from kvnode.log.files import RealFiles
-from kvnode.log.healing.survey import survey
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import Mark, encode_mark
 from kvnode.log.record import Record, SegmentHeader, decode_header, encode_header, frame
 from kvnode.log.recovery import open_log
+from kvnode.log.repair.survey import survey
 from kvnode.log.viewing.listing import SegmentFile, look_at, read_mark
 from kvnode.log.viewing.reader import Fault, Found, Item, Reader, Replaced, find_last_seq
 from kvnode.log.wal import LogOptions, WriteAheadLog

@@ -11,11 +11,11 @@ import pytest
 from kvnode.log import record as record_module
 from kvnode.log.errors import ForeignLogError, LogError
 from kvnode.log.files import REAL
-from kvnode.log.healing.runs import read_runs
-from kvnode.log.healing.survey import Survey, survey
 from kvnode.log.identity import cluster_id
 from kvnode.log.record import Record, SegmentHeader, encode, encode_header, frame
 from kvnode.log.recovery import open_log
+from kvnode.log.repair.runs import read_runs
+from kvnode.log.repair.survey import Survey, survey
 from kvnode.log.segment import segment_name
 from kvnode.log.wal import LogOptions
 from kvnode.log.window import WASTE_BYTES_MIN, WASTE_FACTOR

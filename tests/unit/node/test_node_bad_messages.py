@@ -16,7 +16,7 @@ from kvnode.log.record import encode as encode_record
 from kvnode.log.record import frame as frame_record
 from kvnode.net.frames import FrameError, frame
 from kvnode.node import links, wire
-from kvnode.node.foreign_records import RUN_BYTES_MAX
+from kvnode.node.record_validation import RUN_BYTES_MAX
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import Cluster, led_by
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node import wire
-from kvnode.node.leader_service import EXPIRED_KEYS_MAX
+from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from tests.unit.node.small_cluster import Cluster, led_by
 

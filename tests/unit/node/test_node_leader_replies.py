@@ -7,7 +7,7 @@ from signal import ITIMER_VIRTUAL, SIGVTALRM, setitimer, signal
 
 import pytest
 
-from kvnode.node.batches import HOPE_MS
+from kvnode.node.service.batches import HOPE_MS
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import Cluster, led_by
 

@@ -5,11 +5,11 @@ from functools import cache
 
 import pytest
 
-from kvnode.log.backup.copy import read_copy
-from kvnode.log.backup.founding import found_member
+from kvnode.backup.bootstrap import found_member
+from kvnode.backup.build import write_founding_state
+from kvnode.backup.data_dir import read_copy
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
-from kvnode.node.checkpoints.backup import write_founding_state
 from tests.unit.node.small_cluster import DIRECTORY, Cluster, led_by
 
 MONDAY, MONDAY_EVENING, TUESDAY = 2, 20, 30

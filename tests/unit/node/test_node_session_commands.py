@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.node.sessions import session_commands
-from kvnode.node.sessions.session_commands import WORDS_MAX
+from kvnode.node.service import session_commands
+from kvnode.node.service.session_commands import WORDS_MAX
 from kvnode.store.keyspace import KeySpace
 from tests.unit.node.small_cluster import Client, Cluster, led_by
 

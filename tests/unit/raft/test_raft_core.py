@@ -11,7 +11,7 @@ from kvnode.invariant import InvariantError
 from kvnode.raft import LogIndex, Options, Raft, Role, SaveHardState
 from kvnode.raft import messages as m
 from kvnode.raft.state import TERMS_AHEAD_MAX, Strays
-from tests.scenarios.spelling import Record
+from tests.raft.spelling import Record
 
 MEMBERS = ("A", "B", "C")
 

@@ -85,7 +85,7 @@ def test_filters() -> None:
         ((b"0", b"MATCH", b"x" * 2_000), "ERR pattern is too long (2000 bytes, the limit is 1024: pattern_bytes_max)"),
     ],
 )
-def test_refusals(args: tuple[bytes, ...], text: str) -> None:
+def test_startup_errors(args: tuple[bytes, ...], text: str) -> None:
     assert refusal(Committed(KeySpace()), b"SCAN", *args) == text
 
 

@@ -40,7 +40,7 @@ def test_every_row_is_whole(row: CommandSpec) -> None:
 @pytest.mark.parametrize("container", CONTAINERS.values(), ids=lambda row: row.name)
 def test_subcommands_are_of_the_session_or_of_the_whole_key_space(container: CommandSpec) -> None:
     """A leader takes a command with the name and the number of words of the last one for the same
-    (node/leader_service.py): not after one of these."""
+    (node/service/leader.py): not after one of these."""
     assert all(row.kind is Kind.SESSION or row.whole for row in (container, *container.subcommands))
 
 

@@ -1,0 +1,133 @@
+"""What a source (log/backup) leads to, at its end or earlier: folded into a backup, into the checkpoint with which a
+restored member begins, or for its digest alone."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvnode.backup.file import BackupWriter, read_backup
+from kvnode.backup.source import Source
+from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
+from kvnode.log.checkpoint import key_entries, write_checkpoint, write_state
+from kvnode.log.errors import LogError
+from kvnode.log.files import Files, make_directories
+from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.record import SEQ_MAX, BadRecord
+from kvnode.node.checkpoints.fold import Folding
+from kvnode.store.digest import digest_of_log
+from kvnode.store.effects import Entry
+
+Report = Callable[[int], None]
+
+
+def _nobody(count: int) -> None:
+    pass
+
+
+class State:
+    """`end`: of the last record of which it has anything; `time_ms`: that record's log time."""
+
+    def __init__(
+        self, files: Files, source: Source, place: Path, until_seq: int = SEQ_MAX, report: Report = _nobody
+    ) -> None:
+        """Reads the log of the source. What does not fit into memory is put beside `place`, and left there. `report` is
+        told of each number of bytes that is done.
+
+        Raises LogError where the source does not reach so far, or begins later; BadRecord, OSError."""
+        if until_seq < source.begin.seq:
+            raise LogError(
+                f"{source.path} holds nothing earlier than the state at seq {source.begin.seq}"
+                + ("." if source.has_log else ": it was made without its log (kvnode backup --with-log).")
+            )
+        if until_seq != SEQ_MAX and until_seq > source.end.seq:
+            raise LogError(f"{source.path} ends at seq {source.end.seq}: there is no seq {until_seq} in it.")
+        self.end, self.time_ms = source.begin, source.begin_ms
+        self._source = source
+        self._report = report
+        self._folding = Folding(files, place)
+        for record in source.records():
+            if record.first_seq > until_seq:
+                break
+            report(record.size)
+            last_seq = min(record.last_seq, until_seq)
+            self._folding.add(record.entries[: last_seq + 1 - record.first_seq], record.size)
+            self.end, self.time_ms = Mark(last_seq, record.term, record.checksum), record.time_ms
+        if self.end == BEGINNING:
+            raise LogError(f"{source.path}: nothing was written.")
+
+    def entries(self) -> Iterator[Entry]:
+        """The shortest log that makes it."""
+        return self._folding.entries(self._before())
+
+    def _before(self) -> Iterator[Entry]:
+        for block in self._source.blocks():
+            self._report(sum([len(each) for entry in block for each in entry[1:] if type(each) is bytes]))
+            yield from block
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """What a backup holds. `digest`: as DEBUG DIGEST has it. `log`: the first and last seq of its log, None without."""
+
+    path: Path
+    cluster_id: str
+    end: Mark
+    time_ms: int
+    keys: int
+    size: int
+    digest: str
+    log: tuple[int, int] | None
+
+
+def summarize(files: Files, path: Path, place: Path, report: Report = _nobody) -> Summary:
+    """Read and verify a backup, from the disk. `place`, `report`: as for State. Raises BadRecord, ForeignLogError,
+    OSError."""
+    fd = files.open_read(path)
+    try:
+        files.drop_cache(fd)
+        size = files.size(fd)
+    finally:
+        files.close(fd)
+    source = read_backup(files, path)
+    keys, digest = digest_of_log(key_entries(State(files, source, place, report=report).entries()))
+    log = (source.begin.seq + 1, source.end.seq) if source.has_log else None
+    return Summary(path, source.cluster_id, source.end, source.end_ms, keys, size, digest, log)
+
+
+def write_backup(files: Files, path: Path, source: Source, *, with_log: bool, report: Report = _nobody) -> None:
+    """Write one, durably, under a name that nobody looks at yet. Raises as State does."""
+    state = None if with_log else State(files, source, path, report=report)
+    fd = files.create(path)
+    try:
+        if state is not None:
+            write_state(files, path, fd, source.cluster_id, state.end, state.time_ms, state.entries())
+        else:
+            writer = BackupWriter(files, path, fd)
+            end = writer.write_state(source)
+            for record in source.records():
+                writer.add(record.raw)
+                report(record.size)
+                end = Mark(record.last_seq, record.term, record.checksum)
+            writer.finish(end)
+        files.fsync(fd)
+    finally:
+        files.close(fd)
+
+
+def write_founding_state(
+    files: Files, directory: Path, cluster_id: str, source: Source, until_seq: int, report: Report = _nobody
+) -> Summary:
+    """The checkpoint of a new data directory. Raises as State does, and BadRecord where the disk does not hold it."""
+    place = directory / CHECKPOINTS
+    make_directories(files, place)
+    state = State(files, source, place / "restore", until_seq, report)
+    made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, state.entries())
+    for name in files.listdir(place):
+        if name.endswith(".tmp"):
+            files.unlink(place / name)
+    summary = summarize(files, made.path, made.path)
+    if summary.end != made.end:
+        raise BadRecord(f"{made.path} can not be read as it was written")
+    return summary

@@ -1,0 +1,205 @@
+"""Taking a backup from running members: a checkpoint that one has, and the log after it, up to what was committed when
+the backup was asked for.
+
+Nobody has to make a checkpoint for it, so it needs no leader, and costs the member no more than reading. The bytes are
+the same at all members: where one can no longer be reached the next one goes on.
+
+Safety: only committed records are the same at all members. A deposed leader may hold others at the same seqs, so a
+record is written only after a later record, or the term and checksum of the expected end, proves it committed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, TypeVar
+
+from kvnode.backup.file import BackupWriter
+from kvnode.backup.source import Source
+from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.record import BadRecord, Record, split, why_not_next
+from kvnode.members import Address
+from kvnode.node.checkpoints.transfer import PIECE_PAUSE_MS
+from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
+from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
+
+T = TypeVar("T")
+
+PATIENCE_S: Final = 10.0
+"""So long members that cannot be reached now are asked again."""
+PAUSE_S: Final = 0.2
+BEGINNINGS_MAX: Final = 5
+"""While a long checkpoint is fetched, newer ones may take its place."""
+NEWEST, OLDEST = 0, 1
+_WHY = {ENDS: "its log ends too early", DIFFERS: "it has another history", DAMAGED: "its log is damaged there"}
+
+
+class _GoneError(Exception):
+    """What was begun with is no longer there; or it is damaged, and the text says so."""
+
+
+class Members:
+    """Those of one cluster, asked one at a time: the first for as long as it answers."""
+
+    def __init__(self, addresses: Sequence[Address], cluster_id: str) -> None:
+        self.cluster_id = cluster_id
+        self._addresses = deque(addresses)
+        self._client: RecordsClient | None = None
+
+    def ask(self, question: Callable[[RecordsClient], T]) -> T:
+        """`question` raises RecordsError for an answer that does not help: then the next one is asked."""
+        patience_ends = time.monotonic() + PATIENCE_S
+        while True:
+            problems: list[RecordsError] = []
+            for _ in range(len(self._addresses)):
+                try:
+                    if self._client is None:
+                        self._client = RecordsClient(self._addresses[0], self.cluster_id, "")
+                    return question(self._client)
+                except RecordsError as error:
+                    problems.append(error)
+                    self.pass_over()
+            if time.monotonic() >= patience_ends or all(isinstance(problem, Refused) for problem in problems):
+                raise RecordsError("; ".join(map(str, problems)))
+            time.sleep(PAUSE_S)
+
+    def pass_over(self) -> Address:
+        """Ask the next one from now on; returns the one that was asked."""
+        self.close()
+        self._addresses.rotate(-1)
+        return self._addresses[-1]
+
+    def close(self) -> None:
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+
+def fetch_backup(
+    members: Members,
+    begin: Callable[[], BackupWriter],
+    target: Mark,
+    *,
+    is_committed: bool,
+    from_oldest: bool,
+    has_all: bool,
+    restorable_seq: int,
+    report: Callable[[int, int], None],
+) -> None:
+    """Write a backup with its log, up to `target` at least. `begin` gives an empty file each time that it is called.
+
+    If `is_committed` is false, only the seq of `target` is used, and `members` must be the one node that reported it.
+    `restorable_seq` is the oldest checkpoint that the node's log continues, or 0 if the node does not report it.
+
+    `from_oldest`: begin as early as possible; `has_all`: their logs begin with the first entry. `report` is called with
+    (bytes done, bytes in all, as far as that is known). Raises RecordsError, OSError.
+    """
+    places: list[int | None] = [NEWEST] * BEGINNINGS_MAX
+    if from_oldest:
+        # If the first choice is deleted meanwhile, the next oldest keeps more history than the newest.
+        places[:1] = [None if has_all else restorable_seq or OLDEST, OLDEST]
+    reason = "checkpoints take each other's place faster than they can be fetched: try it again later"
+    for place in places:
+        writer = begin()
+        try:
+            end = BEGINNING if place is None else _fetch_state(members, writer, place, report)
+            if end == BEGINNING:
+                writer.write_state(nothing(members.cluster_id))
+            _fetch_log(members, writer, end, target, report, is_committed=is_committed)
+        except _GoneError as gone:
+            reason = str(gone) or reason
+            continue
+        return
+    raise RecordsError(reason)
+
+
+def nothing(cluster_id: str) -> Source:
+    """The state before the first entry."""
+    about = BEGINNING, 0, BEGINNING, 0, 0
+    return Source(Path(), cluster_id, *about, has_log=False, blocks=lambda: iter(()), records=lambda: iter(()))
+
+
+def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Callable[[int, int], None]) -> Mark:
+    """Its end; BEGINNING where they have none. Raises _GoneError."""
+    offset = size = 0
+    while not size or offset < size:
+        piece = members.ask(lambda client: client.fetch_checkpoint(seq, offset, FETCH_BYTES_MAX))  # noqa: B023
+        if not piece.records:
+            if size:
+                raise _GoneError
+            return BEGINNING
+        seq, size = piece.seq, piece.size
+        writer.add(piece.records)
+        offset += len(piece.records)
+        report(offset, size)
+        time.sleep(PIECE_PAUSE_MS / 1000)
+    try:
+        return writer.end_state().end
+    except BadRecord as bad:
+        raise _GoneError(f"the checkpoint of {members.pass_over()} is damaged: {bad}") from None
+
+
+def _fetch_log(
+    members: Members,
+    writer: BackupWriter,
+    end: Mark,
+    target: Mark,
+    report: Callable[[int, int], None],
+    *,
+    is_committed: bool,
+) -> None:
+    """Write the records from `end` to `target`. A checkpoint past `target` needs no check, as it is committed."""
+    unconfirmed: list[Record] = []
+
+    def fetch_confirmed(client: RecordsClient) -> list[Record]:
+        """Return at least one record that follows `end` and belongs in the backup."""
+        try:
+            while True:
+                time.sleep(PIECE_PAUSE_MS / 1000)
+                records = _records_after(client, _end_of(unconfirmed[-1]) if unconfirmed else end)
+                unconfirmed.extend(record for record in records if record.first_seq <= target.seq)
+                last = unconfirmed[-1]
+                if last.last_seq >= target.seq:
+                    if is_committed and _end_of(last) != target:
+                        raise RecordsError(
+                            f"{client.address}: its log differs from the committed log at seq {target.seq} (term "
+                            f"{last.term}, checksum {last.checksum:08x}; expected {target.term}, {target.checksum:08x})"
+                        )
+                    return unconfirmed
+                if confirmed := [record for record in unconfirmed if record.last_seq <= last.commit_seq]:
+                    del unconfirmed[: len(confirmed)]
+                    return confirmed
+        except RecordsError:
+            unconfirmed.clear()  # The next member may have different records at these seqs.
+            raise
+
+    while end.seq < target.seq:
+        for record in members.ask(fetch_confirmed):
+            writer.add(record.raw)
+            end = _end_of(record)
+        report(writer.size, writer.size)
+    writer.finish(end)
+
+
+def _end_of(record: Record) -> Mark:
+    return Mark(record.last_seq, record.term, record.checksum)
+
+
+def _records_after(client: RecordsClient, end: Mark) -> list[Record]:
+    """Some that continue what ends there. Raises RecordsError, _GoneError."""
+    answer = client.fetch(end.seq, end.checksum, FETCH_BYTES_MAX)
+    if answer.why == BEHIND:
+        raise _GoneError
+    if not answer.records:
+        raise RecordsError(f"{client.address}: {_WHY.get(answer.why, answer.why)}")
+    try:
+        records = split(answer.records)
+        reason = why_not_next(records[0], end.seq, end.term, end.checksum)
+    except BadRecord as bad:
+        reason = str(bad)
+    if reason is not None:
+        raise RecordsError(f"{client.address} gives records that do not fit: {reason}")
+    return records

@@ -1,0 +1,86 @@
+"""Read and write backup files. log/backup_format.py describes the format."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from kvnode.backup.source import Source
+from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
+from kvnode.log.checkpoint import Checkpoint, blocks, read_checkpoint, write_state
+from kvnode.log.files import Files, file_size
+from kvnode.log.mark import Mark
+from kvnode.log.record import BadRecord, Record, why_not_next
+from kvnode.log.window import Window
+
+
+def read_backup(files: Files, path: Path) -> Source:
+    """Read and verify all of it. Raises BadRecord, ForeignLogError for a later format, OSError."""
+    backup = open_backup(files, path)
+    start, found = backup.start, backup.state
+    end, end_ms = found.end, found.time_ms
+    if start:
+        for record in _records(files, path, found):
+            end, end_ms = Mark(record.last_seq, record.term, record.checksum), record.time_ms
+    return Source(
+        path,
+        found.cluster_id,
+        found.end,
+        found.time_ms,
+        end,
+        end_ms,
+        file_size(files, path),
+        has_log=start > 0,
+        blocks=lambda: blocks(files, path, start),
+        records=lambda: _records(files, path, found) if start else iter(()),
+    )
+
+
+def _records(files: Files, path: Path, state: Checkpoint) -> Iterator[Record]:
+    fd = files.open_read(path)
+    try:
+        size, offset, end = files.size(fd), START + state.size, state.end
+        window = Window(files, fd, size)
+        while size - offset > HEAD_BYTES_MAX or files.pread(fd, size - offset, offset) != trailer(end):
+            if offset == size:
+                raise BadRecord("the file was cut short", offset)
+            record = window.record_at(offset)
+            reason = why_not_next(record, end.seq, end.term, end.checksum)
+            if reason is not None:
+                raise BadRecord(reason, offset)
+            yield record
+            end = Mark(record.last_seq, record.term, record.checksum)
+            offset += record.size
+    finally:
+        files.close(fd)
+
+
+class BackupWriter:
+    """Writes a backup with a log into an open file, piece by piece; it is not whole before `finish`."""
+
+    def __init__(self, files: Files, path: Path, fd: int) -> None:
+        self.path = path
+        self.size = 0
+        self._files = files
+        self._fd = fd
+        self.add(HEAD)
+
+    def write_state(self, source: Source) -> Mark:
+        """The state of another one; its end."""
+        entries = (entry for block in source.blocks() for entry in block)
+        about = source.cluster_id, source.begin, source.begin_ms
+        self.size += write_state(self._files, self.path, self._fd, *about, entries, START).size
+        return source.begin
+
+    def end_state(self) -> Checkpoint:
+        """All of it has been added. Raises BadRecord."""
+        return read_checkpoint(self._files, self.path, start=START)
+
+    def finish(self, end: Mark) -> None:
+        """`end`: of the last record."""
+        self.add(trailer(end))
+
+    def add(self, data: bytes) -> None:
+        """The next piece of a checkpoint, as it stands in its file, or records that follow it."""
+        self._files.pwrite(self._fd, data, self.size)
+        self.size += len(data)

@@ -1,0 +1,124 @@
+"""Healing the log of a stopped node with what running members have, and saying so: `kvnode repair` without click."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+import click
+
+from kvnode.cli.common import Failure, NoAnswer, Refusal, address_of, ask_info
+from kvnode.cli.progress import Bar
+from kvnode.cli.surroundings import find_holder, refuse_no_directory
+from kvnode.cli.views import count
+from kvnode.config import PEER_PORT_OFFSET
+from kvnode.log.directory import LOCK, owners, read_identity, refuse_strange_kinds, segment_paths
+from kvnode.log.errors import LogError
+from kvnode.log.files import REAL
+from kvnode.log.identity import Identity
+from kvnode.log.record import BadRecord
+from kvnode.log.repair.damaged import DamagedLog
+from kvnode.members import Address
+from kvnode.runtime.offline_repair import NotGivenError, Repair, Source
+from kvnode.runtime.records_client import ClientPort, RecordsError
+
+INFO_S = 2.0
+
+
+def heal(data: Path, members: Sequence[str]) -> None:
+    """Close the holes, as far as they can be, and say what was done. Raises Refusal where it cannot begin, Failure
+    where the disk failed."""
+    addresses = [address_of("--from", text) for text in members]
+    with ExitStack() as stack:
+        try:
+            refuse_no_directory(data)
+            refuse_strange_kinds(REAL, data)
+            whose = _whose(data)
+            if (holder := find_holder(data / LOCK)) is not None:  # the lock itself is taken later
+                raise Refusal(
+                    f"{data} is in use by process {holder}: node {whose.node_id} runs. A node heals itself, running "
+                    "and when it is started; to repair it by hand, stop it first."
+                )
+            sources = _reach(addresses, whose)
+            for source in sources:
+                stack.callback(source.close)
+            size = sum(path.stat().st_size for _, path in segment_paths(REAL, data))
+            with Bar("reading", size) as report:
+                log = DamagedLog.open(
+                    data,
+                    cluster_id=whose.cluster_id,
+                    node_id=whose.node_id,
+                    members=whose.members,
+                    progress=report.of,
+                )
+        except LogError as error:
+            raise Refusal(str(error)) from None
+        except OSError as error:
+            raise Refusal(f"can not read {error.filename or data}: {error.strerror}.") from None
+        stack.callback(log.close)
+        holes = log.holes
+        what = f"{count(len(holes), 'place')} in its log to heal" if holes else "nothing to fetch"
+        click.echo("\n  ".join([f"{data}: node {whose.node_id}, {what}", *map(str, holes)]))
+        missing = sum(len(range(hole.first_seq, hole.last_seq + 1)) for hole in holes)
+        # As many bytes for each entry as the others take.
+        with Bar("fetching", size * missing // max(log.last_seq - missing, 1)) as report:
+            work = Repair(log, sources, report)
+            try:
+                work.run()
+            except NotGivenError as error:
+                report.hide()
+                click.echo(f"kvnode: {error}", err=True)
+            except LogError as error:
+                raise Failure(str(error)) from None
+        _say_healed(work, len(holes))
+
+
+def _whose(data: Path) -> Identity:
+    """Whose directory it is; without a readable identity by the headers of its segments. Raises Refusal, LogError."""
+    try:
+        return read_identity(REAL, data)
+    except BadRecord as bad:
+        found = set(owners(REAL, data))
+        if len(found) != 1:
+            raise Refusal(
+                f"{data}: its identity can not be read ({bad.reason}), so it is not known whose it is."
+            ) from None
+        return Identity(*found.pop(), members=(), may_vote=False)
+
+
+def _reach(addresses: Sequence[Address], whose: Identity) -> list[Source]:
+    """The members that can be reached; those that cannot are told of. Raises Refusal when none can."""
+    sources = []
+    problems = []
+    for address in addresses:
+        try:
+            try:
+                sources.append(Source(address, whose))
+            except ClientPort:
+                peer = Address(address.host, _peer_port(address))
+                click.echo(f"kvnode: {address} is a port for clients, so {peer} is asked, for members", err=True)
+                sources.append(Source(peer, whose))
+        except RecordsError as error:
+            problems.append(str(error))
+    if not sources:
+        raise Refusal("; ".join(problems))
+    for problem in problems:
+        click.echo(f"kvnode: {problem}", err=True)
+    return sources
+
+
+def _peer_port(address: Address) -> int:
+    """The port for members of the node whose port for clients this is."""
+    try:
+        return int(ask_info(str(address), "server raft", INFO_S)["peer_port"])
+    except (NoAnswer, LookupError, ValueError):
+        return address.port + PEER_PORT_OFFSET
+
+
+def _say_healed(work: Repair, holes: int) -> None:
+    if not holes:
+        return
+    given = [f"{count(number, 'entry', 'entries')} from {member}" for member, number in work.given.items()]
+    fetched = f": {', '.join(given)}, {count(work.bytes, 'byte')}" if given else ""
+    click.echo(f"healed {len(work.closed):,} of {count(holes, 'place')}{fetched}")

@@ -1,0 +1,366 @@
+"""What is said of a data directory: named checks with a status, entries in ranges, and what `kvnode start` would do.
+
+A survey of the log and what stands around it become the object that `verify --json` prints; `lines` shows it to people.
+A check is OK; WARNING where a start mends alone what is wrong, or where somebody should have a look; FAILURE where
+something is damaged or missing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import chain, groupby
+from operator import itemgetter
+from pathlib import Path
+from typing import Any
+
+from kvnode.cli.common import styled
+from kvnode.cli.surroundings import Surroundings, look_around, named
+from kvnode.cli.views import count
+from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries
+from kvnode.log.damage import FAILURE, WARNING, Damage
+from kvnode.log.directory import refuse_strange_kinds
+from kvnode.log.errors import LogError
+from kvnode.log.files import REAL
+from kvnode.log.history import segments_before
+from kvnode.log.record import BadRecord
+from kvnode.log.repair.survey import Outcome, Survey
+from kvnode.log.repair.survey import survey as survey_log
+from kvnode.log.segment import first_seq_of
+
+OK = "OK"
+COLOURS = {OK: "green", WARNING: "yellow", FAILURE: "red"}
+"""From best to worst."""
+
+Place = dict[str, Any]
+"""Entries of one status, or something that is not right, for JSON. `last_seq`: None where it is not known,
+first_seq - 1 where no entry is concerned."""
+
+
+def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> dict[str, Any]:
+    """Reads all of it, changes nothing, takes no lock.
+
+    What a running node does meanwhile (a new segment, a cut, another ballot) can look like damage to who reads one file
+    after the other. So where the directory changed while it was read, damage is believed only when a second look finds
+    the same. Raises LogError where it is not a log that this program can read, OSError.
+    """
+    before = None
+    while True:
+        state = _state(data)
+        try:
+            refuse_strange_kinds(REAL, data)  # to open a pipe would wait for ever
+            around = look_around(data)
+            found = survey_log(data, progress=progress)
+        except (LogError, FileNotFoundError) as error:
+            # A file may have been there when its directory was read, and not when it was opened.
+            if isinstance(error.__cause__ or error, FileNotFoundError) and _state(data) != state:
+                continue
+            raise
+        failures = [finding for finding in found.findings if finding.severity == FAILURE]
+        if failures in ([], before) or _state(data) == state:
+            return judge(found, around)
+        before = failures
+
+
+def _state(directory: Path) -> set[tuple[str, int, int, int]]:
+    """What changes when something in the directory does."""
+    state = set()
+    for path in directory.iterdir():
+        with suppress(FileNotFoundError):
+            status = path.lstat()
+            state.add((path.name, status.st_ino, status.st_size, status.st_mtime_ns))
+    return state
+
+
+def judge(survey: Survey, around: Surroundings) -> dict[str, Any]:
+    """What --json prints."""
+    identity, mark, hard_state = survey.identity, survey.mark, survey.hard_state
+    checks = [_check(survey, around, *judged) for judged in _judge_all(survey, around)]
+    outcome, text = _start(survey, around)
+    subject = "`kvnode start`" if around.holder is None else "The node runs. The next `kvnode start`"
+    return {
+        "directory": str(survey.directory),
+        "status": max((check["status"] for check in checks), key=list(COLOURS).index),
+        "node": identity and identity.node_id,
+        "cluster_id": identity and identity.cluster_id,
+        "members": identity and list(identity.members),
+        "may_vote": identity and identity.may_vote,
+        "set_aside": identity and identity.set_aside,
+        "process_id": around.holder,
+        "term": hard_state and hard_state.term,
+        "vote": hard_state and hard_state.vote,
+        "mark_seq": mark and mark.seq,
+        "last_seq": survey.last_seq,
+        "last_term": survey.end.term,
+        "last_checksum": f"{survey.end.checksum:08x}",
+        "commit_seq": survey.picture.commit_seq,
+        "checks": checks,
+        "start": {"outcome": outcome, "text": f"{subject} would {text}."},
+    }
+
+
+def lines(verdict: dict[str, Any], *, only_bad: bool = False) -> Iterator[str]:
+    """One line for each check (that is not OK), its status first; what is wrong stands indented below. The last line
+    is a sentence. With colours: click.echo takes them out where they do not belong.
+    """
+    shown = [check for check in verdict["checks"] if check["status"] != OK or not only_bad]
+    for check in shown:
+        status = check["status"]
+        yield f"{styled(f'{status:<8}', fg=COLOURS[status])} {check['check']:<10} {check['summary']}"
+        if status != OK:
+            yield from (f"{'':10}{place}" for place in _places(Path(verdict["directory"]), check))
+    if shown:
+        yield ""
+    yield verdict["start"]["text"]
+
+
+def _places(directory: Path, check: dict[str, Any]) -> Iterator[str]:
+    readable = [_range(place) for place in check["ranges"] if place["status"] == "readable"]
+    if readable:
+        yield f"{'readable':<9} {named(readable)}"
+    others = [place for place in check["ranges"] if place["status"] != "readable"] + check["findings"]
+    for place in others:
+        entries = f"{place['status']:<9} {_range(place)}  " if "status" in place else ""
+        path, offset = Path(place["path"]), place["offset"]
+        where = f"{path.name} at offset {offset}: " if offset else f"{path.name}: "
+        yield f"{entries}{where if path != directory else ''}{place['reason']}"
+
+
+# The checks
+
+Judged = Iterator[tuple[str, str, str]]
+"""(check, status, summary)"""
+
+
+def _judge_all(survey: Survey, around: Surroundings) -> Judged:
+    yield from _judge_identity(survey, around)
+    yield from _judge_notes(survey)
+    yield "lock", OK, "nobody has it open" if around.holder is None else f"process {around.holder} has it open"
+    yield "files", WARNING if around.remarks else OK, named(list(around.remarks), "; ") or "nothing strange"
+    yield from _judge_log(survey)
+    yield from _judge_checkpoints(survey)
+    yield "tail", *_judge_tail(survey, is_open=around.holder is not None)
+    files, size = around.discarded
+    what = f"{count(files, 'file')}, {count(size, 'byte')}, cut off the log; nothing reads them"
+    yield "discarded", OK, what if files else "empty"
+
+
+def _check(survey: Survey, around: Surroundings, name: str, status: str, summary: str) -> dict[str, Any]:
+    """A check for JSON."""
+    findings = [finding for finding in survey.findings if finding.check == name]
+    if name == "tail" and survey.tail is not None:
+        findings = [survey.tail]
+    ranges = list(_ranges(survey)) if name == "records" else []
+    if around.is_new and (findings or name in ("records", "tail")):
+        status, summary = WARNING, "not there yet: the making of this directory was interrupted"
+        findings, ranges = [], []
+    # Of the others the summary says it already.
+    is_said = status == OK or name not in ("segments", "chain", "tail")
+    places = [] if is_said else [_place(finding) for finding in findings]
+    return {"check": name, "status": status, "summary": summary, "findings": places, "ranges": ranges}
+
+
+def _judge_identity(survey: Survey, around: Surroundings) -> Judged:
+    identity = survey.identity
+    if identity is None:
+        owners = named(sorted({node_id for _, node_id in around.owners}))
+        remark = f"; its segments belong to node {owners}" if owners else ""
+        yield "identity", FAILURE, f"can not be read: {_worst(survey)['identity'].reason}{remark}"
+        yield "vote", WARNING, "not known without the identity"
+        return
+    yield "identity", OK, f"node {identity.node_id} of {', '.join(identity.members)}, cluster {identity.cluster_id}"
+    if identity.set_aside:
+        yield "vote", WARNING, f"taken away until a leader has brought this node up to date: {identity.set_aside}"
+    elif identity.may_vote:
+        yield "vote", OK, "this node may vote"
+    else:
+        yield "vote", WARNING, "not given yet: all members have to be new, or a leader brings this node up to date"
+
+
+def _judge_notes(survey: Survey) -> Judged:
+    ballot, mark, worst = survey.hard_state, survey.mark, _worst(survey)
+    if "ballot" in worst:
+        yield "ballot", worst["ballot"].severity, worst["ballot"].reason
+    elif ballot is not None:
+        vote = "no vote" if ballot.vote is None else f"vote for {ballot.vote}"
+        yield "ballot", OK, f"term {ballot.term}, {vote}; both copies are good"
+    if "mark" in worst:
+        yield "mark", FAILURE, f"{'can not be read: ' if mark is None else ''}{worst['mark'].reason}"
+    elif mark is not None and mark.seq > survey.last_seq:
+        what = f"durable up to seq {mark.seq}, but the log can be read up to seq {survey.last_seq} only"
+        yield "mark", FAILURE, what
+    elif mark is not None:
+        yield "mark", OK, f"durable up to seq {mark.seq}; the log covers it"
+
+
+def _worst(survey: Survey) -> dict[str, Damage]:
+    """The worst finding of each check that has one."""
+    return {finding.check: finding for finding in sorted(survey.findings, key=lambda each: each.severity == FAILURE)}
+
+
+def _judge_log(survey: Survey) -> Judged:
+    segments, kept = survey.segments, survey.picture.kept
+    bad = Counter(finding.check for finding in survey.findings)
+    bad["records"] = sum(place["status"] in ("damaged", "missing") for place in _ranges(survey))
+    where = {check: f"at {count(number, 'place')}" for check, number in bad.items() if number}
+
+    what = f"{count(len(segments), 'file')}, {count(sum(segment.end for segment in segments), 'byte')}"
+    how = f"not right {where['segments']}" if "segments" in where else "names, headers and owners are right"
+    yield "segments", FAILURE if "segments" in where else OK, f"{what}; {how}"
+    entries = count(sum(run.last_seq + 1 - run.first_seq for run in kept), "entry", "entries")
+    what = f"{entries} in {count(sum(len(run.ends) for run in kept), 'record')} can be read"
+    how = f"; not right {where['records']}" if "records" in where else ""
+    yield "records", FAILURE if "records" in where else OK, f"{what}{how}"
+    what = f"every record continues the one before it{', where that can be read' if survey.holes else ''}"
+    yield "chain", FAILURE if "chain" in where else OK, f"broken {where['chain']}" if "chain" in where else what
+
+
+def _judge_checkpoints(survey: Survey) -> Judged:
+    """All of them, and what is kept of the log before the one that a start takes: history."""
+    origin, directory = survey.origin, survey.directory
+    seqs = checkpoint_seqs(REAL, directory)
+    if not seqs:
+        return
+    bad = {finding.path: finding.reason for finding in origin.findings}
+    keys = 0
+    for seq in [seq for seq in seqs if seq <= origin.base.seq]:
+        path = checkpoint_path(directory, seq)
+        try:
+            entries = chain.from_iterable(blocks(REAL, path))
+            keys = sum(1 for _ in groupby(key_entries(entries), key=itemgetter(1)))
+        except (BadRecord, OSError) as error:
+            bad[path] = str(error)
+    newest = origin.checkpoint
+    what = f"{count(len(seqs), 'file')}; " + (
+        f"that at seq {newest.end.seq} has {count(keys, 'key')}" if newest else "none can be read"
+    )
+    damaged = "; ".join(f"{path.name} is damaged: {reason}" for path, reason in bad.items())
+    yield "checkpoint", WARNING if bad else OK, damaged or what
+    if newest is not None and survey.identity is not None:
+        yield "history", *_judge_history(survey, (survey.identity.cluster_id, survey.identity.node_id))
+
+
+def _judge_history(survey: Survey, whose: tuple[str, str]) -> tuple[str, str]:
+    base = survey.origin.base
+    first_seq = base.seq + 1
+    try:
+        for found in segments_before(REAL, survey.directory, whose, base):
+            first_seq = found[0].first_seq if found else first_seq
+    except BadRecord as bad:
+        return WARNING, f"nothing before seq {first_seq} can be read: {bad.reason}; a start does not need it"
+    if first_seq > base.seq:
+        return OK, "nothing is kept from before the checkpoint"
+    return OK, f"entries {first_seq} to {base.seq}, from before the checkpoint, can be read"
+
+
+def _judge_tail(survey: Survey, *, is_open: bool) -> tuple[str, str]:
+    size = count(_torn_bytes(survey), "byte")
+    if survey.torn is not None and is_open:
+        return OK, f"a record is being written, {size} so far"
+    if survey.torn is not None:
+        return WARNING, f"a torn write of {size}, never known durable"
+    if survey.tail is not None:
+        return FAILURE, "what was durable at the end of the log can not be read"
+    if survey.last_seq == 0:
+        return OK, "the log is empty"
+    return OK, f"the log ends with a whole record, at seq {survey.last_seq} of term {survey.end.term}"
+
+
+def _ranges(survey: Survey) -> Iterator[Place]:
+    """What can be read; then each place that cannot, in order."""
+    # A bad header alone takes no record away: it is for the check of segments to say.
+    breaks = [
+        gap for gap in survey.picture.breaks if gap.hole.check != "segments" or gap.hole.first_seq <= gap.hole.last_seq
+    ]
+    first_seqs = [survey.picture.base.seq + 1, *(gap.right.first_seq for gap in breaks)]
+    last_seqs = [*(gap.hole.before.seq for gap in breaks), survey.last_seq]
+    for first_seq, last_seq in zip(first_seqs, last_seqs, strict=True):
+        if first_seq <= last_seq:
+            nowhere = {"path": None, "offset": None, "reason": ""}
+            yield {"status": "readable", "first_seq": first_seq, "last_seq": last_seq, **nowhere}
+    for hole in [gap.hole for gap in breaks]:
+        # It begins before the file in which it was noticed: the file for it is not there.
+        is_missing = hole.first_seq < (first_seq_of(hole.path.name) or 0)
+        yield {"status": "missing" if is_missing else "damaged", **_place(hole)}
+    if (damage := survey.tail_damage) is not None:
+        is_missing = damage.check == "tail" or damage.path == survey.directory
+        yield {"status": "missing" if is_missing else "damaged", **_place(damage)}
+    if survey.torn is not None:
+        yield {"status": "torn", **_place(survey.torn)}
+
+
+def _place(damage: Damage) -> Place:
+    fields = {name: getattr(damage, name) for name in ("first_seq", "last_seq", "path", "offset", "reason")}
+    return {**fields, "path": str(damage.path)}
+
+
+def _range(place: Place) -> str:
+    """17-18; 17; 17- where the end is not known; "no entry" where none is concerned."""
+    first_seq, last_seq = place["first_seq"], place["last_seq"]
+    if last_seq is None:
+        return f"{first_seq}-"
+    if last_seq < first_seq:
+        return "no entry"
+    return f"{first_seq}" if first_seq == last_seq else f"{first_seq}-{last_seq}"
+
+
+def _torn_bytes(survey: Survey) -> int:
+    """How much a start cuts off the end."""
+    torn = survey.torn
+    if torn is None or torn.offset is None:
+        return 0
+    return sum(segment.end for segment in survey.segments if segment.path >= torn.path) - torn.offset
+
+
+# What a start would do
+
+_THINGS = {"identity": "its identity", "ballot": "its ballot", "mark": "its mark"}
+
+
+def _start(survey: Survey, around: Surroundings) -> tuple[Outcome, str]:
+    if around.is_new:
+        return Outcome.STARTS, "make this directory anew, as nothing was ever recorded in it"
+    if (why_foreign := _why_foreign(survey, around)) is not None:
+        return Outcome.REFUSES, f"refuse this directory: {why_foreign}"
+    outcome = survey.outcome(len(survey.identity.members) if survey.identity else 0)
+    forgotten = [each.check for each in survey.forgotten if each is not survey.tail_damage]
+    things = [thing for check, thing in _THINGS.items() if check in forgotten]
+    things += ["the end of its log"] if survey.tail_damage else []
+    until = " without the right to vote until a leader has brought it up to date, because of " + " and ".join(things)
+    if outcome is Outcome.CUTS and around.holder is not None:  # a record is being written
+        outcome = Outcome.STARTS
+    if outcome is Outcome.STARTS and things:
+        return outcome, "make the ballot anew, as nobody else can have had its vote, and start this node"
+    size = count(_torn_bytes(survey), "byte")
+    texts = {
+        Outcome.REFUSES: "refuse this directory: no other member can heal it. See `kvnode restore`",
+        Outcome.HEALS: f"set this node aside, {_heal(survey)}, and then start it{until if things else ''}",
+        Outcome.REJOINS: f"start this node{until}",
+        Outcome.CUTS: f"cut off a torn tail of {size}, keep a copy in discarded/, and start this node",
+        Outcome.STARTS: "start this node",
+    }
+    return outcome, texts[outcome]
+
+
+def _why_foreign(survey: Survey, around: Surroundings) -> str | None:
+    """Why no start could take it for its own."""
+    identity = survey.identity
+    owners = ", ".join(sorted({node_id for _, node_id in around.owners}))
+    if identity is None:
+        if len(around.owners) == 1:
+            return None
+        whose = f"several nodes are named in it ({owners})" if owners else "nothing else says whose it is"
+        return f"its identity can not be read, and {whose}"
+    if not around.owners or (identity.cluster_id, identity.node_id) in around.owners:
+        return None
+    return f"it is node {identity.node_id}'s, and its log is of another node or another cluster ({owners})"
+
+
+def _heal(survey: Survey) -> str:
+    missing = [hole for hole in survey.holes if hole.first_seq <= hole.last_seq]
+    if not missing:
+        return "write what is bad in its log anew, where no entry is missing"
+    is_one = len(missing) == 1 and missing[0].first_seq == missing[0].last_seq
+    ranges = named([_range(_place(hole)) for hole in missing])
+    return f"fetch {'entry' if is_one else 'entries'} {ranges} from the other members"

@@ -1,0 +1,126 @@
+"""The session commands of a node that takes part: told from its parts, counted, timed, and answered in their order."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping
+from typing import Any, ClassVar, Final
+
+from kvnode.node import info
+from kvnode.node.service.reads import Reads
+from kvnode.node.service.script_commands import ScriptCommands
+from kvnode.node.service.session_commands import NOTHING, Handler, Here, SessionCommands
+from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.slow_log import SlowLog
+from kvnode.node.status import NodeStatus
+from kvnode.reply import OK, CommandError, Reply, Status
+from kvnode.scripting.scripts import Scripts
+from kvnode.store.commands.arguments import syntax_error
+from kvnode.store.commands.spec import CommandSpec, Reading
+from kvnode.store.digest import digest
+
+COSTS: Final = {"CLIENT|KILL": 250, "CLIENT|LIST": 250, "COMMAND|INFO": 250, "CONFIG|GET": 1_000, "INFO": 25}
+"""At most, as parts of a turn's budget (session.py). What makes long replies is bounded by these."""
+
+
+class NodeCommands(SessionCommands):
+    def __init__(self, sessions: Sessions, reads: Reads, slow_log: SlowLog, status: NodeStatus) -> None:
+        self._sessions = sessions
+        self._turn = sessions.turn
+        self._reads = reads
+        self._slow_log = slow_log
+        self._status = status
+        config = sessions.config
+        self._scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, sessions.stats.clock)
+        sessions.applier.evaluation.scripts = self._scripts
+        sessions.applier.keyspace.on_script_flush = self._scripts.flush
+        self.script_commands = ScriptCommands(sessions)
+
+    def here(self) -> Here:
+        return Here(self._sessions.config, self._turn.now_ms, self._turn.wall_ms, self._status.standing())
+
+    def sessions(self) -> Mapping[int, Session]:
+        return self._sessions.clients
+
+    def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
+        return self._status.sections()
+
+    def close_when_answered(self, session: Session) -> None:
+        self._sessions.close_when_answered(session)
+        if session.is_backed_up:
+            self._turn.outputs.client_aborts += (session.id,)
+
+    def run(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> None:
+        """Evaluate the batch's next command, or replace it with an internal one for the caller to run."""
+        command = batch.commands[batch.position]
+        replicated = self.script_commands.replicated(session, spec.name, command)
+        if replicated is not None:
+            batch.commands[batch.position] = replicated
+            return
+        pending = self._sessions.start(session, batch)
+        stats, cost = self._sessions.stats, COSTS.get(spec.name, 0)
+        self._turn.budget -= cost
+        began = stats.clock() if cost else 0.0
+        reply: Reply | Reading
+        try:
+            reply = self.reply(session, spec, command)
+        except CommandError as error:
+            reply = error
+            stats.refused(command)
+        if cost and not isinstance(reply, Generator):
+            self._slow_log.took(session, command, stats.clock() - began)
+        elif not isinstance(reply, Generator):
+            stats.of(spec.name).calls += 1
+        if reply is NOTHING:
+            pending.replies, pending.conditions = [b""], 0
+            self._sessions.release(session)
+        elif isinstance(reply, Generator):
+            self._reads.start_long(pending, reply, sees_keys=spec.name == "DEBUG|DIGEST")
+        else:
+            self._sessions.answer(pending, reply)
+
+    def _bgsave(self, session: Session, args: Command) -> Reply:
+        if args[1:] and (len(args) > 2 or args[1].upper() != b"SCHEDULE"):
+            raise syntax_error()
+        reason = self._status.checkpoints.want()
+        if reason is not None:
+            raise CommandError(f"CLUSTERDOWN {reason}; none was made")
+        return Status("Background saving started")
+
+    def _config_set(self, session: Session, args: Command) -> Reply:
+        reply = super()._config_set(session, args)
+        self._scripts.set_time_max(self._sessions.config.script_time_max_ms)
+        return reply
+
+    def _memory_stats(self, session: Session, args: Command) -> Reply:
+        """Of what Redis tells there, what is known here."""
+        memory: dict[str, Any] = dict(info.memory())
+        return {
+            "peak.allocated": memory["used_memory_peak"],
+            "total.allocated": memory["used_memory"],
+            "keys.count": len(self._sessions.applier.keyspace),
+        }
+
+    def _reset_statistics(self, session: Session, args: Command) -> Reply:
+        self._sessions.stats.reset()
+        return OK
+
+    handlers: ClassVar[dict[str, Handler]] = SessionCommands.handlers | {
+        "BGSAVE": _bgsave,
+        "CONFIG|RESETSTAT": _reset_statistics,
+        "CONFIG|SET": _config_set,
+        "DEBUG|DIGEST": lambda self, session, args: digest(self._reads.committed),
+        "LASTSAVE": lambda self, session, args: int(self._status.checkpoints.folded_wall_ms / 1000),
+        "LATENCY|DOCTOR": lambda self, session, args: self._slow_log.doctor(),
+        "LATENCY|HISTOGRAM": lambda self, session, args: {},
+        "LATENCY|HISTORY": lambda self, session, args: self._slow_log.history(args),
+        "LATENCY|LATEST": lambda self, session, args: self._slow_log.latest(),
+        "LATENCY|RESET": lambda self, session, args: self._slow_log.forget(args),
+        "MEMORY|STATS": _memory_stats,
+        "SCRIPT|EXISTS": lambda self, session, args: self.script_commands.exists(session, args),
+        "SCRIPT|FLUSH": lambda self, session, args: self.script_commands.flush(session, args),
+        "SCRIPT|LOAD": lambda self, session, args: self.script_commands.load(session, args),
+        "SLOWLOG|GET": lambda self, session, args: self._slow_log.get(args),
+        "SLOWLOG|LEN": lambda self, session, args: self._slow_log.length(),
+        "SLOWLOG|RESET": lambda self, session, args: self._slow_log.reset(),
+    }

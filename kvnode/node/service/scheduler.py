@@ -1,0 +1,60 @@
+"""Who runs the commands of a session that can go on: this node as the leader, or the one that it forwards to."""
+
+from __future__ import annotations
+
+from kvnode.node import wire
+from kvnode.node.peers import Peers
+from kvnode.node.service.follower import FollowerService
+from kvnode.node.service.leader import LeaderService
+from kvnode.node.sessions.session import RemoteSession
+from kvnode.node.sessions.sessions import Sessions
+
+
+class Scheduler:
+    def __init__(self, sessions: Sessions, leading: LeaderService, following: FollowerService, peers: Peers) -> None:
+        self._sessions = sessions
+        self._raft = sessions.raft
+        self._leading = leading
+        self._following = following
+        self._peers = peers
+
+    def run(self) -> None:
+        sessions = self._sessions
+        while sessions.runnable:
+            runnable, sessions.runnable = sessions.runnable, []
+            serves = self._leading.can_serve()
+            for session in runnable:
+                session.is_queued = False
+                if sessions.turn.budget <= 0:
+                    sessions.run_next_turn(session, is_reached=False)
+                elif serves and (session.id > 0 or (isinstance(session, RemoteSession) and self._is_current(session))):
+                    self._leading.run(session)
+                elif isinstance(session, RemoteSession):
+                    self._run_remote(session)
+                else:
+                    self._following.run(session)
+                if session.is_paused:
+                    sessions.maybe_resume(session)
+
+    def _is_current(self, session: RemoteSession) -> bool:
+        """Whether a forward was meant for this node as the leader of the present term."""
+        return session.term == self._raft.term and self._raft.leading is not None
+
+    def _run_remote(self, session: RemoteSession) -> None:
+        """A forward that this node cannot run now: hold it while this term may still serve, else it is not done."""
+        leader = self._raft.leading
+        is_late = session.batch is not None and session.batch.deadline_ms <= self._sessions.turn.now_ms
+        if self._is_current(session) and leader and not leader.is_handing_over and not is_late:
+            self._following.run(session)  # which refuses its writes, or waits
+        elif not session.pending_replies:
+            self._sessions.finish(session)
+
+    def send_outcomes(self) -> None:
+        if self._sessions.outcomes:
+            for session in self._sessions.script_flushes:
+                used_since = list(session.scripts.sources.values())
+                self._peers.send(session.peer, wire.ForwardScripts(session.request_id, False, True, used_since))
+            self._sessions.script_flushes.clear()
+            outcomes, self._sessions.outcomes = self._sessions.outcomes, {}
+            for peer, of_peer in outcomes.items():
+                self._peers.send(peer, wire.ForwardReplies(of_peer))

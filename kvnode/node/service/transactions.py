@@ -1,0 +1,222 @@
+"""MULTI: what a client sends is collected, and asked of the leader as one command when EXEC comes.
+
+    MULTI            from now on commands are not run, but queued
+    EXEC, DISCARD    run them all as one entry, or forget them
+    WATCH            have the leader remember some keys: EXEC does nothing if one has changed
+
+**S** None of these is looked at before all that came earlier is answered: else that might be run again, within them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final
+
+from kvnode.net.refused import Refused
+from kvnode.net.replies import encode
+from kvnode.node.service.node_commands import NodeCommands
+from kvnode.node.service.session_commands import MODE_COMMANDS
+from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.reply import OK, CommandError, Encoded, Reply
+from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
+from kvnode.store.commands.spec import CommandSpec, Kind, finish
+from kvnode.store.commands.table import find, resolve
+from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
+
+COMMANDS: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"))
+NOT_QUEUED: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "RESET", "QUIT"))
+REFUSED: Final = MODE_COMMANDS | {"WAIT", "BGSAVE", "DEBUG|DIGEST"}
+QUEUED: Final = Encoded(b"+QUEUED\r\n")
+ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
+SCRIPT_EVICTED: Final = (
+    "EXECABORT Transaction discarded because this connection has used too many scripts, and one that EVALSHA names may "
+    "have been evicted. Use EVAL or SCRIPT LOAD."
+)
+LOCAL_SECONDS_MAX: Final = 0.25
+"""CPU time for the commands of a transaction that the client's node runs itself, all in one turn."""
+TAKES_TOO_LONG: Final = (
+    f"EXECABORT Transaction discarded because its SCRIPT and server commands take more than {LOCAL_SECONDS_MAX} s."
+)
+WORDS_MAX: Final = 1024 * 1024
+
+
+class Queue:
+    """`fault`: why EXEC will refuse it. `needs_node`: some of it is not for the leader as it stands."""
+
+    def __init__(self) -> None:
+        self.commands: list[Command] = []
+        self.words = self.size = 0
+        self.fault = ""
+        self.needs_node = False
+
+    def add(self, command: Command, bytes_max: int) -> Reply:
+        """Returns what the client is told at once."""
+        reply: Reply = QUEUED
+        try:
+            spec = resolve(command)
+            if spec.name in REFUSED:
+                raise CommandError(f"ERR {spec.name.replace('|', ' ')} is not possible within a transaction")
+            if spec.kind is Kind.SESSION or spec.group == "scripting":
+                self.needs_node = True
+            self.words += len(command) + 1
+            for word in command:  # compiled, `sum(map(…))` takes many times as long
+                self.size += len(word)
+            if self.words > WORDS_MAX or self.size > bytes_max:
+                limits = f"the limits are {WORDS_MAX} words and {bytes_max} bytes"
+                raise CommandError(f"ERR the transaction is too long ({limits})")
+        except CommandError as error:
+            reply = CommandError(command.text) if isinstance(command, Refused) else error
+            self.fault = ABORTED
+        self.commands.append(command)
+        return reply
+
+
+class Transactions:
+    def __init__(self, sessions: Sessions, session_commands: NodeCommands, nonce: int) -> None:
+        """`nonce`: new with each start of the node, so that its watches are not taken for older ones."""
+        self._sessions = sessions
+        self._session_commands = session_commands
+        self._prefix = f"{sessions.config.id}.{nonce}.".encode()
+        self._last_watch = 0
+        self._store = sessions.applier.evaluation
+
+    def run(self, session: Session, batch: RequestBatch) -> bool:
+        """Take what comes next: one of COMMANDS, or anything where there is a queue. False: not before what is pending
+        has been answered."""
+        if session.pending_replies:
+            return False
+        replies: list[Reply] = []
+        commands = batch.commands
+        queue: Queue | None = session.queue
+        bytes_max = self._sessions.config.record_bytes_max
+        name = ""
+        for position in range(batch.position, len(commands)):
+            command = commands[position]
+            name = _name(command)
+            if name in NOT_QUEUED:
+                if name != "MULTI" or queue is not None or len(command) > 1:
+                    break
+                session.queue = queue = Queue()
+                replies.append(OK)
+            elif queue is None:
+                break
+            else:
+                replies.append(queue.add(command, bytes_max))
+                if queue.fault:
+                    self._drop_commands(session, queue)
+        if not replies:
+            self._take(session, batch)
+            return True
+        pending = self._sessions.start(session, batch, len(replies))
+        pending.replies = [session.encode(reply, self._sessions.known_seq) for reply in replies]
+        pending.conditions = 0
+        if name == "EXEC" and session.batch is batch:
+            session.kept_back = session.take_replies()  # one message with what comes of it
+        else:
+            self._sessions.release(session)
+        return True
+
+    def _take(self, session: Session, batch: RequestBatch) -> None:
+        """One that is not queued. Some are changed into commands for the leader, which take their place."""
+        command, queue = batch.commands[batch.position], session.queue
+        name = _name(command)
+        reply: Reply = OK
+        try:
+            try:
+                resolve(command)
+            except CommandError:
+                if queue is not None:
+                    queue.fault = ABORTED
+                    self._drop_commands(session, queue)
+                if name == "EXEC":
+                    session.queue, session.watch = None, b""
+                raise
+            if name in ("RESET", "QUIT"):
+                session.queue, session.watch = None, b""
+                return
+            if name == "MULTI":
+                raise CommandError("ERR MULTI calls can not be nested")
+            if name == "UNWATCH":
+                session.watch = b""
+            elif name == "WATCH":
+                if queue is not None:
+                    raise CommandError("ERR WATCH inside MULTI is not allowed")
+                batch.commands[batch.position] = self._watch(session, command[1:])
+                return
+            elif queue is None:
+                raise CommandError(f"ERR {name} without MULTI")
+            else:
+                watch, session.queue, session.watch = session.watch, None, b""
+                if name == "EXEC":
+                    if queue.fault:
+                        raise CommandError(queue.fault)
+                    commands = self._prepare(session, queue.commands) if queue.needs_node else queue.commands
+                    batch.commands[batch.position] = pack(watch, commands)
+                    return
+        except CommandError as error:
+            reply = error
+        self._sessions.answer(self._sessions.start(session, batch), reply)
+
+    def _drop_commands(self, session: Session, queue: Queue) -> None:
+        """Free the commands of a transaction that will be aborted."""
+        for command in queue.commands:
+            remember_scripts(self._store, session.scripts, command)
+        queue.commands.clear()
+
+    def _watch(self, session: Session, keys: list[bytes]) -> Command:
+        is_first = not session.watch
+        if is_first:
+            self._last_watch += 1
+            session.watch = b"%b%d" % (self._prefix, self._last_watch)
+        return [WATCH, session.watch, b"%d" % is_first, *keys]
+
+    def _prepare(self, session: Session, commands: list[Command]) -> list[Command]:
+        """Return the commands as the leader needs them. Raises CommandError if the transaction must not run."""
+        if session.scripts.has_evicted and any(self._lacks_script(session, command) for command in commands):
+            raise CommandError(SCRIPT_EVICTED)
+        prepared: list[Command] = []
+        inlined, follows_flush, clock = 0, False, self._sessions.stats.clock
+        deadline_s = clock() + LOCAL_SECONDS_MAX
+        for command in commands:
+            spec = resolve(command)
+            if spec.kind is Kind.SESSION and clock() > deadline_s:
+                raise CommandError(TAKES_TOO_LONG)
+            if spec.name == "SCRIPT|FLUSH":
+                # The earlier commands may run after the flush: below version 2, or when the transaction is restarted.
+                prepared[inlined:] = [self._with_source(session, earlier) for earlier in prepared[inlined:]]
+                inlined = len(prepared)
+            if spec.kind is Kind.SESSION:
+                command = self._run_locally(session, spec, command, follows_flush)
+                follows_flush |= command[0] == FLUSH
+            prepared.append(command)
+        return prepared
+
+    def _lacks_script(self, session: Session, command: Command) -> bool:
+        remember_scripts(self._store, session.scripts, command)
+        sha = sha_in(command)
+        is_needed = sha != b"" and sha not in self._store.keyspace.scripts.sources
+        return is_needed and find_source(self._store, session.scripts, sha) is None
+
+    def _with_source(self, session: Session, command: Command) -> Command:
+        source = find_source(self._store, session.scripts, sha_in(command))
+        return command if source is None else as_eval(command, source)
+
+    def _run_locally(self, session: Session, spec: CommandSpec, command: Command, follows_flush: bool) -> Command:
+        """Return an internal command that stands for a session command. Most carry only this node's reply."""
+        script_commands = self._session_commands.script_commands
+        replicated = script_commands.replicated(session, spec.name, command, follows_flush=follows_flush)
+        if replicated is not None:
+            return replicated
+        try:
+            reply = self._session_commands.reply(session, spec, command)
+            reply = finish(reply) if isinstance(reply, Generator) else reply
+        except CommandError as error:
+            reply = error
+        return [ANSWERED, encode(reply, session.protocol)]
+
+
+def _name(command: Command) -> str:
+    """Of a subcommand that of its container."""
+    spec = None if isinstance(command, Refused) else find(command[0])
+    return "" if spec is None else spec.name

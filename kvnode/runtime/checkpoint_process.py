@@ -1,0 +1,217 @@
+"""Checkpoints are made by another process: folding takes seconds, and Python runs one thread at a time.
+
+It rests nine times as long as it works, so that clients hardly notice; less as the log grows meanwhile, and not at all
+when it is about to have twice the length at which a checkpoint is due, or when disk space is short.
+
+The result travels over a socket of its own, because code such as `sitecustomize` may use the standard streams. The
+process exits when the node's end of that socket closes.
+
+Safety: the process runs only if the package's files are those that the node started with. Another version, or a partly
+installed one, could write a checkpoint with other contents, and the node would then delete the log that it replaces.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+import zlib
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from kvnode.log.checkpoint import Checkpoint, checkpoint_path, checkpoint_seqs
+from kvnode.log.files import REAL, file_size
+from kvnode.log.mark import Mark
+from kvnode.log.space import measure_space, segment_sizes
+from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure, run_job
+from kvnode.node.disk_ops import Event, MakeCheckpoint
+
+WORK_S: Final = 0.005
+RESTS: Final = 9.0
+LOOK_S: Final = 0.25
+AHEAD_S: Final = 10.0
+"""About what a fold takes without rests: these go by how long the log will be by then, if it grows on as it has."""
+BOOTSTRAP: Final = """
+import sys
+sys.path[:] = sys.argv[2:]
+try:
+    from kvnode.runtime.checkpoint_process import serve
+except Exception as error:
+    import json, os
+    os.write(int(sys.argv[1]), json.dumps({"import_error": repr(error)}).encode() + b"\\n")
+else:
+    serve(int(sys.argv[1]))
+"""
+"""Uses the node's module search path, so that it finds the same package."""
+REPLACED: Final = "the kvnode package has been replaced since this node started; restart the node"
+
+
+def _fingerprint() -> int:
+    """Return a checksum of the package's modules as they are on the disk now."""
+    checksum = 0
+    with suppress(OSError):  # The package is being replaced, and the checksum will differ.
+        for path in sorted(Path(__file__).parents[1].rglob("*")):
+            if path.suffix in (".py", ".so"):
+                checksum = zlib.crc32(path.read_bytes(), checksum)
+    return checksum
+
+
+LOADED_FINGERPRINT: Final = _fingerprint()
+
+
+class FoldingProcess:
+    """Performs MakeCheckpoint for a log, in a process of its own; for a thread that waits for it (disk.py)."""
+
+    pause_s: float | None = None
+    rest_s = 0.0
+
+    def __init__(self, directory: Path, due_bytes: int, post_all: Callable[[list[Event]], None]) -> None:
+        self._directory = directory
+        self._due_bytes = due_bytes
+        self._post_all = post_all
+        self._process: subprocess.Popen[bytes] | None = None
+        self._is_ended = False
+
+    def begin(self) -> None:
+        pass
+
+    def pause(self) -> None:
+        pass
+
+    def perform(self, ops: Sequence[Any]) -> None:
+        for op in ops:
+            if not self._is_ended:
+                self._post_all([self._fold(op)])
+
+    def end(self) -> None:
+        """Whatever is under way ends now: the next start begins it anew."""
+        self._is_ended = True
+        if self._process is not None:
+            self._process.kill()
+
+    def _fold(self, op: MakeCheckpoint) -> Event:
+        try:
+            answer = self._run(op.seq)
+        except (OSError, ValueError) as error:
+            if isinstance(error, (ChildProcessError, FileNotFoundError)) and _fingerprint() != LOADED_FINGERPRINT:
+                return failure(op.seq, REPLACED, PACKAGE_REPLACED)
+            return failure(op.seq, f"the checkpoint process failed: {error}")
+        if "failed" in answer:
+            return failure(op.seq, answer["failed"], answer["cause"], answer["size"])
+        cluster_id, end, time_ms, entries, size, digest = answer["made"]
+        path = checkpoint_path(self._directory, op.seq)
+        made = Checkpoint(path, cluster_id, Mark(*end), time_ms, entries, size, bytes.fromhex(digest))
+        return "on_checkpoint", (made, answer["verified"], answer["repaired"], answer["lost"])
+
+    def _run(self, seq: int) -> Any:
+        request = [LOADED_FINGERPRINT, str(self._directory.absolute()), seq, self._due_bytes]
+        ours, theirs = socket.socketpair()
+        with ours, theirs, ours.makefile("rb") as answers:
+            ours.settimeout(None)
+            ours.sendall(json.dumps(request).encode() + b"\n")
+            with subprocess.Popen(
+                [sys.executable, "-c", BOOTSTRAP, str(theirs.fileno()), *sys.path],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                pass_fds=[theirs.fileno()],
+                start_new_session=True,
+            ) as process:
+                self._process = process
+                if self._is_ended:
+                    process.kill()
+                theirs.close()
+                answer = b""
+                with suppress(ConnectionResetError):  # It exited without reading the request.
+                    answer = answers.readline()
+        if not answer:
+            raise ChildProcessError(f"it exited with status {process.returncode}")
+        result = json.loads(answer)
+        if "import_error" in result:
+            raise ChildProcessError(result["import_error"])
+        return result
+
+
+class Pace:
+    """To be called now and then while there is work. `seq`: of the newest checkpoint that there is."""
+
+    def __init__(self, directory: Path, seq: int, due_bytes: int) -> None:
+        self._directory = directory
+        self._seq = seq
+        self._due_bytes = due_bytes
+        self._rests = 0.0 if self._lacks_space() else RESTS
+        self._first_bytes = self._bytes_since()
+        self._began_s = self._since_s = self._looked_s = time.perf_counter()
+
+    def __call__(self) -> None:
+        now_s = time.perf_counter()
+        worked_s = now_s - self._since_s
+        if worked_s < WORK_S:
+            return
+        if now_s - self._looked_s >= LOOK_S:
+            self._looked_s = now_s
+            size = self._bytes_since()
+            expected = size + AHEAD_S * max(0, size - self._first_bytes) / (now_s - self._began_s)
+            self._rests = 0.0 if self._lacks_space() else RESTS * min(1.0, max(0.0, 2 - expected / self._due_bytes))
+        time.sleep(self._rests * worked_s)
+        self._since_s = time.perf_counter()
+
+    def _bytes_since(self) -> int:
+        return sum(size for seq, size in segment_sizes(REAL, self._directory) if seq > self._seq)
+
+    def _lacks_space(self) -> bool:
+        space = measure_space(REAL, self._directory, segment_sizes(REAL, self._directory))
+        return space.spare < space.margin or space.needs_checkpoint or space.history_to_delete > 0
+
+
+def _exit_with_node(fd: int) -> None:
+    with suppress(OSError):
+        os.read(fd, 1)
+    os._exit(1)
+
+
+def _answer(node_fd: int, directory: Path, seq: int, due_bytes: int) -> str:
+    """Run the job and return its result as JSON. The process exits as soon as `node_fd` reaches its end."""
+    seqs = checkpoint_seqs(REAL, directory)
+    if seqs:
+        due_bytes = max(due_bytes, file_size(REAL, checkpoint_path(directory, seqs[-1])))
+    gc.disable()  # nothing that it makes has cycles
+    threading.Thread(target=_exit_with_node, args=(node_fd,), daemon=True).start()
+    event, arguments = run_job(REAL, directory, seq, Pace(directory, max(seqs, default=0), due_bytes))
+    if event == "on_no_checkpoint":
+        _, reason, cause, size = arguments
+        return json.dumps({"failed": reason, "cause": cause, "size": size})
+    made, verified, repaired, lost = arguments
+    end = (made.end.seq, made.end.term, made.end.checksum)
+    fields = made.cluster_id, end, made.time_ms, made.entries, made.size, made.digest.hex()
+    damage = "; ".join(repaired)  # Release 0.2.0 reads this field.
+    return json.dumps({"made": fields, "verified": verified, "repaired": repaired, "lost": lost, "damage": damage})
+
+
+def serve(fd: int) -> None:
+    """The entry point of the checkpoint process: answer one request on the socket `fd`."""
+    os.set_blocking(fd, True)
+    with (
+        suppress(ConnectionError),  # The node was killed.
+        open(fd, "rb", closefd=False) as requests,
+        open(fd, "wb", closefd=False) as answers,
+    ):
+        fingerprint, *request = json.loads(requests.readline())
+        if fingerprint != LOADED_FINGERPRINT:
+            os._exit(1)
+        directory, seq, due_bytes = request
+        answers.write(_answer(fd, Path(directory), seq, due_bytes).encode() + b"\n")
+    os._exit(0)  # without clearing up
+
+
+if __name__ == "__main__":
+    # A running node of release 0.2.0 starts this after its package has been upgraded. Its cluster version is at most 1,
+    # so the checkpoint has the same bytes that 0.2.0 would write.
+    print(_answer(0, Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])), flush=True)
+    os._exit(0)

@@ -1,0 +1,28 @@
+"""The rows of which nothing else is asked than what always holds: a torture run each, with one kind of fault."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.fault_matrix.rounds import scaled
+from tests.torture.run import Run
+
+FAULTS_OF_ROWS = {
+    "N8": ("delay",),
+    "N9": ("loss",),
+    "N10": ("repeat", "reorder", "replay"),
+    "N14": ("swizzle",),
+    "P3": ("kill all",),
+    "P8": ("crash loop",),
+    "D1": ("cut the power of one", "cut the power of a majority", "cut the power of all"),
+}
+
+
+@pytest.mark.parametrize("row", FAULTS_OF_ROWS)
+def test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault(tmp_path: Path, library: Path, row: str) -> None:
+    for number, kind in enumerate(FAULTS_OF_ROWS[row]):
+        totals = Run(tmp_path / str(number), library, number, rounds=scaled(1, 20), kinds=[kind], say=print).run()
+        assert totals.violations == []
+        assert totals.faults[kind] > 0

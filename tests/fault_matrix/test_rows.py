@@ -1,0 +1,74 @@
+"""Every row of the fault matrix stands in the table, and every test that it names exists."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.cluster.harness import ROOT
+from tests.fault_matrix.conftest import MakeCluster
+from tests.fault_matrix.rounds import USUAL, under_traffic
+from tests.fault_matrix.rows import ROWS
+from tests.fault_matrix.table import PAGE, render
+from tests.torture import judge
+
+COUNTS = {"N": 14, "P": 13, "D": 22, "C": 6}
+COLLECT_S = 120
+
+
+def collect(*names: str) -> set[str]:
+    """What pytest finds under these names, without parameters, below tests/."""
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "--collect-only", "-p", "no:cacheprovider", *names],
+        capture_output=True,
+        text=True,
+        timeout=COLLECT_S,
+        cwd=ROOT,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    found = (line.partition("[")[0] for line in done.stdout.splitlines() if "::" in line)
+    names_found = {name.removeprefix("tests/") for name in found}
+    assert names_found
+    return names_found
+
+
+def test_every_row_is_there() -> None:
+    assert [row.id for row in ROWS] == [f"{kind}{n}" for kind, count in COUNTS.items() for n in range(1, count + 1)]
+    for row in ROWS:
+        assert row.tests or row.open, row.id
+
+
+def test_every_named_test_is_there() -> None:
+    named = {test for row in ROWS for test in row.tests}
+    assert collect(*(f"tests/{test}" for test in sorted(named))) == named
+
+
+def test_every_run_stands_in_its_row() -> None:
+    rows = {row.id: row for row in ROWS}
+    numbered = re.compile(r"(?:test|\d\d)_([npdc])(\d\d)(?=_)")
+    runs = [name for name in collect("tests/fault_matrix") if "test_rows.py" not in name]
+    for name in runs:
+        found = numbered.findall(name.partition("::")[2])
+        assert found, name
+        assert all(name in rows[f"{kind.upper()}{int(number)}"].tests for kind, number in found), name
+
+
+def test_the_page_says_what_the_rows_say() -> None:
+    assert PAGE.read_text() == render()
+
+
+def test_a_row_without_a_fault_passes(make_cluster: MakeCluster) -> None:
+    """`make test` runs no other row: this keeps what judges them in step with the torture's checks."""
+    with under_traffic(make_cluster("none", **USUAL), "none") as traffic:
+        traffic.wait_for(100)
+        with traffic.asker("A") as asker:
+            assert asker.ask("SET", b"of the row", b"x") == b"OK"
+    entries = judge.read_logs(traffic.cluster)
+    traffic.cluster.client("A").set("of the row", "another")
+    traffic.cluster.wait_until_equal()
+    with pytest.raises(judge.Violation, match="of the row"):
+        judge.check_values(traffic.cluster, entries, has_fuzzers=False)

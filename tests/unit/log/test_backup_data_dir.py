@@ -1,0 +1,120 @@
+"""Data directories of which each file is of another moment."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.backup.data_dir import read_copy
+from kvnode.backup.source import latest
+from kvnode.log.checkpoint import checkpoint_path, write_checkpoint
+from kvnode.log.errors import LogError
+from kvnode.log.identity import cluster_id
+from kvnode.log.mark import encode_mark
+from kvnode.log.record import Record
+from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, raws, segment_paths
+from tests.crash.memory_disk import MemoryDisk
+
+RECORDS = chain(30)
+
+
+def before(seq: int) -> list[Record]:
+    return [record for record in RECORDS if record.last_seq < seq]
+
+
+def with_checkpoint(disk: MemoryDisk, position: int) -> Record:
+    """One that stands for all before that segment."""
+    last = before(int(segment_paths(disk)[position].stem))[-1]
+    state = [("SET", b"key", b"value")]
+    write_checkpoint(disk, DIRECTORY, cluster_id(MEMBERS), end_of(last), last.time_ms, state)
+    return last
+
+
+def test_a_whole_log() -> None:
+    found = read_copy(make_log(RECORDS), DIRECTORY)
+    assert (found.source.end, found.why, found.known_seq) == (end_of(RECORDS[-1]), "", 60)
+    assert (found.node_id, found.members) == ("A", MEMBERS)
+    assert raws(list(found.source.records())) == raws(RECORDS)
+
+
+def test_a_segment_that_was_copied_before_it_was_full() -> None:
+    disk = make_log(RECORDS)
+    path = segment_paths(disk)[2]
+    disk.put(path, bytes(disk.file(path).data)[:-70])
+    found = read_copy(disk, DIRECTORY)
+    there = before(int(segment_paths(disk)[3].stem))
+    assert found.source.end.seq < there[-1].last_seq
+    assert "can not be read" in found.why
+    assert found.known_seq == 60
+    assert raws(list(found.source.records())) == raws(before(found.source.end.seq + 1))
+
+
+def test_a_mark_that_was_copied_last_takes_nothing_away() -> None:
+    disk = make_log(RECORDS)
+    later = chain(5, after=RECORDS[-1])
+    disk.put(DIRECTORY / "mark", encode_mark(end_of(later[-1])))
+    found = read_copy(disk, DIRECTORY)
+    assert (found.source.end, found.known_seq) == (end_of(RECORDS[-1]), 70)
+    assert "durable up to seq 70" in found.why
+
+
+@pytest.mark.parametrize("name", ["mark", "ballot", "identity"])
+def test_without_one_of_the_small_files(name: str) -> None:
+    disk = make_log(RECORDS)
+    disk.remove(DIRECTORY / name)
+    assert read_copy(disk, DIRECTORY).source.end == end_of(RECORDS[-1])
+
+
+def test_of_two_copies_the_later_term_counts() -> None:
+    """What the longer one has beyond was never committed."""
+    longer = read_copy(make_log(RECORDS), DIRECTORY).source
+    elected = read_copy(make_log([*RECORDS[:20], *chain(1, term=2, after=RECORDS[19])]), DIRECTORY).source
+    assert latest([longer, elected]) == latest([elected, longer]) == elected
+
+
+def test_it_begins_with_the_newest_checkpoint_or_the_oldest() -> None:
+    disk = make_log(RECORDS)
+    older, newer = with_checkpoint(disk, 1), with_checkpoint(disk, 3)
+    assert read_copy(disk, DIRECTORY).source.begin == end_of(newer)
+    assert read_copy(disk, DIRECTORY, from_oldest=True).source.begin.seq == 0
+    disk.remove(segment_paths(disk)[0])
+    assert read_copy(disk, DIRECTORY, from_oldest=True).source.begin == end_of(older)
+    assert read_copy(disk, DIRECTORY, newer.last_seq - 1).source.begin == end_of(older)
+    with pytest.raises(LogError, match="an earlier state: the oldest is that at seq"):
+        read_copy(disk, DIRECTORY, 1)
+
+
+def test_a_history_with_a_gap_is_no_beginning() -> None:
+    disk = make_log(RECORDS)
+    with_checkpoint(disk, 3)
+    disk.remove(segment_paths(disk)[1])
+    found = read_copy(disk, DIRECTORY, from_oldest=True)
+    assert (found.source.begin.seq > 0, found.source.end, found.why) == (True, end_of(RECORDS[-1]), "")
+
+
+def test_a_checkpoint_without_a_log_is_whole() -> None:
+    disk = make_log(RECORDS)
+    last = with_checkpoint(disk, 3)
+    for path in segment_paths(disk)[3:]:
+        disk.remove(path)
+    found = read_copy(disk, DIRECTORY)
+    assert (found.source.begin, found.source.end) == (end_of(last), end_of(last))
+
+
+def test_a_checkpoint_that_had_just_come_counts() -> None:
+    disk = make_log(before(int(segment_paths(make_log(RECORDS))[2].stem)))
+    whole = make_log(RECORDS)
+    last = with_checkpoint(whole, 4)
+    path = checkpoint_path(DIRECTORY, last.last_seq)
+    disk.mkdir(path.parent)
+    disk.put(path.with_suffix(".received"), bytes(whole.file(path).data))
+    assert read_copy(disk, DIRECTORY).source.end == end_of(last)
+
+
+def test_a_bad_checkpoint_and_no_log_before_it() -> None:
+    disk = make_log(RECORDS)
+    last = with_checkpoint(disk, 2)
+    disk.remove(segment_paths(disk)[0])
+    path = checkpoint_path(DIRECTORY, last.last_seq)
+    disk.put(path, bytes(disk.file(path).data)[:-1])
+    with pytest.raises(LogError, match="its checkpoints are missing or damaged"):
+        read_copy(disk, DIRECTORY)

@@ -1,0 +1,92 @@
+"""Backups: what was written is read, and nothing else is taken for one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kvnode.backup.build import State, Summary, summarize, write_backup
+from kvnode.backup.data_dir import read_copy
+from kvnode.backup.file import read_backup
+from kvnode.log.backup_format import HEAD, is_backup
+from kvnode.log.errors import ForeignLogError, LogError
+from kvnode.log.record import BadRecord, frame
+from kvnode.packing import Packing
+from tests.crash.log_maker import DIRECTORY, chain, end_of, make_log, raws
+from tests.crash.memory_disk import MemoryDisk
+
+RECORDS = chain(12, entries=3)
+FILE = DIRECTORY / "backup"
+
+
+def made(*, with_log: bool) -> MemoryDisk:
+    disk = make_log(RECORDS)
+    write_backup(disk, FILE, read_copy(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
+    return disk
+
+
+def summary(disk: MemoryDisk) -> Summary:
+    return summarize(disk, FILE, FILE)
+
+
+def test_with_and_without_log_it_is_the_same_state() -> None:
+    plain, full = summary(made(with_log=False)), summary(made(with_log=True))
+    assert (plain.digest, plain.keys, plain.end) == (full.digest, 36, end_of(RECORDS[-1]))
+    assert (plain.log, full.log) == (None, (1, 36))
+    assert plain.time_ms == full.time_ms == RECORDS[-1].time_ms
+
+
+def test_a_log_can_be_followed_from_a_backup() -> None:
+    source = read_backup(made(with_log=True), FILE)
+    assert raws(list(source.records())) == raws(RECORDS)
+
+
+@pytest.mark.parametrize("with_log", [False, True])
+def test_every_cut_and_every_bad_byte_is_noticed(with_log: bool) -> None:
+    disk = made(with_log=with_log)
+    whole = bytes(disk.file(FILE).data)
+    for size in range(len(whole)):
+        disk.put(FILE, whole[:size])
+        with pytest.raises(BadRecord):
+            summary(disk)
+    for at in range(len(whole)):
+        disk.put(FILE, whole[:at] + bytes([whole[at] ^ 0x10]) + whole[at + 1 :])
+        with pytest.raises((BadRecord, ForeignLogError)):
+            summary(disk)
+    disk.put(FILE, whole + b"\0")
+    with pytest.raises(BadRecord):
+        summary(disk)
+
+
+def test_a_later_format_is_told_from_damage() -> None:
+    disk = made(with_log=True)
+    later = frame(Packing().pack(["kvnode backup", 2]))[0]
+    disk.put(FILE, later + bytes(disk.file(FILE).data)[len(HEAD) :])
+    assert is_backup(disk, FILE)
+    with pytest.raises(ForeignLogError, match="format version"):
+        summary(disk)
+
+
+@pytest.mark.parametrize("seq", [1, 2, 3, 20, 35, 36])
+def test_any_moment_of_a_log_can_be_had(seq: int) -> None:
+    disk = made(with_log=True)
+    state = State(disk, read_backup(disk, FILE), FILE, seq)
+    assert len(list(state.entries())) == state.end.seq == seq
+
+
+def test_what_a_backup_does_not_reach_is_refused() -> None:
+    disk = made(with_log=False)
+    with pytest.raises(LogError, match="--with-log"):
+        State(disk, read_backup(disk, FILE), FILE, 5)
+    disk = made(with_log=True)
+    with pytest.raises(LogError, match="ends at seq 36"):
+        State(disk, read_backup(disk, FILE), FILE, 37)
+
+
+def test_other_files_are_none() -> None:
+    disk = made(with_log=False)
+    for data in (b"", b"text", bytes(disk.file(DIRECTORY / "identity").data)):
+        disk.put(FILE, data)
+        assert not is_backup(disk, FILE)
+    assert not is_backup(disk, Path(next(path for path in disk.contents() if path.endswith(".log"))))

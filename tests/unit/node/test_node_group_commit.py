@@ -1,0 +1,89 @@
+"""Clients that are answered together ask again together: when a batch waits for company, and when it does not."""
+
+from __future__ import annotations
+
+from kvnode.node.service.batches import HOPE_MS
+from tests.unit.node.small_cluster import Client, Cluster, led_by
+
+
+def answered_together(cluster: Cluster, count: int) -> list[Client]:
+    """Clients whose writes were in one record, and have just been answered."""
+    clients = [cluster.client("A") for _ in range(count)]
+    cluster.hold("A>B A>C")
+    clients[0].send("SET first 1")
+    cluster.settle()
+    for client in clients[1:]:
+        client.send("SET other 1")
+    cluster.settle()
+    cluster.let_go("A>B A>C")
+    cluster.settle()
+    assert all(client.take() == [b"OK"] for client in clients)
+    return clients
+
+
+def test_one_client_never_waits() -> None:
+    cluster = led_by("A")
+    client = cluster.client("A")
+    for number in range(5):
+        assert client.ask(f"SET k {number}") == b"OK"  # `ask` lets no time pass
+
+
+def test_a_batch_waits_for_those_who_were_answered_together() -> None:
+    cluster = led_by("A")
+    clients = answered_together(cluster, 9)
+    last_seq = cluster["A"].raft.index.last_seq
+    clients[0].send("INCR n")
+    cluster.settle()
+    assert cluster["A"].raft.index.last_seq == last_seq
+    for client in clients[1:]:
+        client.send("INCR n")
+    cluster.settle()
+    assert sorted(client.take()[0] for client in clients) == list(range(1, 10))
+    assert cluster["A"].raft.index.last_seq == last_seq + 9
+
+
+def test_it_waits_no_longer_than_a_moment_and_then_not_again_for_a_while() -> None:
+    cluster = led_by("A")
+    clients = answered_together(cluster, 9)
+    clients[0].send("SET k 1")
+    cluster.settle()
+    assert clients[0].replies == []
+    cluster.run(HOPE_MS)
+    assert clients[0].take() == [b"OK"]
+    for client in clients[:3]:
+        client.send("SET k 2")
+    cluster.settle()
+    assert [client.take() for client in clients[:3]] == [[b"OK"]] * 3
+    assert clients[0].ask("SET k 3") == b"OK"  # three were answered together, and nobody is waited for
+
+
+def test_what_waits_for_company_is_run_again_when_leadership_is_lost() -> None:
+    cluster = led_by("A")
+    clients = answered_together(cluster, 9)
+    clients[0].send("INCR n")
+    cluster.settle()
+    cluster.campaign("B")
+    cluster.run(50)
+    assert clients[0].take() == [1]
+
+
+def test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other() -> None:
+    """A large batch has followed one that was under way; that one is committed, and its clients are expected."""
+    cluster = led_by("A")
+    leader = cluster.hosts["A"]
+    clients = [cluster.client("A") for _ in range(4)]
+    cluster.hold("B>A C>A")
+    for value in (b"1", b"x" * 40_000):
+        for client in clients:
+            client.send([b"SET", b"k", value])
+        cluster.settle()
+    for link in cluster.links.values():
+        if link.receiver is leader and link.on_its_way[leader]:
+            leader.post("on_link_bytes", link.ids[leader], link.on_its_way[leader].popleft())
+    leader.turn()
+    clients[0].send("SET k 3")
+    cluster.run(HOPE_MS + 1)
+    assert len(clients[0].replies) == 1
+    leader.turn()
+    assert leader.outputs.deadline_ms > cluster.now_ms
+    assert not leader.outputs.wants_turn

@@ -1,0 +1,206 @@
+"""A backup that is taken from members of which one or the other stops answering, at every question."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from kvnode.backup import download
+from kvnode.backup.download import Members, fetch_backup
+from kvnode.backup.file import BackupWriter, read_backup
+from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
+from kvnode.log.identity import cluster_id
+from kvnode.log.mark import Mark
+from kvnode.log.record import Record, encode
+from kvnode.members import Address
+from kvnode.node.checkpoints.transfer import piece_of
+from kvnode.node.disk_ops import BEHIND, DIFFERS, ENDS
+from kvnode.node.wire import CheckpointPiece, Fetched
+from kvnode.runtime.records_client import RecordsError, Refused, Unreachable
+from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
+from tests.crash.memory_disk import MemoryDisk
+
+CLUSTER = cluster_id(MEMBERS)
+RECORDS = chain(20)
+STATE = [("SET", b"key %d" % number, b"value") for number in range(20)]
+FILE = Path("/data/backup")
+
+
+class Giver:
+    """A member with checkpoints after these of its records, and its log from `first` on. It answers `answers` times."""
+
+    address = Address("member", 0)
+
+    def __init__(
+        self, checkpoints: Sequence[int], first: int = 0, answers: int | None = None, log: list[Record] = RECORDS
+    ) -> None:
+        self.disk = make_log(RECORDS)
+        self.answers = answers
+        self.asked = 0
+        self._records = log[first:]
+        for position in checkpoints:
+            self.make(position)
+
+    def make(self, position: int) -> None:
+        last = RECORDS[position]
+        write_checkpoint(self.disk, DIRECTORY, CLUSTER, end_of(last), last.time_ms, STATE)
+
+    def _count(self) -> None:
+        if self.answers == self.asked:
+            raise Unreachable("gone")
+        self.asked += 1
+
+    def fetch(self, after_seq: int, after_checksum: int, bytes_max: int) -> Fetched:
+        self._count()
+        following = [record for record in self._records if record.first_seq > after_seq]
+        if after_seq + 1 < self._records[0].first_seq:
+            return Fetched(1, b"", BEHIND, leads=False)
+        if not following:
+            return Fetched(1, b"", ENDS, leads=False)
+        if following[0].prev_checksum != after_checksum:
+            return Fetched(1, b"", DIFFERS, leads=False)
+        return Fetched(1, b"".join(raws(following[:2])), "", leads=False)
+
+    def fetch_checkpoint(self, seq: int, offset: int, bytes_max: int) -> CheckpointPiece:
+        self._count()
+        return piece_of(1, *read_part(self.disk, DIRECTORY, seq, offset, 150))
+
+    def close(self) -> None:
+        pass
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(download, "PIECE_PAUSE_MS", 0)
+    monkeypatch.setattr(download, "PATIENCE_S", 0)
+
+
+def fetch(
+    monkeypatch: pytest.MonkeyPatch,
+    *givers: Giver,
+    to_seq: int = 34,
+    from_oldest: bool = False,
+    has_all: bool = False,
+    restorable_seq: int = 0,
+) -> tuple[int, list[Record]]:
+    """Where the state of the backup stands, and the records after it."""
+    by_port = dict(enumerate(givers))
+
+    def dial(address: Address, cluster: str, node_id: str) -> Giver:
+        assert (cluster, node_id) == (CLUSTER, "")
+        if by_port[address.port].answers == by_port[address.port].asked:
+            raise Unreachable("gone")
+        return by_port[address.port]
+
+    monkeypatch.setattr(download, "RecordsClient", dial)
+    disk = MemoryDisk()
+    disk.mkdir(FILE.parent)
+
+    def begin() -> BackupWriter:
+        return BackupWriter(disk, FILE, disk.create(FILE))
+
+    members = Members([Address("member", port) for port in by_port], CLUSTER)
+    about = {"from_oldest": from_oldest, "has_all": has_all}
+    target = next((end_of(record) for record in RECORDS if record.last_seq == to_seq), Mark(to_seq))
+    fetch_backup(
+        members,
+        begin,
+        target,
+        is_committed=True,
+        restorable_seq=restorable_seq,
+        report=lambda done, total: None,
+        **about,
+    )
+    source = read_backup(disk, FILE)
+    assert source.end.seq >= to_seq
+    return source.begin.seq, list(source.records())
+
+
+def test_it_has_what_was_committed_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    seq, records = fetch(monkeypatch, Giver([4, 9]))
+    assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
+
+
+def test_without_a_checkpoint_it_is_the_whole_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert fetch(monkeypatch, Giver([]))[0] == 0
+
+
+def test_with_the_log_it_begins_as_early_as_it_can(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert fetch(monkeypatch, Giver([4, 9]), from_oldest=True, has_all=True)[0] == 0
+    assert fetch(monkeypatch, Giver([4, 9], first=3), from_oldest=True, has_all=True)[0] == 10
+    assert fetch(monkeypatch, Giver([4, 9], first=7), from_oldest=True)[0] == 20
+
+
+def test_the_oldest_usable_of_three_checkpoints_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert fetch(monkeypatch, Giver([4, 9, 14], first=5), from_oldest=True, restorable_seq=10)[0] == 10
+    assert fetch(monkeypatch, Giver([4, 9, 14], first=7), from_oldest=True, restorable_seq=20)[0] == 20
+    assert fetch(monkeypatch, Giver([9, 14], first=10), from_oldest=True, restorable_seq=10)[0] == 20
+
+
+@pytest.mark.parametrize("answers", range(14))
+def test_the_next_member_goes_on(monkeypatch: pytest.MonkeyPatch, answers: int) -> None:
+    first, second = Giver([9], answers=answers), Giver([9])
+    seq, records = fetch(monkeypatch, first, second)
+    assert (seq, raws(records)) == (20, raws(RECORDS[10:17]))
+    whole = Giver([9])
+    fetch(monkeypatch, whole)
+    assert first.asked + second.asked <= whole.asked + 1
+
+
+def test_a_member_without_that_checkpoint_begins_with_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert fetch(monkeypatch, Giver([9], answers=1), Giver([4]))[0] == 10
+
+
+def test_a_checkpoint_that_goes_while_it_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
+    giver = Giver([4])
+    plain = giver.fetch_checkpoint
+
+    def fetch_checkpoint(seq: int, offset: int, bytes_max: int) -> CheckpointPiece:
+        if giver.asked == 2:
+            giver.make(9)
+            giver.disk.unlink(checkpoint_path(DIRECTORY, 10))
+        return plain(seq, offset, bytes_max)
+
+    monkeypatch.setattr(giver, "fetch_checkpoint", fetch_checkpoint)
+    assert fetch(monkeypatch, giver)[0] == 20
+
+
+def test_nobody_has_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(RecordsError, match="its log ends too early"):
+        fetch(monkeypatch, Giver([9]), to_seq=41)
+    with pytest.raises(RecordsError, match="gone; gone"):
+        fetch(monkeypatch, Giver([9], answers=3), Giver([9], answers=4))
+
+
+@pytest.mark.parametrize("entries", [1, 2, 3])
+@pytest.mark.parametrize("uncommitted", [1, 3, 12])
+def test_uncommitted_records_are_never_saved(monkeypatch: pytest.MonkeyPatch, entries: int, uncommitted: int) -> None:
+    log = RECORDS[:12]
+    for _ in range(uncommitted):
+        log.append(encode(log[-1].checksum, log[-1].last_seq + 1, 1, 0, 24, [["DEL", b"key"]] * entries))
+    for answers in range(7):
+        with pytest.raises(RecordsError):
+            fetch(monkeypatch, Giver([9], answers=answers), Giver([9], log=log))
+        _, records = fetch(monkeypatch, Giver([9], answers=answers), Giver([9], log=log), Giver([9]))
+        assert raws(records) == raws(RECORDS[10:17])
+
+
+def test_who_refuses_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(download, "PATIENCE_S", 1000)
+
+    def dial(address: Address, cluster: str, node_id: str) -> Giver:
+        raise Refused("another cluster")
+
+    monkeypatch.setattr(download, "RecordsClient", dial)
+    with pytest.raises(RecordsError, match="another cluster"):
+        Members([Address("member", 1)], CLUSTER).ask(lambda client: client.fetch(0, 0, 1))
+
+
+def test_a_damaged_checkpoint_is_taken_from_the_next_member_or_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    rotten = Giver([9])
+    rotten.disk.file(checkpoint_path(DIRECTORY, 20)).data[-60] ^= 1
+    assert fetch(monkeypatch, rotten, Giver([9]))[0] == 20
+    with pytest.raises(RecordsError, match="the checkpoint of member:0 is damaged"):
+        fetch(monkeypatch, rotten)

@@ -1,0 +1,48 @@
+"""The mark under load: a start after a loss of power can tell damage from a torn write only up to the durable one."""
+
+from __future__ import annotations
+
+from kvnode.log.mark import decode_mark
+from kvnode.node.disk_ops import AppendRecords, Event
+from kvnode.runtime.log_writer import IDLE_S, MARK_S, Writing
+from tests.crash.log_maker import DIRECTORY, chain, open_memory
+from tests.crash.memory_disk import MemoryDisk
+
+MARK = DIRECTORY / "mark"
+
+
+def test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that() -> None:
+    disk = MemoryDisk()
+    log = open_memory(disk, segment_bytes=1 << 30).log
+    log.save_hard_state(1, None)
+    now_s = 100.0
+    marked_when_told: list[int] = []
+
+    def marked() -> int:
+        return decode_mark(disk.file(MARK).synced).seq
+
+    def post_all(events: list[Event]) -> None:
+        marked_when_told.append(marked())
+
+    writing = Writing(log, post_all, lambda: now_s)
+    writing.begin()
+    marks: list[int] = []
+    for record in chain(100, entries=1):
+        now_s += MARK_S / 16  # so the log is never idle
+        writing.perform([AppendRecords([record])])
+        marks.append(marked())
+        assert writing.pause_s in (IDLE_S, None)
+    assert sorted(set(marks)) == [0, 17, 34, 51, 68, 85]
+    assert marked_when_told == [0, *marks[:-1]]
+
+
+def test_a_member_that_is_set_aside_has_no_mark_to_sync() -> None:
+    class Op:
+        def perform(self, log: object) -> Event:
+            return "on_done", ()
+
+    times = iter((0.0, 5.0, 9.0))
+    writing = Writing(object(), lambda events: None, lambda: next(times))  # type: ignore[arg-type]
+    for _ in range(3):
+        writing.perform([Op()])
+    assert writing.pause_s == IDLE_S

@@ -1,0 +1,106 @@
+"""What ends a node, what the operator reads of it, and what ends one connection alone."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvnode.config import Config
+from kvnode.log.errors import DiskError
+from kvnode.runtime import exit_codes
+from kvnode.runtime.exit_codes import tell_why
+from kvnode.runtime.loop import Runtime
+
+
+class Log:
+    def __init__(self) -> None:
+        self.told: list[tuple[str, str]] = []
+
+    def _tell(self, event: str, *, reason: str) -> None:
+        self.told.append((event, reason))
+
+    error = warning = debug = _tell
+
+
+def caused_by(number: int) -> DiskError:
+    error = DiskError("Could not append to the log.")
+    error.__cause__ = OSError(number, os.strerror(number))
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "event", "words"),
+    [
+        (MemoryError(), 1, "this node has stopped itself", "no memory left"),
+        (RuntimeError("can't start new thread"), 1, "this node has stopped itself", "ulimit -u"),
+        (OSError(errno.EMFILE, "Too many open files"), 1, "this node has stopped itself", "ulimit -n"),
+        (caused_by(errno.EMFILE), 3, "this node has stopped itself", "Could not append to the log. What to do: this"),
+        (caused_by(errno.ENFILE), 3, "this node has stopped itself", "fs.file-max"),
+        (caused_by(errno.EIO), 3, "this node has stopped itself", "Could not append to the log."),
+        (KeyError("x"), 1, "this node has stopped itself: a defect in kvnode", "KeyError('x')"),
+        (RuntimeError("x"), 1, "this node has stopped itself: a defect in kvnode", "RuntimeError('x')"),
+    ],
+)
+def test_only_a_defect_is_called_one(
+    error: BaseException, code: int, event: str, words: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    traces: list[BaseException] = []
+    monkeypatch.setattr(exit_codes, "log_traceback", traces.append)
+    log = Log()
+    assert tell_why(log, error) == code
+    assert [told[0] for told in log.told] == [event]
+    assert words in log.told[0][1]
+    assert traces == ([error] if "defect" in event else [])
+
+
+class Transport:
+    is_aborted = False
+
+    def abort(self) -> None:
+        self.is_aborted = True
+
+
+def fault_of(what_happens: Callable[[asyncio.AbstractEventLoop, Runtime], Any]) -> BaseException | None:
+    """What ends the node after something has happened in its loop, if anything does."""
+
+    async def run() -> BaseException | None:
+        loop = asyncio.get_running_loop()
+        runtime = Runtime(Config("A", Path("data"), ()), loop, Log())
+        loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
+        what_happens(loop, runtime)
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        return runtime.stopped.exception() if runtime.stopped.done() else None
+
+    return asyncio.run(run())
+
+
+@pytest.mark.parametrize("error", [socket.gaierror(socket.EAI_AGAIN, "Temporary failure"), UnicodeError("no name")])
+def test_what_somebody_has_given_up_waiting_for_does_not_end_the_node(error: Exception) -> None:
+    """A name that is looked for so long that the connection is given up, and is not found then."""
+    assert fault_of(lambda loop, _: loop.create_future().set_exception(error)) is None
+
+
+def test_what_fails_in_a_callback_ends_the_node() -> None:
+    error = OSError("a defect")
+
+    def fail() -> None:
+        raise error
+
+    assert fault_of(lambda loop, _: loop.call_soon(fail)) is error
+
+
+def test_what_concerns_one_connection_closes_that() -> None:
+    transport = Transport()
+    context = {"message": "Fatal error on transport", "transport": transport, "protocol": None}
+    assert fault_of(lambda _, runtime: runtime.on_loop_error({**context, "exception": MemoryError()})) is None
+    assert transport.is_aborted
+    defect = KeyError("a defect")
+    assert fault_of(lambda _, runtime: runtime.on_loop_error({**context, "exception": defect})) is defect
