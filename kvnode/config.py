@@ -315,8 +315,8 @@ class _Sources:
         return "", source
 
     def data(self, node_id: str) -> Path:
-        """The data directory. **S** One that an earlier version made of the same text, quotes and blanks included, has
-        what was acknowledged: it is not passed over for a new one."""
+        """The data directory. Safety: One that an earlier version made of the same text, quotes and blanks included,
+        has what was acknowledged: it is not passed over for a new one."""
         text, source = self.text("data")
         if "\0" in text:
             self.faults.append(f"{source}: a path has no NUL in it")

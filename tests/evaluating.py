@@ -72,10 +72,10 @@ class Leader:
         self.records.clear()
         return entries
 
-    def take_back(self) -> None:
+    def roll_back(self) -> None:
         """What is not committed has not happened."""
-        self.evaluation.take_back(logged=True)
-        while self.evaluation.is_going_back:
+        self.evaluation.roll_back(logged=True)
+        while self.evaluation.is_rolling_back:
             self.evaluation.go_back_some(1_000)
         self.records.clear()
         assert self.content() == content(self.follower)

@@ -4,8 +4,8 @@
     checkpoints/…, mark, ballot, the first segment
     restore.unfinished     becomes `identity`, and with it all of this a data directory
 
-**S** The members that begin so have neither voted in the new cluster nor acknowledged anything: they may vote from the
-beginning. Those that begin with an empty directory get the right from a leader.
+Safety: The members that begin so have neither voted in the new cluster nor acknowledged anything: they may vote from
+the beginning. Those that begin with an empty directory get the right from a leader.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity, encode_identity, restored_origin
-from kvnode.log.mark import Mark, encode_mark
+from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import encode_header
 from kvnode.log.segment import header_after, segment_name
 
@@ -36,7 +36,7 @@ class Written(Protocol):
     """Something that knows where the state stands."""
 
     @property
-    def end(self) -> Mark: ...
+    def end(self) -> RecordEnd: ...
 
     @property
     def digest(self) -> str: ...

@@ -13,7 +13,7 @@ from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.checkpoint import key_entries, write_checkpoint, write_state
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories
-from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.digest import digest_of_log
@@ -53,7 +53,7 @@ class State:
             report(record.size)
             last_seq = min(record.last_seq, until_seq)
             self._folding.add(record.entries[: last_seq + 1 - record.first_seq], record.size)
-            self.end, self.time_ms = Mark(last_seq, record.term, record.checksum), record.time_ms
+            self.end, self.time_ms = RecordEnd(last_seq, record.term, record.checksum), record.time_ms
         if self.end == BEGINNING:
             raise LogError(f"{source.path}: nothing was written.")
 
@@ -73,7 +73,7 @@ class Summary:
 
     path: Path
     cluster_id: str
-    end: Mark
+    end: RecordEnd
     time_ms: int
     keys: int
     size: int
@@ -109,7 +109,7 @@ def write_backup(files: Files, path: Path, source: Source, *, with_log: bool, re
             for record in source.records():
                 writer.add(record.raw)
                 report(record.size)
-                end = Mark(record.last_seq, record.term, record.checksum)
+                end = RecordEnd(record.last_seq, record.term, record.checksum)
             writer.finish(end)
         files.fsync(fd)
     finally:

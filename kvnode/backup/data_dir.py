@@ -19,7 +19,7 @@ from kvnode.log.checkpoint import RECEIVED, WHOLE, Checkpoint, blocks, checkpoin
 from kvnode.log.damage import entries
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, read_piece
-from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode
 from kvnode.log.repair.origin import Origin
 from kvnode.log.repair.runs import Link, Run, SegmentRuns
@@ -145,7 +145,7 @@ def _up_to_the_gap(found: Survey) -> list[Run]:
     return runs
 
 
-def _end(origin: Origin, runs: Sequence[Run]) -> Mark:
+def _end(origin: Origin, runs: Sequence[Run]) -> RecordEnd:
     return runs[-1].mark if runs else origin.base
 
 
@@ -158,7 +158,7 @@ def _last_time_ms(files: Files, runs: Sequence[Run], default: int) -> int:
     return default
 
 
-def _why(found: Survey, end: Mark) -> str:
+def _why(found: Survey, end: RecordEnd) -> str:
     for hole in found.holes:
         if hole.last_seq >= hole.first_seq > end.seq:
             return f"{entries(hole.first_seq, hole.last_seq)} can not be read ({hole.path.name}: {hole.reason})"

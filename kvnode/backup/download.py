@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from kvnode.backup.file import BackupWriter
 from kvnode.backup.source import Source
-from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
 from kvnode.members import Address
 from kvnode.node.checkpoints.transfer import PIECE_PAUSE_MS
@@ -81,7 +81,7 @@ class Members:
 def fetch_backup(
     members: Members,
     begin: Callable[[], BackupWriter],
-    target: Mark,
+    target: RecordEnd,
     *,
     is_committed: bool,
     from_oldest: bool,
@@ -122,7 +122,7 @@ def nothing(cluster_id: str) -> Source:
     return Source(Path(), cluster_id, *about, has_log=False, blocks=lambda: iter(()), records=lambda: iter(()))
 
 
-def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Callable[[int, int], None]) -> Mark:
+def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Callable[[int, int], None]) -> RecordEnd:
     """Its end; BEGINNING where they have none. Raises _GoneError."""
     offset = size = 0
     while not size or offset < size:
@@ -145,8 +145,8 @@ def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Calla
 def _fetch_log(
     members: Members,
     writer: BackupWriter,
-    end: Mark,
-    target: Mark,
+    end: RecordEnd,
+    target: RecordEnd,
     report: Callable[[int, int], None],
     *,
     is_committed: bool,
@@ -184,11 +184,11 @@ def _fetch_log(
     writer.finish(end)
 
 
-def _end_of(record: Record) -> Mark:
-    return Mark(record.last_seq, record.term, record.checksum)
+def _end_of(record: Record) -> RecordEnd:
+    return RecordEnd(record.last_seq, record.term, record.checksum)
 
 
-def _records_after(client: RecordsClient, end: Mark) -> list[Record]:
+def _records_after(client: RecordsClient, end: RecordEnd) -> list[Record]:
     """Some that continue what ends there. Raises RecordsError, _GoneError."""
     answer = client.fetch(end.seq, end.checksum, FETCH_BYTES_MAX)
     if answer.why == BEHIND:

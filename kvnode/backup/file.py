@@ -9,7 +9,7 @@ from kvnode.backup.source import Source
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, blocks, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, why_not_next
 from kvnode.log.window import Window
 
@@ -21,7 +21,7 @@ def read_backup(files: Files, path: Path) -> Source:
     end, end_ms = found.end, found.time_ms
     if start:
         for record in _records(files, path, found):
-            end, end_ms = Mark(record.last_seq, record.term, record.checksum), record.time_ms
+            end, end_ms = RecordEnd(record.last_seq, record.term, record.checksum), record.time_ms
     return Source(
         path,
         found.cluster_id,
@@ -49,7 +49,7 @@ def _records(files: Files, path: Path, state: Checkpoint) -> Iterator[Record]:
             if reason is not None:
                 raise BadRecord(reason, offset)
             yield record
-            end = Mark(record.last_seq, record.term, record.checksum)
+            end = RecordEnd(record.last_seq, record.term, record.checksum)
             offset += record.size
     finally:
         files.close(fd)
@@ -65,7 +65,7 @@ class BackupWriter:
         self._fd = fd
         self.add(HEAD)
 
-    def write_state(self, source: Source) -> Mark:
+    def write_state(self, source: Source) -> RecordEnd:
         """The state of another one; its end."""
         entries = (entry for block in source.blocks() for entry in block)
         about = source.cluster_id, source.begin, source.begin_ms
@@ -76,7 +76,7 @@ class BackupWriter:
         """All of it has been added. Raises BadRecord."""
         return read_checkpoint(self._files, self.path, start=START)
 
-    def finish(self, end: Mark) -> None:
+    def finish(self, end: RecordEnd) -> None:
         """`end`: of the last record."""
         self.add(trailer(end))
 

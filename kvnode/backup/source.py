@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 
 
@@ -22,9 +22,9 @@ class Source:
 
     path: Path
     cluster_id: str
-    begin: Mark
+    begin: RecordEnd
     begin_ms: int
-    end: Mark
+    end: RecordEnd
     end_ms: int
     size: int
     has_log: bool
@@ -33,8 +33,8 @@ class Source:
 
 
 def latest(sources: Iterable[Source]) -> Source:
-    """**S** The one whose log ends with the highest (term, seq), as in an election: of a majority of the members it has
-    all that was committed."""
+    """Safety: The one whose log ends with the highest (term, seq), as in an election: of a majority of the members it
+    has all that was committed."""
     return max(sources, key=lambda source: (source.end.term, source.end.seq))
 
 

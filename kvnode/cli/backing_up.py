@@ -24,7 +24,7 @@ from kvnode.config import parse_address, parse_members
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.members import Address, Member
 from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
@@ -119,7 +119,7 @@ class Node:
 
     addresses: tuple[Address, ...]
     cluster_id: str
-    target: Mark
+    target: RecordEnd
     is_committed: bool
     has_all: bool
     restorable_seq: int
@@ -157,9 +157,9 @@ def _ask(text: str) -> Node:
     others = [Address(each.peer_host, each.peer_port) for each in members if each.id != fields["node"]]
     if warning:
         # Safety: the end of this node's log may be uncommitted, so no other member can stand in for it.
-        target, others = Mark(int(fields["durable_seq"])), []
+        target, others = RecordEnd(int(fields["durable_seq"])), []
     else:
-        target = Mark(int(fields["applied_seq"]), int(fields["term"]), int(str(fields["log_checksum"]), 16))
+        target = RecordEnd(int(fields["applied_seq"]), int(fields["term"]), int(str(fields["log_checksum"]), 16))
     return Node(
         (Address(address.host, int(fields["peer_port"])), *others),
         cluster_id([each.id for each in members], cluster_name),

@@ -19,7 +19,7 @@ from kvnode.log.checkpoint import MAGIC as CHECKPOINT
 from kvnode.log.checkpoint import Checkpoint, blocks, key_entries, read_checkpoint
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.files import Files, read_piece
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, frame, unframe
 from kvnode.packing import Packing
 
@@ -33,7 +33,7 @@ START: Final = len(HEAD)
 """Where the checkpoint begins in a backup with a log."""
 
 
-def trailer(end: Mark) -> bytes:
+def trailer(end: RecordEnd) -> bytes:
     """Return the last frame of a backup whose log ends at `end`."""
     return frame(_packing.pack(["kvnode backup ends", end.seq, end.term, end.checksum]))[0]
 

@@ -30,7 +30,7 @@ import msgpack
 from kvnode import versions
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.files import CHUNK_BYTES, Files, file_size, make_directories, read_piece, replacing, settle_file
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import HEADER_BYTES, PAYLOAD_BYTES_MAX, BadRecord, damage_of, frame, unframe
 from kvnode.packing import Packing
 
@@ -53,7 +53,7 @@ class Checkpoint:
 
     path: Path
     cluster_id: str
-    end: Mark
+    end: RecordEnd
     time_ms: int
     entries: int
     size: int
@@ -74,7 +74,7 @@ def checkpoint_seqs(files: Files, directory: Path, suffix: str = WHOLE) -> list[
 
 
 def write_checkpoint(
-    files: Files, directory: Path, cluster_id: str, end: Mark, time_ms: int, entries: Iterable[Sequence[Any]]
+    files: Files, directory: Path, cluster_id: str, end: RecordEnd, time_ms: int, entries: Iterable[Sequence[Any]]
 ) -> Checkpoint:
     """Write one into a data directory: durable when this returns. `entries`: the shortest log."""
     path = checkpoint_path(directory, end.seq)
@@ -88,7 +88,7 @@ def write_state(
     path: Path,
     fd: int | None,
     cluster_id: str,
-    end: Mark,
+    end: RecordEnd,
     time_ms: int,
     entries: Iterable[Sequence[Any]],
     start: int = 0,
@@ -210,7 +210,7 @@ def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any],
         if not start and files.size(fd) != size:
             raise BadRecord("bytes follow the checkpoint's end", size)
         cluster_id, seq, term, checksum, time_ms = head[2:7]
-        return Checkpoint(path, cluster_id, Mark(seq, term, checksum), time_ms, entries, size, digest.digest())
+        return Checkpoint(path, cluster_id, RecordEnd(seq, term, checksum), time_ms, entries, size, digest.digest())
     finally:
         files.close(fd)
 

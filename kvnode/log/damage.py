@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 
 WARNING = "WARNING"
 FAILURE = "FAILURE"
@@ -39,15 +39,15 @@ class Damage:
 class Hole(Damage):
     """Records are missing, bad or of another history, with good records after them: other members can fill it.
 
-    `before` is the end of the last good record before it, Mark() at the log's beginning. The first good record after
-    it continues a record with `next_prev_checksum`, whose term is not above `next_term`; or there is no record, but the
-    header of a segment says so. It may hold no entry at all, and `last_seq` is then first_seq - 1: where a segment's
-    header alone is bad, or bad bytes stand between good records.
+    `before` is the end of the last good record before it, RecordEnd() at the log's beginning. The first good record
+    after it continues a record with `next_prev_checksum`, whose term is not above `next_term`; or there is no record,
+    but the header of a segment says so. It may hold no entry at all, and `last_seq` is then first_seq - 1: where a
+    segment's header alone is bad, or bad bytes stand between good records.
     """
 
     first_seq: int
     last_seq: int
-    before: Mark
+    before: RecordEnd
     next_prev_checksum: int
     next_term: int
 

@@ -18,7 +18,7 @@ from kvnode.log.errors import DamageError, DiskError, ForeignLogError, LockedErr
 from kvnode.log.files import Files, make_directories, read_file, settle_file
 from kvnode.log.hard_state import HardState, decode_hard_state
 from kvnode.log.identity import Identity, decode_identity, refuse_foreign
-from kvnode.log.mark import Mark, decode_mark
+from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.metadata import NOTE_BYTES_MAX, NewerNote
 from kvnode.log.record import READ_ERRORS, BadRecord, SegmentHeader, damage_of
 from kvnode.log.segment import first_seq_of, read_header, refuse_newer, written_size
@@ -140,7 +140,7 @@ def read_hard_state(files: Files, directory: Path) -> tuple[HardState, bool]:
     return _read_note(files, directory / hard_states.NAME, decode_hard_state)
 
 
-def read_mark(files: Files, directory: Path) -> Mark:
+def read_mark(files: Files, directory: Path) -> RecordEnd:
     """Raises as read_identity does."""
     return _read_note(files, directory / marks.NAME, decode_mark)
 
@@ -202,7 +202,7 @@ def has_remains(files: Files, directory: Path, names: Iterable[str]) -> bool:
     try:
         if hard_states.NAME in names and read_hard_state(files, directory)[0] != HardState():
             return True
-        if marks.NAME in names and read_mark(files, directory) != Mark():
+        if marks.NAME in names and read_mark(files, directory) != RecordEnd():
             return True
         return any(seq != 1 or _holds_records(files, path) for seq, path in segment_paths(files, directory))
     except BadRecord:

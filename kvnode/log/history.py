@@ -12,18 +12,18 @@ from pathlib import Path
 
 from kvnode.log.directory import segment_paths
 from kvnode.log.files import Files, read_piece
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import HEADER_BYTES, BadRecord, decode_head, decode_header
 from kvnode.log.repair.runs import Run
 from kvnode.log.segment import HEADER_BYTES_MAX, refuse_newer, why_header_is_wrong
 
 PIECE_BYTES = 256 * 1024
 
-Segment = tuple[Run, Mark]
+Segment = tuple[Run, RecordEnd]
 """All that is in it, and what stands before it."""
 
 
-def segments_before(files: Files, directory: Path, whose: tuple[str, str], base: Mark) -> Iterator[Segment | None]:
+def segments_before(files: Files, directory: Path, whose: tuple[str, str], base: RecordEnd) -> Iterator[Segment | None]:
     """Each segment that leads to `base`, the last one first; None after each piece of one. `whose`: (cluster id, node
     id).
 
@@ -50,7 +50,7 @@ def _open(files: Files, first_seq: int, path: Path, whose: tuple[str, str]) -> S
     if (reason := why_header_is_wrong(header, *whose, first_seq)) is not None:
         raise BadRecord(reason)
     run = Run(path, first_seq, 0, end, header.prev_checksum, header.prev_term, has_header=True)
-    return run, Mark(first_seq - 1, header.prev_term, header.prev_checksum)
+    return run, RecordEnd(first_seq - 1, header.prev_term, header.prev_checksum)
 
 
 def _read_on(files: Files, run: Run) -> bool:

@@ -17,7 +17,7 @@ from hashlib import blake2b
 import msgpack
 
 from kvnode.log.errors import ForeignLogError
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.metadata import decode_note, encode_note
 from kvnode.log.record import BadRecord
 
@@ -43,7 +43,7 @@ class Identity:
     origin: str = ""
 
 
-def restored_origin(end: Mark, digest: str) -> str:
+def restored_origin(end: RecordEnd, digest: str) -> str:
     """Return the origin of a restored member. Members compare this text, so its format must not change."""
     return f"seq {end.seq} (term {end.term}, checksum {end.checksum:08x}, digest {digest[:16]})"
 

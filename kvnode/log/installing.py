@@ -3,7 +3,7 @@
 It is whole under the name .received, and gets its own name last: whatever a crash interrupts, the next start does all
 of it again.
 
-**S** Where a segment of the log continues what stands at the checkpoint's end, the log stays. Where it ends there or
+Safety: Where a segment of the log continues what stands at the checkpoint's end, the log stays. Where it ends there or
 before, or has a record of another term there, nothing in it is committed that the checkpoint has not: it goes. In any
 other case it stays too, and may hold what was acknowledged: it is damaged, and judged as every damaged log is.
 """
@@ -25,7 +25,7 @@ from kvnode.log.directory import read_hard_state, segment_paths
 from kvnode.log.files import Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, damage_of, encode_header
 from kvnode.log.repair.mend import save_mark
 from kvnode.log.repair.runs import read_runs
@@ -53,7 +53,7 @@ def install_received(files: Files, directory: Path, wanted: Identity) -> str | N
     return f"A checkpoint of another member was installed: this log begins after seq {found.end.seq}."
 
 
-def _goes_on_after(files: Files, directory: Path, end: Mark) -> bool:
+def _goes_on_after(files: Files, directory: Path, end: RecordEnd) -> bool:
     """Whether a segment of this log continues what stands there."""
     path = directory / segment_name(end.seq + 1)
     if files.kind(path) is None:
@@ -71,7 +71,7 @@ def _goes_on_after(files: Files, directory: Path, end: Mark) -> bool:
         files.close(fd)
 
 
-def _may_go(files: Files, directory: Path, whose: tuple[str, str], end: Mark) -> bool:
+def _may_go(files: Files, directory: Path, whose: tuple[str, str], end: RecordEnd) -> bool:
     """Whether the log ends there or before, or has a record of another term there."""
     segments = segment_paths(files, directory)
     goes_further = any(first_seq > end.seq for first_seq, _ in segments)
@@ -84,7 +84,7 @@ def _may_go(files: Files, directory: Path, whose: tuple[str, str], end: Mark) ->
     return not goes_further
 
 
-def _drop_log(files: Files, directory: Path, wanted: Identity, end: Mark) -> None:
+def _drop_log(files: Files, directory: Path, wanted: Identity, end: RecordEnd) -> None:
     with suppress(BadRecord):  # to which a start sees
         if read_hard_state(files, directory)[0].term < end.term:  # and so it has no vote in that term
             replace_durably(files, directory / hard_states.NAME, encode_hard_state(HardState(end.term)))

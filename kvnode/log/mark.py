@@ -21,7 +21,7 @@ MARK_BYTES: Final = 128
 
 
 @dataclass(init=False, slots=True)
-class Mark:
+class RecordEnd:
     """The end of a record: its last seq, term and checksum. Not changed once it is made."""
 
     seq: int
@@ -34,18 +34,18 @@ class Mark:
         self.checksum = checksum
 
 
-BEGINNING: Final = Mark()
+BEGINNING: Final = RecordEnd()
 """The *base* of a log is what stands before the first record that it holds; this is that of one with the entry 1."""
 
 
-def encode_mark(mark: Mark) -> bytes:
+def encode_mark(mark: RecordEnd) -> bytes:
     """The whole file; always of the same size."""
     return encode_note(KIND, [mark.seq, mark.term, mark.checksum]).ljust(MARK_BYTES, b"\0")
 
 
-def decode_mark(data: bytes) -> Mark:
+def decode_mark(data: bytes) -> RecordEnd:
     """Raises BadRecord."""
     seq, term, checksum = decode_note(data, KIND, (int, int, int))[:3]
     if min(seq, term, checksum) < 0:
         raise BadRecord("a field of the mark is out of range")
-    return Mark(seq, term, checksum)
+    return RecordEnd(seq, term, checksum)

@@ -18,10 +18,10 @@ that look written and are not); identity, ballot and mark read; segments read an
 One bad copy of the ballot is mended from the other; anything under a temporary name is removed. A cluster of one member
 has nobody to heal it: there a bad ballot is made anew (nobody else can have had its vote), all other damage refused.
 
-**S** Holes are raised before anything is mended, and closing one changes nothing but the hole: so an interrupted start
-finds the same damage, or less. All mending begins with taking the right to vote away, and what says that something is
-missing (the mark) is lowered before anything is cut: so it either happens again or is done, and no start in between
-lets the node vote.
+Safety: Holes are raised before anything is mended, and closing one changes nothing but the hole: so an interrupted
+start finds the same damage, or less. All mending begins with taking the right to vote away, and what says that
+something is missing (the mark) is lowered before anything is cut: so it either happens again or is done, and no start
+in between lets the node vote.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from kvnode.log.files import REAL, Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity, encode_identity, refuse_foreign
 from kvnode.log.installing import install_received
-from kvnode.log.mark import BEGINNING, Mark, encode_mark
+from kvnode.log.mark import BEGINNING, RecordEnd, encode_mark
 from kvnode.log.record import Record, encode_header
 from kvnode.log.repair.layout import resolve
 from kvnode.log.repair.mend import cut_off, save_mark, take_right_away
@@ -97,7 +97,7 @@ class Recovered:
     last_seq: int
     last_term: int
     last_checksum: int
-    base: Mark
+    base: RecordEnd
     checkpoint: Checkpoint | None
     last_seqs: array[int]
     checksums: array[int]
@@ -302,7 +302,7 @@ class _Opening:
         bad = {finding.check for finding in found.forgotten}
         hard_state = found.hard_state
         if hard_state is None or hard_states.NAME in bad:
-            known = Mark() if found.mark is None or marks.NAME in bad else found.mark
+            known = RecordEnd() if found.mark is None or marks.NAME in bad else found.mark
             hard_state = HardState(max(found.end.term, known.term), None)
             self.findings.append(f"{path} was made anew: term {hard_state.term}, no vote.")
         elif notes.hard_state_is_whole:

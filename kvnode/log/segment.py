@@ -22,7 +22,7 @@ from kvnode.invariant import invariant
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.files import PAGE_BYTES, Files
 from kvnode.log.identity import Identity
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import (
     FORMAT_VERSION,
     BadRecord,
@@ -149,7 +149,7 @@ def written_size(files: Files, fd: int) -> int:
     return end
 
 
-def header_after(end: Mark, identity: Identity) -> SegmentHeader:
+def header_after(end: RecordEnd, identity: Identity) -> SegmentHeader:
     """The header of a segment that goes on after the record that ends at `end`."""
     return SegmentHeader(identity.cluster_id, identity.node_id, end.seq + 1, end.checksum, end.term)
 

@@ -15,7 +15,7 @@ from kvnode.log.errors import DiskError, NoSpaceError
 from kvnode.log.files import Files, file_size, read_piece
 from kvnode.log.history import segments_before
 from kvnode.log.identity import Identity
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, decode_at, decode_header
 from kvnode.log.repair.runs import Run
 from kvnode.log.repair.scrub import BadRange, Piece, find_bad
@@ -27,7 +27,9 @@ from kvnode.log.space import Space, measure_space, segment_sizes
 class StoredLog:
     """`base`: what stands before the first record that can be read here."""
 
-    def __init__(self, directory: Path, identity: Identity, files: Files, segments: list[Segment], base: Mark) -> None:
+    def __init__(
+        self, directory: Path, identity: Identity, files: Files, segments: list[Segment], base: RecordEnd
+    ) -> None:
         """`segments`: at least one, the first after `base`."""
         self.directory = directory
         self.identity = identity
@@ -113,7 +115,7 @@ class StoredLog:
                 records.append((last_seq, segment.ends[row], checksum))
         return Piece(segment.path, after_seq, after_checksum, start, records, first == 0) if records else None
 
-    def _read_mark_at(self, seq: int) -> Mark:
+    def _read_mark_at(self, seq: int) -> RecordEnd:
         if seq == self.base.seq:
             return self.base
         segment = self._segment_to_follow(seq - 1)
@@ -123,7 +125,7 @@ class StoredLog:
             record = decode_at(read_piece(self.files, segment.path, start, segment.ends[row] - start), 0)
         except BadRecord as bad:
             raise DiskError(f"Damage in {self.directory}: the record that ends at seq {seq}: {bad.reason}.") from bad
-        return Mark(record.last_seq, record.term, record.checksum)
+        return RecordEnd(record.last_seq, record.term, record.checksum)
 
     def _segment_to_follow(self, seq: int) -> Segment:
         with self._guard:  # another thread may put history in front (read_history)
@@ -203,10 +205,10 @@ class StoredLog:
             files.unlink(path)
             files.fsync_dir(directory)
 
-    def _end_before(self, first_seq: int, path: Path) -> Mark | None:
+    def _end_before(self, first_seq: int, path: Path) -> RecordEnd | None:
         """What stands before a segment, by its header; None where that is bad."""
         try:
             header, _ = decode_header(read_piece(self.files, path, 0, HEADER_BYTES_MAX))
         except (BadRecord, OSError):
             return None
-        return Mark(first_seq - 1, header.prev_term, header.prev_checksum)
+        return RecordEnd(first_seq - 1, header.prev_term, header.prev_checksum)

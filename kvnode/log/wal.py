@@ -8,7 +8,7 @@ process may be killed and the machine lose power.
                  system of a new size or of new blocks takes half as long. A full segment is sealed first: what is left
                  of the zeros cut off and fsynced, mark fsynced, new segment made under a temporary name, fsynced,
                  renamed, directory fsynced
-    seal, forget the next segment is begun; segments at the front are removed, as stored.py says
+    seal, compactthe next segment is begun; segments at the front are removed, as stored.py says
     cut          what goes is copied, the mark is lowered and fsynced, then the end is cut off as discard.py says
     save_…       the new file is written under a temporary name, fsynced, renamed, directory fsynced
     set_aside    the right to vote is taken away, as save_identity does it; then a cut
@@ -39,7 +39,7 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.files import Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity, encode_identity
-from kvnode.log.mark import BEGINNING, Mark, encode_mark
+from kvnode.log.mark import BEGINNING, RecordEnd, encode_mark
 from kvnode.log.operations import Operations
 from kvnode.log.record import (
     HEADER_BYTES,
@@ -82,10 +82,10 @@ class WriteAheadLog(StoredLog):
         directory: Path,
         identity: Identity,
         hard_state: HardState,
-        mark: Mark,
+        mark: RecordEnd,
         segments: list[Segment],
         *,
-        base: Mark = BEGINNING,
+        base: RecordEnd = BEGINNING,
         files: Files,
         options: LogOptions,
         lock_fd: int,
@@ -146,7 +146,7 @@ class WriteAheadLog(StoredLog):
             self.files.fdatasync(self._fd)
             self._publish(segment, records)
             last = records[-1]
-            mark = Mark(last.last_seq, last.term, last.checksum)
+            mark = RecordEnd(last.last_seq, last.term, last.checksum)
             try:
                 self._write_mark(mark)
             except NoSpaceError:
@@ -219,13 +219,15 @@ class WriteAheadLog(StoredLog):
             if self._segments[-1].last_seqs:
                 self._roll()
 
-    def forget(self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int = 0, given_seq: int = 0) -> Mark:
+    def compact(
+        self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int = 0, given_seq: int = 0
+    ) -> RecordEnd:
         """Let go what checkpoints have made dispensable, as StoredLog says. Returns what now stands before the log."""
         with self.operations("shorten the log"):
             self._forget_front(verified, retain_bytes, bytes_to_free, given_seq)
         return self.base
 
-    def heal(self, before: Mark, to_seq: int, data: bytes) -> None:
+    def heal(self, before: RecordEnd, to_seq: int, data: bytes) -> None:
         """Write the records (before.seq, to_seq] anew: `data` is what they were, as the caller has seen by checksums
         that it remembers. With to_seq == before.seq and no data it is the header of the segment that begins there.
 
@@ -358,13 +360,13 @@ class WriteAheadLog(StoredLog):
         self._fd = fd
         self._laid_out_to = self.files.size(fd)
 
-    def _write_mark(self, mark: Mark) -> None:
+    def _write_mark(self, mark: RecordEnd) -> None:
         self.files.pwrite(self._mark_fd, encode_mark(mark), 0)
         self._mark = mark
         self._mark_is_written = True
         self._mark_is_synced = False
 
-    def _owe_mark(self, mark: Mark) -> None:
+    def _owe_mark(self, mark: RecordEnd) -> None:
         """The mark in the file is too low, which is no fault; it is written before it is next synced."""
         self._mark = mark
         self._mark_is_written = self._mark_is_synced = False

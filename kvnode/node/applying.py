@@ -32,9 +32,9 @@ def is_checkpoint(record: Record) -> bool:
 class Applier:
     """`applied_seq` is the end of a record. Records above it are kept decoded.
 
-    `evaluation`: by which a leader changes the key space. `led_term`: the term that it leads, else 0. **S** Records of
-    that term are made of what it has evaluated, so the key space has them already; and what is not committed of it is
-    taken back before anything else is applied.
+    `evaluation`: by which a leader changes the key space. `led_term`: the term that it leads, else 0. Safety: Records
+    of that term are made of what it has evaluated, so the key space has them already; and what is not committed of it
+    is taken back before anything else is applied.
     `budget`: how many entries may still be applied now, or what costs as much; whoever calls `apply` sets it."""
 
     def __init__(self, keyspace: KeySpace, applied_seq: int = 0) -> None:
@@ -50,8 +50,8 @@ class Applier:
 
     @property
     def is_halfway(self) -> bool:
-        """Some effects of a record are in the key space, others not. **S** Then nothing reads it."""
-        return len(self._rest) > 0 or self.evaluation.is_going_back
+        """Some effects of a record are in the key space, others not. Safety: Then nothing reads it."""
+        return len(self._rest) > 0 or self.evaluation.is_rolling_back
 
     def append(self, record: Record) -> None:
         self._records.append(record)
@@ -64,7 +64,7 @@ class Applier:
         return self.keyspace.apply
 
     def recover(self, record: Record) -> None:
-        """A record of the log as it is read at start: **S** what the records say is committed is applied, now or with
+        """A record of the log as it is read at start: Safety: what the records say is committed is applied, now or with
         the next ones, and the rest waits for a leader."""
         if record.last_seq <= self.applied_seq:
             return  # the checkpoint has it
@@ -83,12 +83,12 @@ class Applier:
         while records and records[0].term == self.led_term and records[0].last_seq <= commit_seq:
             self._has_applied(records.popleft())
         self.evaluation.committed(self.applied_seq)
-        self.evaluation.take_back(logged=True)
+        self.evaluation.roll_back(logged=True)
         self.led_term = 0
 
     def apply(self, commit_seq: int) -> bool:
         """Apply what is committed, as far as the budget goes. True: more is left for the next turn."""
-        if self.evaluation.is_going_back and self.evaluation.go_back_some(ENTRIES_PER_TURN):
+        if self.evaluation.is_rolling_back and self.evaluation.go_back_some(ENTRIES_PER_TURN):
             return True
         records, keyspace = self._records, self.keyspace
         while records and records[0].last_seq <= commit_seq:

@@ -9,7 +9,7 @@ writes are refused, and reads are made at the commit seq, as at a follower, so t
 cannot be written. (A successor without a majority could not even commit its no-op, and so confirm no read.) Nothing
 of this needs anybody to end it.
 
-**S** What is refused is in no record: the open batch is taken back first. A record that was proposed keeps its (seq,
+Safety: What is refused is in no record: the open batch is taken back first. A record that was proposed keeps its (seq,
 term), and its commands are answered when it is committed, or -UNKNOWN at their deadline.
 
 The disk is stalled when it has had something to append for an election timeout and has finished nothing. A leader
@@ -64,13 +64,13 @@ class DiskHealth:
 
     def on_full(self, text: str) -> None:
         self._room_since_ms = inf
-        if self.raft.has_room:
-            self.raft.set_room(has_room=False)
+        if self.raft.has_disk_space:
+            self.raft.set_disk_space(has_disk_space=False)
             self._full_since_ms = self.turn.now_ms
             self.turn.log_event("error", FULL, {"reason": text})
 
     def on_room(self) -> None:
-        if not self.raft.has_room:
+        if not self.raft.has_disk_space:
             self._room_since_ms = self.turn.now_ms
 
     def given(self) -> None:
@@ -87,7 +87,7 @@ class DiskHealth:
     def stalled_ms(self) -> float:
         """For how long the disk has finished nothing, though there is something to append and room for it."""
         raft = self.raft
-        if self._at_work_since_ms is None or not raft.has_room or raft.durable_seq == raft.index.last_seq:
+        if self._at_work_since_ms is None or not raft.has_disk_space or raft.durable_seq == raft.index.last_seq:
             return 0.0
         return self.turn.now_ms - self._at_work_since_ms
 
@@ -121,7 +121,7 @@ class DiskHealth:
         raft, now_ms = self.raft, self.turn.now_ms
         if now_ms - self._room_since_ms >= ROOM_STEADY_MS:
             self._room_since_ms = inf
-            raft.set_room(has_room=True)
+            raft.set_disk_space(has_disk_space=True)
             self.turn.log_event("info", ROOM, {"full_s": round((now_ms - self._full_since_ms) / 1000, 1)})
         if raft.commit_seq == raft.index.last_seq or raft.commit_seq != self._committed_seq:
             self._committed_seq, self._committed_ms = raft.commit_seq, now_ms
@@ -130,12 +130,12 @@ class DiskHealth:
         if leader is None or leader.is_handing_over:
             return
         failed, self._successor = self._successor, None
-        if failed and leader.progress[failed].has_room:
+        if failed and leader.progress[failed].has_disk_space:
             self._pause_until_ms = now_ms + HAND_OVER_PAUSE_MS
         full = leader.decisively_full()
         if full:
             self._refuse(self._error_text(_disks_are_full(full, has_others=bool(raft.peers))))
-        elif not raft.has_room:
+        elif not raft.has_disk_space:
             self._lead_without_room(leader)
         else:
             self._refuse(None)
@@ -147,7 +147,7 @@ class DiskHealth:
         if now_ms >= self._pause_until_ms and self._make_way(raft.transfer(for_room=True), because="the disk is full"):
             return
         is_new = now_ms - self.changed_ms < raft.options.election_timeout_ms
-        if is_new and any(p.has_room is None and p.peer in raft.links for p in leader.progress.values()):
+        if is_new and any(p.has_disk_space is None and p.peer in raft.links for p in leader.progress.values()):
             return  # it will say in a moment
         self._refuse(self._error_text(f"the disk of node {raft.id} is full and no member with room can lead"))
 

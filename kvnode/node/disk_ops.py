@@ -14,7 +14,7 @@ from typing import Any
 from kvnode.log.checkpoint import read_part
 from kvnode.log.errors import DiskError, DoesNotFit, NoSpaceError
 from kvnode.log.incoming import find_part, receive, save_piece
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, split
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.retention import restore_points
@@ -24,7 +24,7 @@ from kvnode.node.checkpoints.job import run_job
 Event = tuple[str, tuple[Any, ...]]
 ENDS, DIFFERS, DAMAGED, BEHIND = "ends", "differs", "damaged", "behind"
 """Why a log does not give records after a place: it ends there; has another record there; one that cannot be read; it
-begins later. **S** The last says nothing of what was committed."""
+begins later. Safety: The last says nothing of what was committed."""
 
 
 class AppendRecords:
@@ -61,7 +61,7 @@ class SaveHardState:
 
     def perform(self, log: WriteAheadLog) -> Event:
         log.save_hard_state(self.term, self.vote)
-        return "on_ballot_saved", (self.term, self.vote)
+        return "on_hard_state_saved", (self.term, self.vote)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ class ReadRecords:
 class HealRecords:
     """Write the records (before.seq, to_seq] anew: `data` is what they were."""
 
-    before: Mark
+    before: RecordEnd
     to_seq: int
     data: bytes
 
@@ -230,7 +230,7 @@ class MakeCheckpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class ForgetFront:
+class CompactLog:
     """Apply retention. `given_seq` is the checkpoint that a member is fetching, or 0."""
 
     verified: list[int]
@@ -241,12 +241,12 @@ class ForgetFront:
 
     def perform(self, log: WriteAheadLog) -> Event:
         if self.may_free_space and self.is_full:
-            log.forget(self.verified, 0, sys.maxsize)
+            log.compact(self.verified, 0, sys.maxsize)
         elif self.may_free_space and (excess := log.space().history_to_delete):
             # This ignores `given_seq`: a transfer can start again, but the next checkpoint has to fit.
-            log.forget(self.verified, self.retain_bytes, excess)
+            log.compact(self.verified, self.retain_bytes, excess)
         else:
-            log.forget(self.verified, self.retain_bytes, 0, self.given_seq)
+            log.compact(self.verified, self.retain_bytes, 0, self.given_seq)
         points = restore_points(log.files, log.directory, self.verified[-1])
         return "on_forgotten", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
 
@@ -336,7 +336,7 @@ Op = (
     | HealRecords
     | SetAsideLog
     | SealSegment
-    | ForgetFront
+    | CompactLog
 )
 
 Read = (

@@ -87,7 +87,7 @@ def members(config: Config) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class ReplicationInfo:
     """A master or a slave: INFO replication, ROLE and HELLO say the same, and load balancers go by it.
 
     is_master      it leads, and answers what it is asked
@@ -108,7 +108,7 @@ class Standing:
     seq: int = 0
 
 
-def replication(here: Standing) -> Fields:
+def replication(here: ReplicationInfo) -> Fields:
     """`serving`, which Redis does not have: whether a client that is sent here is served, reads and writes alike."""
     if here.is_master:
         yield "role", "master"
@@ -130,7 +130,7 @@ def replication(here: Standing) -> Fields:
     yield "serving", int((here.is_master or here.is_linked) and not here.is_syncing and not here.is_leaving)
 
 
-def role(here: Standing) -> Reply:
+def role(here: ReplicationInfo) -> Reply:
     """ROLE."""
     if here.is_master:
         return ["master", here.seq, [[slave.host, str(slave.client_port), str(seq)] for slave, seq, _ in here.slaves]]

@@ -13,7 +13,7 @@ Both sides check the last two fields (compatibility.py). A welcome has them only
 On the records channel "your id" may be empty: `kvnode repair` knows an address alone. So may "my id":
 `kvnode backup` is no member.
 
-**S** The cluster id is made of the member ids and the cluster's name: another set of members is another cluster,
+Safety: The cluster id is made of the member ids and the cluster's name: another set of members is another cluster,
 refused. Whoever does not know the id is told no more than that: anybody can dial. The dialing side says more, for it
 speaks to an address that it was given as a member's: the ids of the members, which are no secret to one, but not the
 name, of which there is only the hash. Since all dial each other, each operator reads in words what differs, once in

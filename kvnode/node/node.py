@@ -18,7 +18,7 @@ from kvnode.node import applying, wire
 from kvnode.node.applying import Applier, LateApplier
 from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
-from kvnode.node.checkpoints.transfer import Receiving
+from kvnode.node.checkpoints.transfer import CheckpointReceiver
 from kvnode.node.clocks import Clocks
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.cluster_version import ClusterVersion
@@ -28,10 +28,10 @@ from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
 from kvnode.node.links import Link, Message
 from kvnode.node.peers import Peers
-from kvnode.node.repair.divergence import Comparing
+from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
-from kvnode.node.restart import INTERVAL_MS, Leaving
+from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
@@ -125,10 +125,10 @@ class Node:
         self.storage = Storage(turn, raft, self.tail, applier, self.catch_up, self.time, self.disk)
         self.admission = VoterAdmission(turn, self.peers, recovered.identity, admission_nonce)
         self.scrubbing = Scrubber(config, turn, self.peers, self.tail, first_fetch)
-        self.receiving = Receiving(turn, self.peers.links, raft.peers, first_part)
+        self.receiving = CheckpointReceiver(turn, self.peers.links, raft.peers, first_part)
         self.records = RecordServer(turn, self.peers, self.scrubbing, self.receiving)
         self.checkpoints = Checkpoints(config, turn, self.peers, self.records, applier, self.disk, recovered)
-        self.comparing = Comparing(turn, self.peers, self._set_aside, first_comparison)
+        self.divergence_detector = DivergenceDetector(turn, self.peers, self._set_aside, first_comparison)
         self.status = NodeStatus(
             config,
             self.sessions,
@@ -136,7 +136,7 @@ class Node:
             self.peers,
             self.admission,
             self.scrubbing,
-            self.comparing,
+            self.divergence_detector,
             self.checkpoints,
             self.catch_up,
             self.receiving,
@@ -149,13 +149,15 @@ class Node:
         commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status)
         around = self.reads, self.waits, commands, Transactions(self.sessions, commands, first_request)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
-        self.leading = LeaderService(self.sessions, self.batches, self.time, self.slow_log, *around)
-        self.following = FollowerService(self.sessions, self.peers, self.leading.free, first_request, *around)
-        self.scheduler = Scheduler(self.sessions, self.leading, self.following, self.peers)
-        self.leaving = Leaving(self.sessions, self.receiving, self.scheduler, self._follow_to_the_end)
+        self.leader_service = LeaderService(self.sessions, self.batches, self.time, self.slow_log, *around)
+        self.follower_service = FollowerService(
+            self.sessions, self.peers, self.leader_service.free, first_request, *around
+        )
+        self.scheduler = Scheduler(self.sessions, self.leader_service, self.follower_service, self.peers)
+        self.restart = Restart(self.sessions, self.receiving, self.scheduler, self._follow_to_the_end)
 
-        waiting = self.batches.expire, self.leading.expire, self.following.expire, self.reads.expire
-        healing = self.scrubbing.sweep, self.comparing.sweep, self.receiving.tick, self.checkpoints.sweep
+        waiting = self.batches.expire, self.leader_service.expire, self.follower_service.expire, self.reads.expire
+        healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
         self._sweeps = self.time.sweep, self.status.sweep, *waiting, self.peers.sweep, self.clients.sweep, *healing
         self._late_events: list[Event] = []  # of clients, in order: the turn before had enough
         self._followed_term, self._followed_leader = raft.term, raft.leader
@@ -177,7 +179,7 @@ class Node:
             "on_link_closed": links.on_closed,
             "on_appended": self.storage.on_appended,
             "on_cut": self.storage.on_cut,
-            "on_ballot_saved": raft.hard_state_saved,
+            "on_hard_state_saved": raft.hard_state_saved,
             "on_origin_saved": lambda: None,
             "on_right_granted": self.admission.on_saved,
             "on_disk_full": self._on_disk_full,
@@ -191,22 +193,22 @@ class Node:
             "on_checkpoint_read": self.records.on_checkpoint_read,
             "on_part_found": self.receiving.on_part_found,
             "on_piece_saved": self.receiving.on_piece_saved,
-            "on_received": self.leaving.on_received,
+            "on_received": self.restart.on_received,
             **self.checkpoints.handlers(),
-            "on_set_aside": self.leaving.on_set_aside,
+            "on_set_aside": self.restart.on_set_aside,
             "on_shutdown": self.sessions.drain,
         }
         self._message_handlers: dict[type, Callable[..., object]] = {  # all others are for consensus
             wire.Forward: self._on_forward,
-            wire.ForwardReplies: self.following.on_replies,
-            wire.ForwardScripts: self.following.on_scripts,
+            wire.ForwardReplies: self.follower_service.on_replies,
+            wire.ForwardScripts: self.follower_service.on_scripts,
             wire.AdmissionQuestion: self.admission.on_question,
             wire.AdmissionAnswer: self.admission.on_answer,
             wire.AdmissionTarget: self.admission.on_target,
-            wire.CompareQuestion: self.comparing.on_message,
-            wire.CompareAnswer: self.comparing.on_message,
-            wire.StandAside: self.comparing.on_message,
-            wire.Behind: self.leaving.on_behind,
+            wire.CompareQuestion: self.divergence_detector.on_message,
+            wire.CompareAnswer: self.divergence_detector.on_message,
+            wire.StandAside: self.divergence_detector.on_message,
+            wire.Behind: self.restart.on_behind,
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
             wire.ClockReading: self.time.on_reading,
@@ -225,14 +227,14 @@ class Node:
         turn.begin(now_ms, wall_ms)
         self.applier.budget = applying.ENTRIES_PER_TURN
         input_left = INPUT_BYTES_PER_TURN
-        if not self.leaving.is_over:
+        if not self.restart.is_over:
             self.time.begin_turn()
             self.sessions.begin_turn()
         if self._late_events:
             events, self._late_events = chain(self._late_events, events), []
         for event in events:
             handler, arguments = event
-            if self.leaving.is_over and handler != "on_set_aside":
+            if self.restart.is_over and handler != "on_set_aside":
                 continue
             if input_left <= 0 and handler.startswith("on_client"):
                 self._late_events.append(event)  # what members and the disk say does not wait for it
@@ -244,11 +246,11 @@ class Node:
                 self.peers.links.on_bytes(arguments[0], arguments[1])
             else:
                 self._handlers[handler](*arguments)
-        if not self.leaving.is_over:
+        if not self.restart.is_over:
             self._do_what_is_due()
             self._settle()
         outputs, turn.outputs = turn.outputs, Outputs()
-        outputs.deadline_ms = now_ms + INTERVAL_MS if self.leaving.is_over else self._deadline_ms()
+        outputs.deadline_ms = now_ms + INTERVAL_MS if self.restart.is_over else self._deadline_ms()
         return outputs
 
     def _deadline_ms(self) -> float:
@@ -268,17 +270,17 @@ class Node:
             self._follow_change()
             self._take_raft_output()
             self._apply()
-            self.leading.expire_keys()
+            self.leader_service.expire_keys()
             self.scheduler.run()
             if self.raft.leading:
-                self.leading.run_wide()
-                self.leading.maybe_propose()
-            self.following.flush()
+                self.leader_service.run_wide()
+                self.leader_service.maybe_propose()
+            self.follower_service.flush()
             self.raft.flush()
             if not self._take_raft_output() and not self.sessions.runnable:
                 break
         self.reads.run_long()
-        if self._late_events or self.sessions.want_turn or self.applier.evaluation.is_going_back:
+        if self._late_events or self.sessions.want_turn or self.applier.evaluation.is_rolling_back:
             self.present.outputs.wants_turn = True
         self.scheduler.send_outcomes()
 
@@ -288,15 +290,15 @@ class Node:
             return
         self._followed_term, self._followed_leader = self.raft.term, self.raft.leader
         if self._led_term:
-            self.leading.lose_leadership()
+            self.leader_service.lose_leadership()
             self._led_term = 0
             self.sessions.lost_leadership_ms = self.present.now_ms
         self.reads.void()
         self.admission.void()
-        self.following.on_change()
+        self.follower_service.on_change()
         self.peers.on_change()
         self.disk.on_change()
-        self.comparing.void()
+        self.divergence_detector.void()
         self.time.on_leader_change()
         if self.raft.leading:
             self._led_term = self.applier.led_term = self.raft.term
@@ -333,7 +335,7 @@ class Node:
         for peer in output.behind:
             self.checkpoints.tell_behind(peer)
         for peer, seq in output.differences:
-            self.comparing.on_difference(peer, seq)
+            self.divergence_detector.on_difference(peer, seq)
         present.outputs.log_events += output.log_events
         return bool(output.reads_ready or output.reads_void)
 
@@ -343,7 +345,7 @@ class Node:
         if self._told_seq != commit_seq:
             self._told_seq = commit_seq
             self.batches.on_commit()
-        if applied_before < commit_seq or self.applier.evaluation.is_going_back:
+        if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
             self.late_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
         if self.applier.keyspace.free_some():
             self.present.outputs.wants_turn = True
@@ -362,9 +364,9 @@ class Node:
         self._check_disk()
         for sweep in self._sweeps:
             sweep()
-        if self.leading.halfway is None:
+        if self.leader_service.halfway is None:
             self.cluster_version.maybe_log(self.batches.propose_alone)
-            self.checkpoints.maybe_log(self.batches.propose_alone, self.leading.take_freed())
+            self.checkpoints.maybe_log(self.batches.propose_alone, self.leader_service.take_freed())
         if self.sessions.has_drained_long():
             for session in self.sessions.clients.values():
                 if not session.is_paused:
@@ -377,7 +379,7 @@ class Node:
 
     def _check_disk(self) -> None:
         if self.disk.check():
-            self.leading.take_back()
+            self.leader_service.roll_back()
 
     # Events: members
 
@@ -390,7 +392,7 @@ class Node:
             self.on_peer_message(link.peer, message)
 
     def on_peer_message(self, peer: str, message: wire.PeerMessage) -> None:
-        if self.leaving.is_over:
+        if self.restart.is_over:
             return  # it came together with what has set this node aside
         handler = self._message_handlers.get(type(message))
         if handler is not None:
@@ -405,7 +407,7 @@ class Node:
 
     def _on_forward(self, peer: str, forward: wire.Forward) -> None:
         self._follow_change()
-        self.following.on_forward(peer, forward)
+        self.follower_service.on_forward(peer, forward)
 
     def _on_link_lost(self, link: Link) -> None:
         if link.channel == wire.RECORDS:
@@ -413,7 +415,7 @@ class Node:
         elif link.channel == wire.DATA:
             # Without it nothing more can be forwarded either. (A killed leader's connections end one after the other: a
             # client that was told on the first would send its next command into the others.)
-            self.following.on_link_down(link.peer)
+            self.follower_service.on_link_down(link.peer)
             if not link.is_dialed:
                 self.sessions.drop_remote(link.peer)
 
@@ -425,7 +427,7 @@ class Node:
         self._check_disk()
 
     def _set_aside(self, after_seq: int, reason: str) -> None:
-        self.leaving.set_aside(after_seq, reason)
+        self.restart.set_aside(after_seq, reason)
 
     def _follow_to_the_end(self) -> None:
         self._follow_change()

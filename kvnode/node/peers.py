@@ -166,7 +166,7 @@ class Peers:
         return None
 
     def on_change(self) -> None:
-        """**S** Another term or leader: what waits for the disk was asked for by a leader that is no more."""
+        """Safety: Another term or leader: what waits for the disk was asked for by a leader that is no more."""
         for queue in self._queues.values():
             queue.clear()
 

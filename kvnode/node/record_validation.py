@@ -1,6 +1,6 @@
 """Records that another member sends, gone through as they stand, before they are unpacked.
 
-**S** None may come in that verifies and holds what this version cannot apply: once committed it would end every node,
+Safety: None may come in that verifies and holds what this version cannot apply: once committed it would end every node,
 at each start anew. This also bounds the memory that unpacking takes.
 """
 

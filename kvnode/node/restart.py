@@ -1,7 +1,7 @@
 """How an incarnation of a node ends before its process does: it is set aside, or has a checkpoint to install. The log
 is then opened anew.
 
-**S** From now on this node takes part in nothing. What is on its way to the disk stays in front of a cut; what was to
+Safety: From now on this node takes part in nothing. What is on its way to the disk stays in front of a cut; what was to
 leave for other members does not leave; what clients have asked is not left open, nor what other members have forwarded.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.node.checkpoints.transfer import Receiving
+from kvnode.node.checkpoints.transfer import CheckpointReceiver
 from kvnode.node.disk_ops import SetAsideLog
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.sessions.sessions import Sessions
@@ -22,11 +22,11 @@ INSTALLS: Final = "LOADING this node installs a checkpoint of another member; th
 SET_ASIDE: Final = "CLUSTERDOWN this node sets itself aside: its log is not the cluster's; the command was not applied"
 
 
-class Leaving:
+class Restart:
     """`is_over`: this incarnation is, but for its disk."""
 
     def __init__(
-        self, sessions: Sessions, receiving: Receiving, scheduler: Scheduler, follow: Callable[[], object]
+        self, sessions: Sessions, receiving: CheckpointReceiver, scheduler: Scheduler, follow: Callable[[], object]
     ) -> None:
         """`follow`: let the node see that it does not lead any more."""
         self.is_over = False
@@ -49,7 +49,7 @@ class Leaving:
         self._turn.outputs.restart = True
 
     def on_behind(self, peer: str, behind: Behind) -> None:
-        """**S** What is committed here is in that leader's log, or in its checkpoint; else the two logs differ."""
+        """Safety: What is committed here is in that leader's log, or in its checkpoint; else the two logs differ."""
         raft = self._raft
         if peer == raft.leader and behind.term == raft.term and raft.commit_seq < behind.seq:
             self._receiving.begin(behind.seq, "the logs of others begin later")

@@ -14,12 +14,12 @@ from kvnode.log.identity import EMPTY_ORIGIN
 from kvnode.node import info
 from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
-from kvnode.node.checkpoints.transfer import Receiving
+from kvnode.node.checkpoints.transfer import CheckpointReceiver
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.disk_health import reason_of
-from kvnode.node.info import Fields, Standing
+from kvnode.node.info import Fields, ReplicationInfo
 from kvnode.node.peers import Peers
-from kvnode.node.repair.divergence import Comparing
+from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
@@ -56,10 +56,10 @@ class NodeStatus:
     _peers: Peers
     _admission: VoterAdmission
     _scrubbing: Scrubber
-    _comparing: Comparing
+    _divergence_detector: DivergenceDetector
     checkpoints: Checkpoints
     _catch_up: CatchUp
-    _receiving: Receiving
+    _receiving: CheckpointReceiver
     _time: ClusterTime
     _log_counters: Callable[[], Fields]
 
@@ -96,11 +96,11 @@ class NodeStatus:
         yield "loaded_scripts_bytes", scripts.size
 
     def _persistence(self) -> Fields:
-        has_room, scrubbing = self._raft.has_room, self._scrubbing
+        has_disk_space, scrubbing = self._raft.has_disk_space, self._scrubbing
         yield "loading", 0
         yield "aof_enabled", 1
-        yield "aof_last_write_status", "ok" if has_room else "err"
-        yield "disk_full", int(not has_room)
+        yield "aof_last_write_status", "ok" if has_disk_space else "err"
+        yield "disk_full", int(not has_disk_space)
         yield "disk_stalled_ms", round(self._disk.stalled_ms)
         yield from self._log_counters()
         yield from self.checkpoints.fields()
@@ -146,8 +146,8 @@ class NodeStatus:
         yield "incompatible_members", self._conflicts()
         yield "cluster_time_ms", self._time.now_ms
         yield "clock_skew_ms", self._skew_ms()
-        yield "histories_differ", self._comparing.told()
-        yield "strays", raft.strays or ""
+        yield "histories_differ", self._divergence_detector.told()
+        yield "strays", raft.divergence or ""
         yield "state", self.state()
         yield "why_no_leader", self.why_no_leader()
         yield "why_no_writes", self.why_no_writes()
@@ -172,7 +172,7 @@ class NodeStatus:
             yield "alive", 1
             if leader is not None:
                 yield "lag", raft.index.last_seq - raft.durable_seq
-            yield "room", int(raft.has_room)
+            yield "room", int(raft.has_disk_space)
         elif leader is not None:
             progress = leader.progress[member]
             silence_ms = self.turn.now_ms - progress.heard_ms
@@ -180,8 +180,8 @@ class NodeStatus:
             yield "alive", int(is_alive)
             if is_alive or progress.match_seq:  # else it has not been heard of in this term
                 yield "lag", raft.index.last_seq - progress.match_seq
-            if progress.has_room is not None:
-                yield "room", int(progress.has_room)
+            if progress.has_disk_space is not None:
+                yield "room", int(progress.has_disk_space)
         else:
             yield "alive", int(member in raft.links)
 
@@ -190,7 +190,7 @@ class NodeStatus:
         if len(keyspace):
             yield "db0", f"keys={len(keyspace)},expires={keyspace.deadlines.count},avg_ttl=0"
 
-    def standing(self) -> Standing:
+    def standing(self) -> ReplicationInfo:
         """A leader is no master before it can answer, nor while it hands over. With a full disk it still is: it answers
         reads, and tells writes why it takes none."""
         raft, seq = self._raft, self._applier.applied_seq
@@ -198,16 +198,16 @@ class NodeStatus:
         leader = raft.leading
         if leader is None:
             master = members.get(raft.leader or "")
-            is_linked = master is not None and self._peers.can_forward_to(master.id) and raft.strays is None
+            is_linked = master is not None and self._peers.can_forward_to(master.id) and raft.divergence is None
             is_syncing = is_linked and self._is_catching_up()
-            return Standing(
+            return ReplicationInfo(
                 master=master, is_linked=is_linked, is_syncing=is_syncing, is_leaving=raft.is_leaving, seq=seq
             )
         if not leader.has_committed or seq < leader.noop_seq or leader.is_handing_over or not self._time.is_confirmed:
-            return Standing(is_leaving=raft.is_leaving, seq=seq)
+            return ReplicationInfo(is_leaving=raft.is_leaving, seq=seq)
         reached = [progress for peer, progress in leader.progress.items() if peer in raft.links]
         slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in reached)
-        return Standing(is_master=True, slaves=slaves, is_leaving=raft.is_leaving, seq=seq)
+        return ReplicationInfo(is_master=True, slaves=slaves, is_leaving=raft.is_leaving, seq=seq)
 
     def _is_catching_up(self) -> bool:
         """A follower also counts as catching up until it has matched its log with the leader's."""
@@ -256,10 +256,10 @@ class NodeStatus:
         troubles = {
             "cut off": len(self._away()) > len(raft.members) - raft.quorum,
             "incompatible": raft.leader is None and bool(self._conflicts()),
-            "disk full": not raft.has_room,
+            "disk full": not raft.has_disk_space,
             "slow disk": raft.is_disk_stalled,
             "damage": self._scrubbing.damaged_entries > 0,
-            "strays": raft.strays is not None,
+            "strays": raft.divergence is not None,
             "no vote": not raft.may_vote,
         }
         state = ", ".join(name for name, is_so in troubles.items() if is_so)
@@ -304,8 +304,8 @@ class NodeStatus:
         if leader is None:
             if raft.leader is None:
                 return self.why_no_leader()
-            if raft.strays is not None:
-                return str(raft.strays)
+            if raft.divergence is not None:
+                return str(raft.divergence)
             if self._peers.can_forward_to(raft.leader):
                 return ""
             return f"{raft.id} can not reach {raft.leader}, which leads"

@@ -11,7 +11,7 @@ from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
-from kvnode.raft import Cut, Raft, SaveHardState
+from kvnode.raft import Raft, SaveHardState, TruncateSuffix
 from kvnode.record_head import RecordHead
 
 
@@ -34,7 +34,7 @@ class Storage:
         self._time = time
         self._disk = disk
 
-    def write(self, ops_of_raft: list[SaveHardState | Cut | RecordHead]) -> None:
+    def write(self, ops_of_raft: list[SaveHardState | TruncateSuffix | RecordHead]) -> None:
         disk = self._turn.outputs.disk
         for op in ops_of_raft:
             if isinstance(op, Record):
@@ -45,7 +45,7 @@ class Storage:
                 disk_ops.add_append(disk, op, is_missed=is_missed)
                 if is_checkpoint(op):
                     disk.append(disk_ops.SealSegment())
-            elif isinstance(op, Cut):
+            elif isinstance(op, TruncateSuffix):
                 self._tail.truncate_suffix(op.after_seq)
                 self._applier.truncate_suffix(op.after_seq)
                 disk.append(disk_ops.CutLog(op.after_seq))

@@ -1,7 +1,7 @@
 """The right to vote: how a directory without a past comes to take part.
 
 A directory that has no identity may be new, or may belong to a member whose disk was lost. The second one has
-promised things that it no longer knows: votes, and acknowledgements that commits rest on. **S** So it neither votes
+promised things that it no longer knows: votes, and acknowledgements that commits rest on. Safety: So it neither votes
 nor counts until
 
   * every other member has answered that it is empty too (no record and no hard state): a new cluster; or
@@ -15,11 +15,11 @@ unsafe: Michael et al., "Recovering Shared Objects Without Stable Storage", DISC
 
 One vote is known to nobody: that of this node for itself, in a term of which its requests were lost with its disk. A
 cluster that was about to be founded may still be empty then, to all others. But who campaigns has been let to, by a
-majority that granted a pre-vote or by the leader that made way, and they tell that term, too (Raft.term_for). **S** If
-they have forgotten it, because they were started anew in the same moment, there are two votes of one member in a term,
-and only one can count: the first was for a candidate that is no more, and that nobody else will vote for, since what it
-sent is not heard any more once this incarnation has shaken hands (links.py). Whoever has voted for it before has that
-term, and tells it.
+majority that granted a pre-vote or by the leader that made way, and they tell that term, too (Raft.term_for). Safety:
+If they have forgotten it, because they were started anew in the same moment, there are two votes of one member in a
+term, and only one can count: the first was for a candidate that is no more, and that nobody else will vote for, since
+what it sent is not heard any more once this incarnation has shaken hands (links.py). Whoever has voted for it before
+has that term, and tells it.
 
 A node that was set aside for damage takes the second way, never the first: whatever it holds, it is not empty.
 
@@ -81,7 +81,7 @@ class VoterAdmission:
         return inf if self.is_done or self._is_saving else self._ask_due_ms
 
     def on_answer(self, peer: str, answer: AdmissionAnswer) -> None:
-        if answer.nonce == self._nonce and self.raft.believes(peer, answer.term):
+        if answer.nonce == self._nonce and self.raft.is_plausible_term(peer, answer.term):
             self._empty[peer] = answer.empty
             self._terms[peer] = max(answer.term, self._terms.get(peer, 0))
 
@@ -129,7 +129,7 @@ class VoterAdmission:
     # The member that is asked
 
     def on_question(self, peer: str, question: AdmissionQuestion) -> None:
-        """**S** What the asking member acknowledged before it lost its memory counts for no commit from now on: the
+        """Safety: What the asking member acknowledged before it lost its memory counts for no commit from now on: the
         target covers what was committed by it until now, and nothing later would."""
         self._peers.send(peer, AdmissionAnswer(question.nonce, self._is_empty(), self.raft.term_for(peer)))
         if self.raft.leading:

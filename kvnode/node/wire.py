@@ -249,11 +249,11 @@ ANSWERS: Final = (Fetched, CheckpointPiece)
 # The position is the code on the wire: append only.
 _TYPES: Final[tuple[type[Any], ...]] = (
     m.Append,
-    m.Appended,
+    m.AppendReply,
     m.Heartbeat,
     m.HeartbeatReply,
-    m.ReadQuestion,
-    m.ReadAnswer,
+    m.ReadIndexRequest,
+    m.ReadIndexReply,
     m.LogPosition,
     m.ConflictHint,
     m.Damaged,

@@ -11,6 +11,6 @@ Left out: change of members, and leases (they would trust a clock).
 
 from kvnode.raft.core import Raft, Role
 from kvnode.raft.index import LogIndex
-from kvnode.raft.state import Cut, Options, Output, SaveHardState
+from kvnode.raft.state import Options, Output, SaveHardState, TruncateSuffix
 
-__all__ = ["Cut", "LogIndex", "Options", "Output", "Raft", "Role", "SaveHardState"]
+__all__ = ["LogIndex", "Options", "Output", "Raft", "Role", "SaveHardState", "TruncateSuffix"]

@@ -34,7 +34,7 @@ class Candidate:
         self._granted.clear()
         self._deadline_ms = self.raft.election_deadline_ms()
         self._campaigned_ms = self.raft.now_ms
-        # The candidate's own vote counts when it is durable: see on_ballot_saved.
+        # The candidate's own vote counts when it is durable: see on_hard_state_saved.
         self.raft.set_hard_state(self.raft.term + 1, self.raft.id)
         index = self.raft.index
         self._ask(m.VoteRequest(self.raft.term, index.last_seq, index.last_term, self._transfer))

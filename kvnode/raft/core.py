@@ -1,7 +1,7 @@
 """One node's consensus: what it is told, passed to its role.
 
     step(sender, message)   a message of another member       durable(seq, term)        the log is on disk up to seq
-    tick()                  time has passed                   ballot_saved(term, vote)  the hard state is on disk
+    tick()                  time has passed                   on_hard_state_saved(term, vote)  the hard state is on disk
     propose(record)         the leader's next record          link_up / link_down       a member can (not) be reached
     read()                  a ticket for linearizable reads   cut_done()                the oldest cut is on disk
     take_output()           what is to be done now, in order  flush()                   end of a turn: send what is due
@@ -81,11 +81,11 @@ class Raft(State):
         elif isinstance(message, m.PreVoteReply) and message.granted:
             self.become(self._role.on_message(sender, message))  # names the term that would be, not one that is
         elif message.term < self.term:
-            if isinstance(message, (m.Heartbeat, m.Append, m.ConflictHint, m.ReadQuestion, m.TimeoutNow)):
+            if isinstance(message, (m.Heartbeat, m.Append, m.ConflictHint, m.ReadIndexRequest, m.TimeoutNow)):
                 self.emit(sender, m.HigherTerm(self.term))
         else:
             if message.term > self.term:
-                if not self.believes(sender, message.term):
+                if not self.is_plausible_term(sender, message.term):
                     return
                 self.become_follower(message.term)
             role = self._role.on_message(sender, message)
@@ -103,8 +103,8 @@ class Raft(State):
     def durable(self, seq: int, term: int) -> None:
         """All that was written before the record (seq, term), and that record, is on disk.
 
-        **S** It may have been cut since, and a later record may have its seq (pitfall 12), or even the same record may
-        be on its way to the disk anew. So while a cut is on its way, only what is below it counts."""
+        Safety: It may have been cut since, and a later record may have its seq (pitfall 12), or even the same record
+        may be on its way to the disk anew. So while a cut is on its way, only what is below it counts."""
         if self._pending_cuts:
             seq = min(seq, *self._pending_cuts)
         else:
@@ -147,15 +147,15 @@ class Raft(State):
         None: there is nobody to ask yet."""
         return self._role.read()
 
-    def forget(self, to_seq: int) -> None:
+    def compact(self, to_seq: int) -> None:
         """What is in the log up to there is on this disk no more: a checkpoint stands for it."""
         self.index.truncate_prefix(to_seq)
         if self.leading:
-            self.leading.forget(to_seq)
+            self.leading.compact(to_seq)
 
-    def set_room(self, *, has_room: bool) -> None:
+    def set_disk_space(self, *, has_disk_space: bool) -> None:
         """The disk is full, or is not any more."""
-        self.has_room = has_room
+        self.has_disk_space = has_disk_space
         if isinstance(self._role, Follower):
             self._role.on_room()
 
@@ -217,7 +217,7 @@ class Raft(State):
             self.output.reads_void = True
             self._role, self.leading = Candidate(self, role), None
         elif role is not None:
-            self.strays = None
+            self.divergence = None
             self.log_event("info", "leadership won", term=self.term, last_seq=self.index.last_seq)
             self._role = self.leading = Leader(self)
 
@@ -241,7 +241,7 @@ class Raft(State):
         would_vote = self.may_vote and request.term > self.term and not self._role.has_live_leader()
         granted = would_vote and self._is_up_to_date(request.last_seq, request.last_term)
         if granted:
-            if not self.believes(sender, request.term):
+            if not self.is_plausible_term(sender, request.term):
                 return
             self.let_campaign(sender, request.term)
         self.emit(sender, m.PreVoteReply(request.term if granted else self.term, granted))
@@ -249,7 +249,7 @@ class Raft(State):
     def _on_vote_request(self, sender: str, request: m.VoteRequest) -> None:
         if not self.may_vote or (self._role.has_live_leader() and not request.transfer and request.term > self.term):
             return  # who hears a leader does not let anybody disturb it (pitfall 26)
-        if not self.believes(sender, request.term):
+        if not self.is_plausible_term(sender, request.term):
             return
         if request.term > self.term:
             self.become_follower(request.term)

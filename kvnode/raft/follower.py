@@ -5,8 +5,8 @@ matched moves it. What is acknowledged is min(matched, durable); what is known c
 9).
 
 A leader has all that is committed, unless a majority has forgotten some of it: disks were lost, or set back to older
-copies. Then this log *strays* (`Raft.strays`). **S** What it has beyond the leader's is neither told nor cut here:
-reads wait until `matched_seq` has reached the commit seq, and which side is right is for a majority to say
+copies. Then this log *strays* (`Raft.divergence`). Safety: What it has beyond the leader's is neither told nor cut
+here: reads wait until `matched_seq` has reached the commit seq, and which side is right is for a majority to say
 (node/repair/divergence.py).
 """
 
@@ -16,7 +16,7 @@ from math import inf
 from typing import Final
 
 from kvnode.raft import messages as m
-from kvnode.raft.state import Campaign, Follow, State, Strays
+from kvnode.raft.state import Campaign, Divergence, Follow, State
 
 STRANGE_HINTS_MAX: Final = 10
 """So many in a row are not late answers any more."""
@@ -44,7 +44,7 @@ class Follower:
         self._question_unsent = False
         self._question_wanted = False
         self._asked_ms: float | None = None
-        self._early_answer: m.ReadAnswer | None = None  # it has overtaken what shows that it can be used
+        self._early_answer: m.ReadIndexReply | None = None  # it has overtaken what shows that it can be used
 
     # Messages
 
@@ -58,7 +58,7 @@ class Follower:
                 self._on_heartbeat(sender, message)
             else:
                 self._on_conflict_hint(sender, message)
-        elif isinstance(message, m.ReadAnswer):
+        elif isinstance(message, m.ReadIndexReply):
             self._on_read_answer(message)
         elif isinstance(message, m.TimeoutNow) and sender == self.leader and self.raft.may_vote:
             return Campaign(transfer=True, real=True)
@@ -82,7 +82,7 @@ class Follower:
     def _on_append(self, sender: str, append: m.Append) -> None:
         raft, index = self.raft, self.raft.index
         self._confirm_round(sender, append.round)
-        # **S** First of all prev: where it does not match, histories differ and nothing is said of corruption.
+        # Safety: First of all prev: where it does not match, histories differ and nothing is said of corruption.
         if append.prev_seq > index.last_seq or not index.has(append.prev_seq, append.prev_term):
             if self._has_rejected:
                 return  # of the Appends that were on their way together one answer is enough, until the next heartbeat
@@ -121,10 +121,10 @@ class Follower:
     def _stray(self, leader: str, leader_seq: int) -> None:
         """No leader can lack what is committed here, or have something else there: but this one does."""
         raft = self.raft
-        if raft.strays is None:
+        if raft.divergence is None:
             text = "the leader lacks entries that are committed here"
             raft.log_event("error", text, leader=leader, its_seq=leader_seq, commit_seq=raft.commit_seq)
-            raft.strays = Strays(leader, leader_seq, raft.commit_seq)
+            raft.divergence = Divergence(leader, leader_seq, raft.commit_seq)
 
     def _end_within(self, seq: int) -> int:
         """The commit seq of another node is an end of a record there, and so here; a bound by matched is one too."""
@@ -158,10 +158,10 @@ class Follower:
                 self._stray(sender, seq - 1)
         else:
             raft.advance_commit(self._end_within(min(heartbeat.commit_seq, self.matched_seq)))
-            if raft.strays is not None and self._has_checksum_beyond(raft.strays.commit_seq, heartbeat):
-                raft.strays = None
+            if raft.divergence is not None and self._has_checksum_beyond(raft.divergence.commit_seq, heartbeat):
+                raft.divergence = None
         self._round_seen = max(self._round_seen, heartbeat.round)
-        raft.emit(sender, m.HeartbeatReply(raft.term, heartbeat.round, raft.may_vote, raft.has_room))
+        raft.emit(sender, m.HeartbeatReply(raft.term, heartbeat.round, raft.may_vote, raft.has_disk_space))
         self._has_rejected = False
         # Below the commit seq that it is told, it has forgotten what matched: it doubted its leader for a moment.
         has_forgotten = self.matched_seq < heartbeat.commit_seq
@@ -176,7 +176,7 @@ class Follower:
         """At once, since until it hears the leader takes writes that may have no room anywhere."""
         raft = self.raft
         if self.leader is not None and self._round_seen >= 0:
-            raft.emit(self.leader, m.HeartbeatReply(raft.term, self._round_seen, raft.may_vote, raft.has_room))
+            raft.emit(self.leader, m.HeartbeatReply(raft.term, self._round_seen, raft.may_vote, raft.has_disk_space))
 
     def _has_other_checksum(self, heartbeat: m.Heartbeat) -> bool:
         """Whether the logs match by (seq, term) where they must be equal, and are not: one of them is corrupt."""
@@ -192,7 +192,7 @@ class Follower:
         if round_number > self._round_seen:
             self._round_seen = round_number
             raft = self.raft
-            raft.emit(sender, m.HeartbeatReply(raft.term, round_number, raft.may_vote, raft.has_room))
+            raft.emit(sender, m.HeartbeatReply(raft.term, round_number, raft.may_vote, raft.has_disk_space))
 
     def _on_conflict_hint(self, sender: str, back_up: m.ConflictHint) -> None:
         raft = self.raft
@@ -221,7 +221,7 @@ class Follower:
         self._acknowledge(always=False)
 
     def _acknowledge(self, *, always: bool) -> None:
-        """**S** Only what is durable here and known to be the leader's."""
+        """Safety: Only what is durable here and known to be the leader's."""
         raft = self.raft
         match_seq = self.acknowledged_seq
         if self.leader is None or match_seq < self._acknowledged_seq:
@@ -229,7 +229,7 @@ class Follower:
         # A repetition is an answer to a leader that did not get the first; new records are answered when durable.
         if match_seq > self._acknowledged_seq or (always and self.matched_seq <= raft.durable_seq):
             self._acknowledged_seq = match_seq
-            raft.emit(self.leader, m.Appended(raft.term, match_seq, raft.may_vote))
+            raft.emit(self.leader, m.AppendReply(raft.term, match_seq, raft.may_vote))
 
     # Reads (dissertation 6.4)
 
@@ -246,10 +246,10 @@ class Follower:
         self._question_wanted = True
         return self._question + 1
 
-    def _on_read_answer(self, answer: m.ReadAnswer) -> None:
-        """**S** The answer says how far the leader's log must have been applied here, not that it is what was applied:
-        that is known when all that is committed here has matched. In a new term the first Append shows it."""
-        if self.matched_seq < self.raft.commit_seq or self.raft.strays is not None:
+    def _on_read_answer(self, answer: m.ReadIndexReply) -> None:
+        """Safety: The answer says how far the leader's log must have been applied here, not that it is what was
+        applied: that is known when all that is committed here has matched. In a new term the first Append shows it."""
+        if self.matched_seq < self.raft.commit_seq or self.raft.divergence is not None:
             self._early_answer = answer
             return
         self._early_answer = None
@@ -269,7 +269,7 @@ class Follower:
         if self._question_unsent and self._question is not None and self.leader is not None:
             self._question_unsent = False
             self._asked_ms = self.raft.now_ms
-            self.raft.emit(self.leader, m.ReadQuestion(self.raft.term, self._question))
+            self.raft.emit(self.leader, m.ReadIndexRequest(self.raft.term, self._question))
 
     # Time, links, votes
 

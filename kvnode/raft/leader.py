@@ -29,7 +29,7 @@ class Leader:
         self.leader: str | None = raft.id
         self.acknowledged_seq = 0
         self.noop_seq = raft.index.last_seq + 1
-        """The seq of the no-op that the node proposes at once. **S** Until it is committed no read is confirmed."""
+        """The seq of the no-op that the node proposes at once. Safety: Until it is committed no read is confirmed."""
         self.progress = {peer: Progress(peer, raft) for peer in raft.peers}
         self._heartbeat_due_ms = raft.now_ms
         self._quorum_due_ms = raft.now_ms + raft.options.election_timeout_max_ms
@@ -59,13 +59,13 @@ class Leader:
     def on_message(self, sender: str, message: m.Message) -> None:
         progress = self.progress[sender]
         progress.heard_ms = self.raft.now_ms
-        if isinstance(message, m.Appended):
+        if isinstance(message, m.AppendReply):
             self._on_appended(progress, message)
         elif isinstance(message, m.HeartbeatReply):
             self._on_heartbeat_reply(progress, message)
         elif isinstance(message, m.LogPosition):
             self._on_position(progress, message)
-        elif isinstance(message, m.ReadQuestion):
+        elif isinstance(message, m.ReadIndexRequest):
             self.read_index.on_question(sender, message.question)
         elif isinstance(message, m.Damaged):
             progress.streaming = False
@@ -88,7 +88,7 @@ class Leader:
         if gained:
             self._maybe_commit()
 
-    def _on_appended(self, progress: Progress, appended: m.Appended) -> None:
+    def _on_appended(self, progress: Progress, appended: m.AppendReply) -> None:
         raft = self.raft
         self._note_voting(progress, appended.voting)
         if appended.match_seq < raft.index.base_seq:
@@ -111,7 +111,8 @@ class Leader:
             self._maybe_commit()
 
     def _maybe_commit(self) -> None:
-        """**S** What a majority of *all* members holds durably, and only through an entry of this term (pitfall 1)."""
+        """Safety: What a majority of *all* members holds durably, and only through an entry of this term (pitfall
+        1)."""
         raft = self.raft
         matches = [progress.match_seq if progress.voting else 0 for progress in self.progress.values()]
         matches.append(raft.durable_seq if raft.may_vote else 0)
@@ -130,7 +131,7 @@ class Leader:
         seq = position.last_seq
         is_here = seq <= index.last_seq and index.has(seq, position.last_term)
         if is_here and index.checksum_at(seq) != position.last_checksum:
-            # **S** The checksum is evidence of corruption, never of agreement: nothing is cut because of it here.
+            # Safety: The checksum is evidence of corruption, never of agreement: nothing is cut because of it here.
             progress.streaming = False
             raft.output.differences.append((progress.peer, seq))
             return
@@ -180,8 +181,8 @@ class Leader:
 
     def _on_heartbeat_reply(self, progress: Progress, reply: m.HeartbeatReply) -> None:
         self._note_voting(progress, reply.voting)
-        if progress.has_room != reply.has_room:
-            progress.has_room = reply.has_room
+        if progress.has_disk_space != reply.has_disk_space:
+            progress.has_disk_space = reply.has_disk_space
             self.raft.output.has_heard_of_room = True
         if reply.voting and reply.round > progress.round:  # what it says without a vote must not count when it has one
             progress.round = reply.round
@@ -196,11 +197,11 @@ class Leader:
         able = [
             p
             for p in self.progress.values()
-            if p.voting and p.streaming and p.peer in raft.links and (p.has_room or not for_room)
+            if p.voting and p.streaming and p.peer in raft.links and (p.has_disk_space or not for_room)
         ]
         if not able or self._transfer_to:
             return self._transfer_to
-        self._transfer_to = max(able, key=lambda p: (p.has_room is not False, p.match_seq)).peer
+        self._transfer_to = max(able, key=lambda p: (p.has_disk_space is not False, p.match_seq)).peer
         self._transfer_sent = False
         self._transfer_needs_room = for_room
         self._transfer_deadline_ms = raft.now_ms + raft.options.election_timeout_max_ms
@@ -211,7 +212,7 @@ class Leader:
         if self._transfer_to is None:
             return
         successor = self.progress[self._transfer_to]
-        has_no_room = self._transfer_needs_room and not successor.has_room
+        has_no_room = self._transfer_needs_room and not successor.has_disk_space
         if raft.now_ms >= self._transfer_deadline_ms or has_no_room:
             raft.log_event("warning", "handing over failed", member=self._transfer_to)
             self._transfer_to = None
@@ -226,8 +227,8 @@ class Leader:
         raft = self.raft
         oldest_ms = raft.now_ms - raft.options.election_timeout_max_ms
         counting = [p for p in self.progress.values() if p.voting and p.heard_ms >= oldest_ms]
-        full = [] if raft.has_room else [raft.id]
-        full += [p.peer for p in counting if p.has_room is False]
+        full = [] if raft.has_disk_space else [raft.id]
+        full += [p.peer for p in counting if p.has_disk_space is False]
         return full if 1 + len(counting) - len(full) < raft.quorum else []
 
     # Sending
@@ -306,7 +307,7 @@ class Leader:
             commit_seq = 0
         raft.emit(progress.peer, m.Heartbeat(raft.term, commit_seq, self.read_index.number, probe, checksum))
 
-    def forget(self, to_seq: int) -> None:
+    def compact(self, to_seq: int) -> None:
         """The log begins later now. Who has not that much is asked where it is."""
         for progress in self.progress.values():
             if progress.sent_seq < to_seq:
@@ -319,7 +320,7 @@ class Leader:
         return min(min(self._heartbeat_due_ms, self._quorum_due_ms), self._commit_notice_due_ms)
 
     def tick(self) -> Follow | None:
-        """**S** Check-quorum: who has not heard from a majority for an election timeout leads no more (6.2)."""
+        """Safety: Check-quorum: who has not heard from a majority for an election timeout leads no more (6.2)."""
         raft = self.raft
         if raft.now_ms < self._quorum_due_ms:
             return None

@@ -70,13 +70,13 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class HeartbeatReply:
-    """At the time of your `round`, or later, I knew of no leader or term newer than yours. `has_room`: what you send me
-    can be written, as far as my disk's room goes."""
+    """At the time of your `round`, or later, I knew of no leader or term newer than yours. `has_disk_space`: what you
+    send me can be written, as far as my disk's room goes."""
 
     term: int
     round: int
     voting: bool
-    has_room: bool
+    has_disk_space: bool
 
 
 @dataclass(slots=True)
@@ -99,7 +99,7 @@ class Append:
 
 
 @dataclass(slots=True)
-class Appended:
+class AppendReply:
     """My log is durable and, in your `term`, the same as yours up to `match_seq`, the end of a record."""
 
     term: int
@@ -138,7 +138,7 @@ class Damaged:
 
 
 @dataclass(slots=True)
-class ReadQuestion:
+class ReadIndexRequest:
     """Up to where must I have applied the log to answer reads that have arrived by now?"""
 
     term: int
@@ -146,7 +146,7 @@ class ReadQuestion:
 
 
 @dataclass(slots=True)
-class ReadAnswer:
+class ReadIndexReply:
     """I led `term` at a moment after your question, and `seq` was my commit seq when it reached me."""
 
     term: int
@@ -170,11 +170,11 @@ Message = (
     | Heartbeat
     | HeartbeatReply
     | Append
-    | Appended
+    | AppendReply
     | LogPosition
     | ConflictHint
     | Damaged
-    | ReadQuestion
-    | ReadAnswer
+    | ReadIndexRequest
+    | ReadIndexReply
     | TimeoutNow
 )

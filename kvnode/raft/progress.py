@@ -13,8 +13,8 @@ class Progress:
     def __init__(self, peer: str, raft: State) -> None:
         self.peer = peer
         self.match_seq = 0
-        """Up to here it has acknowledged this log in this term, durably. Grows with each Appended; back to 0 only when
-        the member says that it may not vote, for then its disk is another one. **S** This alone is counted."""
+        """Up to here it has acknowledged this log in this term, durably. Grows with each AppendReply; back to 0 only
+        when the member says that it may not vote, for then its disk is another one. Safety: This alone is counted."""
         self.sent_seq = raft.index.last_seq
         """Up to here records are on their way, or there. Set back where a LogPosition says that some were lost."""
         self.streaming = peer in raft.links
@@ -26,7 +26,7 @@ class Progress:
         """Whether `sent_seq` comes from a LogPosition of this link: another one then answers an older question."""
         self.voting = True
         """Whether it may vote, as it said last. What it acknowledges without that right is not counted."""
-        self.has_room: bool | None = None
+        self.has_disk_space: bool | None = None
         """Whether its disk has room, as it said last; None until it has said so."""
         self.heard_ms = raft.now_ms
         """When it last said anything in this term."""

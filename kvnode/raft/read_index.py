@@ -1,6 +1,6 @@
 """Reads at the leader: a round of heartbeats that were sent after they arrived (dissertation 6.4).
 
-**S** A round is confirmed when a majority, this node included, has answered it. One is on its way at a time; what
+Safety: A round is confirmed when a majority, this node included, has answered it. One is on its way at a time; what
 arrives meanwhile shares the next. Every Append and every heartbeat carries the number of the latest round, and whoever
 answers counts.
 """
@@ -27,7 +27,7 @@ class ReadIndex:
         self._early_questions: dict[str, int] = {}
 
     def read(self) -> int | None:
-        """The round that confirms a read which arrives now. **S** None until an entry of this term is committed."""
+        """The round that confirms a read which arrives now. Safety: None until an entry of this term is committed."""
         if self.raft.commit_seq < self._noop_seq:
             return None
         if not self._in_flight:
@@ -59,9 +59,9 @@ class ReadIndex:
     def _take_question(self, peer: str, question: int) -> None:
         raft = self.raft
         if raft.quorum <= 2 and self._progress[peer].voting:
-            # **S** Who asks had no newer term when it did: with this node a majority, so nobody else can have committed
-            # anything before the question. (Without the right to vote it may have forgotten a newer term.)
-            raft.emit(peer, m.ReadAnswer(raft.term, question, raft.commit_seq))
+            # Safety: Who asks had no newer term when it did: with this node a majority, so nobody else can have
+            # committed anything before the question. (Without the right to vote it may have forgotten a newer term.)
+            raft.emit(peer, m.ReadIndexReply(raft.term, question, raft.commit_seq))
             return
         asked = self._questions.get(peer)
         if asked is not None and asked[0] == question:
@@ -92,7 +92,7 @@ class ReadIndex:
         for peer, (question, seq, round_number) in list(self._questions.items()):
             if round_number <= number:
                 del self._questions[peer]
-                raft.emit(peer, m.ReadAnswer(raft.term, question, seq))
+                raft.emit(peer, m.ReadIndexReply(raft.term, question, seq))
         if self._is_wanted:
             self._is_wanted = False
             self._start()

@@ -1,7 +1,7 @@
 """What a node knows whatever its role: the hard state, the positions of its log, what is durable, what is committed;
 and what is to be done.
 
-"No acknowledgement before fsync" is a matter of where messages come from. Appended is made from `durable_seq`, which
+"No acknowledgement before fsync" is a matter of where messages come from. AppendReply is made from `durable_seq`, which
 only a completion of the disk moves. A message of a term whose hard state is not on disk yet waits in `_held`, the
 second outbox, until that is (dissertation 3.8).
 """
@@ -45,7 +45,7 @@ class SaveHardState:
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class TruncateSuffix:
     """Cut every record after `after_seq`, durably, before anything that follows in the list."""
 
     after_seq: int
@@ -55,7 +55,7 @@ class Output:
     """What is to be done. `disk` in its order; `messages` may leave at once."""
 
     def __init__(self) -> None:
-        self.disk: list[SaveHardState | Cut | RecordHead] = []
+        self.disk: list[SaveHardState | TruncateSuffix | RecordHead] = []
         self.messages: list[tuple[str, m.Message]] = []
         self.reads_ready: list[tuple[int, int]] = []
         """(ticket, seq): reads with this ticket or a lower one may be answered by who has applied seq."""
@@ -84,7 +84,7 @@ class Output:
 
 
 @dataclass(frozen=True, slots=True)
-class Strays:
+class Divergence:
     """Up to `commit_seq` this log is committed, and `leader` does not have what follows `leader_seq`, or less."""
 
     leader: str
@@ -157,15 +157,15 @@ class State:
         self.random = random
         self.now_ms = now_ms
         self.links: set[str] = set()
-        self.has_room = True
-        """Whether the disk has room for records; see `set_room`. For hard states it always has."""
+        self.has_disk_space = True
+        """Whether the disk has room for records; see `set_disk_space`. For hard states it always has."""
         self.is_leaving = False
         """The process is about to end: it does not campaign, unless it is told to."""
         self.is_unfit = False
         """Set by the node: this log holds what cannot be read, and nobody else has. It does not campaign either."""
         self.is_disk_stalled = False
         """Set by the node: whether an append has been on its way to the disk for longer than an election timeout."""
-        self.strays: Strays | None = None
+        self.divergence: Divergence | None = None
         """What is committed here is not the leader's: this log is another one, or the leader's is. Then nothing that is
         applied here is to be told to anybody. Stays until a leader is known to have all that is committed here."""
         self._let_campaign: dict[str, int] = {}
@@ -196,7 +196,7 @@ class State:
         self.output.log_events.append((level, event, fields))
 
     def emit(self, to: str, message: m.Message) -> None:
-        """**S** A message of a term leaves only when the hard state of that term is durable (pitfall 4)."""
+        """Safety: A message of a term leaves only when the hard state of that term is durable (pitfall 4)."""
         if self.hard_state_is_durable:
             self.output.messages.append((to, message))
         else:
@@ -233,7 +233,7 @@ class State:
         self.output.disk.append(record)
 
     def cut(self, after_seq: int) -> None:
-        """**S** Never below the commit seq (pitfall 13)."""
+        """Safety: Never below the commit seq (pitfall 13)."""
         invariant(
             after_seq >= self.commit_seq,
             f"asked to cut after seq {after_seq}, but {self.commit_seq} is committed: the logs of the members differ",
@@ -241,14 +241,14 @@ class State:
         self.index.truncate_suffix(after_seq)
         self.durable_seq = min(self.durable_seq, after_seq)
         self._pending_cuts.append(after_seq)
-        self.output.disk.append(Cut(after_seq))
+        self.output.disk.append(TruncateSuffix(after_seq))
 
     def advance_commit(self, seq: int) -> None:
         if seq > self.commit_seq:
             invariant(self.index.ends_at(seq), "a commit seq that is not the end of a record")
             self.commit_seq = seq
 
-    def believes(self, sender: str, term: int) -> bool:
+    def is_plausible_term(self, sender: str, term: int) -> bool:
         """Whether a member can have come to that term; else its link is dropped."""
         if term - self.term <= TERMS_AHEAD_MAX:
             return True

@@ -28,7 +28,7 @@ from typing import Any, Final
 
 from kvnode.log.checkpoint import Checkpoint, checkpoint_path, checkpoint_seqs
 from kvnode.log.files import REAL, file_size
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.space import measure_space, segment_sizes
 from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure, run_job
 from kvnode.node.disk_ops import Event, MakeCheckpoint
@@ -107,7 +107,7 @@ class FoldingProcess:
             return failure(op.seq, answer["failed"], answer["cause"], answer["size"])
         cluster_id, end, time_ms, entries, size, digest = answer["made"]
         path = checkpoint_path(self._directory, op.seq)
-        made = Checkpoint(path, cluster_id, Mark(*end), time_ms, entries, size, bytes.fromhex(digest))
+        made = Checkpoint(path, cluster_id, RecordEnd(*end), time_ms, entries, size, bytes.fromhex(digest))
         return "on_checkpoint", (made, answer["verified"], answer["repaired"], answer["lost"])
 
     def _run(self, seq: int) -> Any:

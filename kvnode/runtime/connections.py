@@ -20,7 +20,7 @@ from kvnode.config import Config, Member
 from kvnode.members import Address
 from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
-from kvnode.node.repair.repair_mode import SetAside
+from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.output_limits import Unread
 
@@ -42,7 +42,7 @@ class Hub:
         self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any, take_turn: Callable[[], None]
     ) -> None:
         self.config = config
-        self.machine: Node | SetAside | None = None
+        self.machine: Node | RepairMode | None = None
         self.node: Node | None = None
         self.clients: dict[int, ClientConnection] = {}
         self.loading: dict[int, LoadingClient] = {}

@@ -15,7 +15,7 @@ from kvnode.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
 from kvnode.node import info
-from kvnode.node.service.session_commands import NOTHING, Here, SessionCommands
+from kvnode.node.service.session_commands import NOTHING, CommandContext, SessionCommands
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
@@ -139,8 +139,8 @@ class LoadingClient(SessionCommands):
 
     # What the handlers ask for
 
-    def here(self) -> Here:
-        return Here(self.config, _now_ms(), time.time() * 1000, info.Standing())
+    def here(self) -> CommandContext:
+        return CommandContext(self.config, _now_ms(), time.time() * 1000, info.ReplicationInfo())
 
     def sessions(self) -> Mapping[int, Session]:
         return {id: client.session for id, client in self.all.items()}
@@ -160,7 +160,7 @@ class LoadingClient(SessionCommands):
             "Clients": info.clients(self.config, len(self.all), 0),
             "Memory": info.memory(),
             "Persistence": [*PROGRESS.fields(), *about],
-            "Replication": info.replication(info.Standing()),
+            "Replication": info.replication(info.ReplicationInfo()),
             "CPU": info.cpu(),
         }
 

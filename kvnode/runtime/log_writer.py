@@ -25,7 +25,7 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.space import UNLIMITED, mebibytes
 from kvnode.log.wal import WriteAheadLog
-from kvnode.node.disk_ops import AppendRecords, CutLog, Event, ForgetFront, SaveHardState, SealSegment, SetAsideLog
+from kvnode.node.disk_ops import AppendRecords, CompactLog, CutLog, Event, SaveHardState, SealSegment, SetAsideLog
 
 IDLE_S: Final = 0.25
 """After this long without work the log counts as idle, and its mark is made durable."""
@@ -76,7 +76,7 @@ class Reading:
         pass
 
 
-class Writing:
+class LogWriter:
     """Performs what changes the log, in one thread. After `perform` the caller rests for `rest_s`; then it pauses for
     `pause_s` (None: as long as it takes) for the next disk operations to arrive, and calls `pause` where none do."""
 
@@ -120,7 +120,7 @@ class Writing:
         began_s = self._clock() if nobody_waits else 0.0
         events: list[Event] = []
         for op in ops:
-            frees_space = isinstance(op, ForgetFront)
+            frees_space = isinstance(op, CompactLog)
             if frees_space:
                 self._look_at_s = 0.0
             if not self._is_full or frees_space:
@@ -215,7 +215,7 @@ class Writing:
                 last.add(op.records, is_missed=op.is_missed)
                 return  # what is before it has been tried
             self._kept.append(op)
-        self._go_on(events, has_room=False)
+        self._go_on(events, has_disk_space=False)
 
     def _drop_after(self, after_seq: int) -> None:
         """These records were never written, and never will be."""
@@ -232,30 +232,30 @@ class Writing:
 
     def _retry(self, events: list[Event]) -> None:
         self._retry_at_s = self._clock() + RETRY_S
-        has_room = self._has_reserve()
-        if has_room:
+        has_disk_space = self._has_reserve()
+        if has_disk_space:
             self._append_bytes_left = float(RESERVE_APPEND_BYTES_MAX)
-        self._go_on(events, has_room)
+        self._go_on(events, has_disk_space)
 
-    def _go_on(self, events: list[Event], has_room: bool) -> None:
+    def _go_on(self, events: list[Event], has_disk_space: bool) -> None:
         """Perform what is kept, ballots first: all of it while there is room beside the reserve, then what that is
         for."""
         for waiting in (self._hard_states, self._kept):
             while waiting:
                 size = 0.0 if isinstance(waiting[0], SaveHardState) else _append_bytes(waiting[0])
-                if not has_room and size > self._append_bytes_left:
+                if not has_disk_space and size > self._append_bytes_left:
                     return
                 try:
                     events.append(waiting[0].perform(self._log))
                 except NoSpaceError:
-                    if not has_room and (self._reserved is None or not self._reserved.release_reserve()):
+                    if not has_disk_space and (self._reserved is None or not self._reserved.release_reserve()):
                         return
-                    has_room = False
+                    has_disk_space = False
                     continue
                 waiting.pop(0)
-                if not has_room:
+                if not has_disk_space:
                     self._append_bytes_left -= size
-        if has_room:
+        if has_disk_space:
             self._is_full = False
             if not self._is_low:
                 events.append(("on_disk_room", ()))

@@ -18,12 +18,12 @@ from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
-from kvnode.node.repair.repair_mode import SetAside
+from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.checkpoint_process import FoldingProcess
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk import Worker
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
-from kvnode.runtime.log_writer import Reading, Writing
+from kvnode.runtime.log_writer import LogWriter, Reading
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.watchdog import Watchdog
 
@@ -60,7 +60,7 @@ class Runtime:
         self._gone_by_s = 0.0
         self._affinity: Affinity | None = None
 
-    def begin(self, machine: Node | SetAside, log: WriteAheadLog | DamagedLog) -> None:
+    def begin(self, machine: Node | RepairMode, log: WriteAheadLog | DamagedLog) -> None:
         """The log is read: an incarnation begins."""
         self.hub.machine = machine
         self.hub.node = machine if isinstance(machine, Node) else None
@@ -68,7 +68,7 @@ class Runtime:
             PROGRESS.why = SET_ASIDE
         self.over = self.loop.create_future()
         self._log = log
-        self._writer = Worker("log writer", Writing(log, self._post_from_thread), self._fail_from_thread)
+        self._writer = Worker("log writer", LogWriter(log, self._post_from_thread), self._fail_from_thread)
         self._reader = Worker("log reader", Reading(log, self._post_from_thread), self._fail_from_thread)
         self._folding = FoldingProcess(log.directory, self.config.checkpoint_min_bytes, self._post_from_thread)
         self._folder = Worker("checkpoints", self._folding, self._fail_from_thread)

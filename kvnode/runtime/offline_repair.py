@@ -1,7 +1,7 @@
 """Closing the holes of a stopped node's log with records of running members: the healing of node/repair/repair_mode.py,
 without a node. For `kvnode repair`.
 
-**S** As there, nothing is taken on trust: records count when they continue the good one before the hole, and the good
+Safety: As there, nothing is taken on trust: records count when they continue the good one before the hole, and the good
 one after it continues them. What no member has stays as it is. Only a node that runs may decide that it was never
 committed, for it also sees to it that a leader brings it up to date before it votes again.
 

@@ -25,7 +25,7 @@ from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
 from kvnode.node.node import Node
-from kvnode.node.repair.repair_mode import SetAside
+from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.loading import PROGRESS
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
@@ -46,7 +46,7 @@ class StartError(Exception):
     exit_code = 2
 
 
-async def open_machine(config: Config, logger: Any) -> tuple[Node | SetAside, WriteAheadLog | DamagedLog]:
+async def open_machine(config: Config, logger: Any) -> tuple[Node | RepairMode, WriteAheadLog | DamagedLog]:
     """Read the log: a node, or, where others can heal it, one that is set aside. Raises StartError, DiskError."""
     config = _with_the_name_of_its_log(config, logger)
     identity = cluster_id(config.member_ids, config.cluster_name)
@@ -180,13 +180,13 @@ def _report_opened(recovered: Recovered, logger: Any) -> None:
 
 async def _open_set_aside(
     config: Config, identity: str, about: dict[str, Any], logger: Any
-) -> tuple[SetAside, DamagedLog]:
+) -> tuple[RepairMode, DamagedLog]:
     log = await _tell_if_long(partial(DamagedLog.open, config.data, **about), config, logger)
     for damage in (*log.origin.findings, *log.holes):
         logger.error("damage in the log", what=str(damage))
     logger.warning("set aside until the log is healed: asking the other members for the missing records")
     now_ms, origin = time.monotonic() * 1000, log.identity.origin
-    return SetAside(config, identity, tuple(log.holes), random=Random(), now_ms=now_ms, origin=origin), log
+    return RepairMode(config, identity, tuple(log.holes), random=Random(), now_ms=now_ms, origin=origin), log
 
 
 def _log_counters(log: WriteAheadLog) -> Iterable[tuple[str, object]]:

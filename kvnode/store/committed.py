@@ -2,7 +2,7 @@
 
 At a follower that is all of it. Who reads here need not wait, and never has to take back what it said.
 
-**S** A key stays until the log says that it has gone, whatever the time is here: another node's clock may be behind,
+Safety: A key stays until the log says that it has gone, whatever the time is here: another node's clock may be behind,
 and show it again. Only who reads what may be old (READONLY) does without what is past its deadline (`hides_past`).
 """
 

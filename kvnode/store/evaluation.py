@@ -7,11 +7,11 @@ So a command sees what all before it have done, though none of that is committed
 pipeline come out as if each had waited for the one before. Is a record committed, its layer is dropped. Is it lost, the
 key space goes back, the newest layer first.
 
-**S** What is answered from the key space is true only when all is committed that it held then. `seen` says how far that
-is for the keys that were looked at: the last seq of the newest layer that has one of them, OPEN for the open one, 0
-where none of them has changed since. The caller resets it.
+Safety: What is answered from the key space is true only when all is committed that it held then. `seen` says how far
+that is for the keys that were looked at: the last seq of the newest layer that has one of them, OPEN for the open one,
+0 where none of them has changed since. The caller resets it.
 
-**S** While the key space goes back, nobody reads or changes it (`is_going_back`).
+Safety: While the key space goes back, nobody reads or changes it (`is_rolling_back`).
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ class Evaluation:
         self.bytes += EFFECT_BYTES + len(effect[-1])
 
     def expire(self, keys: Iterable[bytes]) -> None:
-        """**S** Before anybody looks at a key whose time is up, it goes by an entry of its own."""
+        """Safety: Before anybody looks at a key whose time is up, it goes by an entry of its own."""
         keyspace = self.keyspace
         for key in keys:
             if 0 < keyspace.deadlines.get(key) <= keyspace.now_ms:
@@ -283,7 +283,7 @@ class Evaluation:
             if layer.aside is not None:
                 self.keyspace.throw_away(layer.aside)
 
-    def take_back(self, *, logged: bool = False) -> None:
+    def roll_back(self, *, logged: bool = False) -> None:
         """What is not logged has not happened. `logged`: nor has what is logged and not committed, as far as is known
         here. Where that is much, `go_back_some` is to follow until it is done."""
         layers = self.layers
@@ -298,7 +298,7 @@ class Evaluation:
             self.go_back_some(BACK_AT_ONCE_MAX)
 
     @property
-    def is_going_back(self) -> bool:
+    def is_rolling_back(self) -> bool:
         return bool(self._leaving)
 
     def go_back_some(self, count: int) -> bool:

@@ -171,7 +171,7 @@ class Conversation:
         except CommandError:
             return True
         effects = self._evaluation.effects
-        self._evaluation.take_back()
+        self._evaluation.roll_back()
         return all(effect[1].startswith(self._prefix) if len(effect) > 1 else self._may_flush for effect in effects)
 
     def sent(self, data: bytes) -> None:

@@ -158,8 +158,8 @@ def test_positions_that_are_not_there(played: PlayedMember, leader: str) -> None
         assert middle.last_seq in played.hears(CompareQuestion, since).seqs
         if term > 1:
             channel.send(m.LogPosition(term - 1, 0, 0, 0, voting=True))
-        channel.send(m.ReadQuestion(term, 77))
-        played.hears(m.ReadAnswer)
+        channel.send(m.ReadIndexRequest(term, 77))
+        played.hears(m.ReadIndexReply)
         assert played.count(m.ConflictHint, since) == 0
         assert not any(isinstance(each, m.Append) and each.records for _, each in played.heard)  # or a mere question
         channel.send(m.LogPosition(term, *place(middle), voting=True))
@@ -219,8 +219,8 @@ def test_a_hundred_positions_are_answered_by_one_stream(played: PlayedMember, le
         played.hears(m.Heartbeat, fits=lambda heartbeat: heartbeat.probe)
         begins = [m.LogPosition(term, 0, 0, 0, voting=True)] * HUNDRED
         others = [m.LogPosition(term, *place(record), voting=True) for record in records[:HUNDRED]]
-        channel.send(*begins, *others, m.ReadQuestion(term, 77))
-        played.hears(m.ReadAnswer)
+        channel.send(*begins, *others, m.ReadIndexRequest(term, 77))
+        played.hears(m.ReadIndexReply)
         played.hears(m.Append)
     heard = (each for _, each in played.heard if isinstance(each, m.Append))
     appends = list(dropwhile(lambda append: append.prev_seq, heard))  # a probe may have been under way before
@@ -285,8 +285,8 @@ def test_a_hundred_connections_that_ask_at_once(played: PlayedMember, leader: st
             assert channels[-1].take_array()[:2] == ["welcome", 1]
             assert split(channels[-1].take().records)[0].first_seq == 1
         else:
-            channels[-1].send(m.ReadQuestion(term, 77))
-            played.hears(m.ReadAnswer)
+            channels[-1].send(m.ReadIndexRequest(term, 77))
+            played.hears(m.ReadIndexReply)
     finally:
         for channel in channels:
             channel.wire.close()

@@ -19,7 +19,7 @@ from tests.faults.disks import FaultyCluster
 RECORDS = 50
 COMMANDS = 16
 NOTED = "sync *|pwrite *|write *|send client|recv client|send member/0/|recv member/0/|send member/1/|recv member/1/"
-"""Message type 0 is Append, type 1 is Appended."""
+"""Message type 0 is Append, type 1 is AppendReply."""
 SLACK = 3
 """Of calls in all: a record of before or after, a mark that is synced when the log falls idle."""
 

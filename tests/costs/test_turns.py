@@ -51,7 +51,7 @@ class Cost:
 
 
 COSTS = (
-    # The pipeline; the completion of the disk; an Appended of each follower.
+    # The pipeline; the completion of the disk; an AppendReply of each follower.
     Cost("SET 16", LEADER, "events", 4, "one for the client, the disk, and each follower"),
     Cost("SET 16", LEADER, "turns", 3, "one for each of these; both followers often answer in one"),
     Cost("SET 16", LEADER, "appends", 1, "one write and one fsync for all commands of a turn"),
@@ -70,7 +70,7 @@ COSTS = (
     Cost("SET 16", FOLLOWER, "turns", 2, "one for each of these"),
     Cost("SET 16", FOLLOWER, "appends", 1, "the leader's batch is written as it is"),
     Cost("SET 16", FOLLOWER, "records", 1, "the same record"),
-    Cost("SET 16", FOLLOWER, "peer_writes", 1, "Appended"),
+    Cost("SET 16", FOLLOWER, "peer_writes", 1, "AppendReply"),
     Cost("SET 16", FOLLOWER, "peer_bytes", 16, "a term and a position"),
     Cost("SET 16", FOLLOWER, "calls", 342, "for each command three: its entry's length, its key's hash and dict"),
     Cost("SET", LEADER, "turns", 3, "as for sixteen"),

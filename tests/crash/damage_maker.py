@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from kvnode.log.damage import Hole
 from kvnode.log.hard_state import HardState, decode_hard_state
 from kvnode.log.identity import Identity, cluster_id, decode_identity
-from kvnode.log.mark import Mark, decode_mark
+from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import Record
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import take_missing
@@ -30,8 +30,8 @@ def damaged_log(synced: int = len(RECORDS)) -> MemoryDisk:
     return disk
 
 
-def end_of(records: Sequence[Record]) -> Mark:
-    return Mark(records[-1].last_seq, records[-1].term, records[-1].checksum) if records else Mark()
+def end_of(records: Sequence[Record]) -> RecordEnd:
+    return RecordEnd(records[-1].last_seq, records[-1].term, records[-1].checksum) if records else RecordEnd()
 
 
 def look(disk: MemoryDisk) -> Survey:
@@ -100,5 +100,5 @@ def hard_state_of(disk: MemoryDisk) -> HardState:
     return decode_hard_state(bytes(disk.file(DIRECTORY / "ballot").data))[0]
 
 
-def mark_of(disk: MemoryDisk) -> Mark:
+def mark_of(disk: MemoryDisk) -> RecordEnd:
     return decode_mark(bytes(disk.file(DIRECTORY / "mark").data))

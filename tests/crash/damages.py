@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import cluster_id, encode_identity
-from kvnode.log.mark import Mark, encode_mark
+from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import SegmentHeader, encode_header
 from kvnode.log.repair.survey import Outcome
 from kvnode.log.segment import segment_name
@@ -161,8 +161,8 @@ DAMAGES: Final[dict[str, Case]] = {
     "an old ballot": rejoins(put("ballot", encode_hard_state(HardState(0, None)))),
     "no mark": rejoins(remove("mark")),
     "a bad mark": rejoins(put("mark", b"junk")),
-    "a mark of another log": rejoins(put("mark", encode_mark(Mark(4, 1, 7)))),
-    "a mark within a record": rejoins(put("mark", encode_mark(Mark(5, 1, RECORDS[2].checksum)))),
+    "a mark of another log": rejoins(put("mark", encode_mark(RecordEnd(4, 1, 7)))),
+    "a mark within a record": rejoins(put("mark", encode_mark(RecordEnd(5, 1, RECORDS[2].checksum)))),
     "no identity": rejoins(remove("identity")),
     "a bad identity": rejoins(put("identity", b"junk")),
     "a torn tail and no mark": rejoins(remove("mark"), put(LAST.name, bytes(LOG.file(LAST).data) + b"junk")),

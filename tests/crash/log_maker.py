@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record, encode
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.origin import BeginState
@@ -70,8 +70,8 @@ def segment_paths(disk: MemoryDisk) -> list[Path]:
     return [DIRECTORY / name for name in disk.listdir(DIRECTORY) if name.endswith(".log")]
 
 
-def end_of(record: Record) -> Mark:
-    return Mark(record.last_seq, record.term, record.checksum)
+def end_of(record: Record) -> RecordEnd:
+    return RecordEnd(record.last_seq, record.term, record.checksum)
 
 
 def raws(records: Sequence[Record]) -> list[bytes]:

@@ -17,7 +17,7 @@ from kvnode.log.checkpoint import RECEIVED, Checkpoint, checkpoint_path, read_pa
 from kvnode.log.errors import DamageError, LogError
 from kvnode.log.identity import cluster_id, encode_identity
 from kvnode.log.incoming import find_part, receive, save_piece
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from tests.crash.damage_maker import identity_of
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, open_memory, raws, segment_paths
@@ -28,7 +28,7 @@ STATE = [("SET", b"key %02d" % number, b"value") for number in range(20)]
 CLUSTER = cluster_id(MEMBERS)
 
 
-def cover(disk: MemoryDisk, end: Mark) -> Checkpoint:
+def cover(disk: MemoryDisk, end: RecordEnd) -> Checkpoint:
     return write_checkpoint(disk, DIRECTORY, CLUSTER, end, 1000, STATE)
 
 
@@ -171,7 +171,7 @@ def test_what_a_checkpoint_covers_goes_segment_by_segment() -> None:
         log = open_memory(disk).log
         while log.read_history():
             pass
-        log.forget([first_seq - 1 for first_seq in first_seqs[2:5]], 0)
+        log.compact([first_seq - 1 for first_seq in first_seqs[2:5]], 0)
 
     gone = set()
     for disk, is_done, where in at_every_call(lambda: voter(stopped.copy()), work):
@@ -199,7 +199,7 @@ def test_a_call_that_fails_while_one_is_installed_or_the_front_goes_is_no_loss(w
         disk = stopped.copy()
         disk.fail_at = {failing: OSError(number, os.strerror(number))}
         with suppress(LogError):
-            open_memory(disk).log.forget([made.end.seq], 0, 1 << 30)
+            open_memory(disk).log.compact([made.end.seq], 0, 1 << 30)
         for left in disk.copy(), disk.after_crash("synced"):
             recovered = open_memory(left)
             assert (recovered.checkpoint, recovered.identity.may_vote) == (made, True), failing

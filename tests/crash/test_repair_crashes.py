@@ -101,7 +101,7 @@ def test_mending_what_needs_a_leader_is_interrupted(name: str) -> None:
 
 @pytest.mark.parametrize("name", NEEDS_A_LEADER)
 def test_the_right_to_vote_goes_before_anything_is_mended(name: str) -> None:
-    """**S** Else a crash in between leaves a directory that looks good, and votes."""
+    """Safety: Else a crash in between leaves a directory that looks good, and votes."""
     disk = NEEDS_A_LEADER[name].make()
     open_memory(disk)
     changes = [call for call in disk.calls if call[0] in ("rename", "truncate", "unlink")]
@@ -121,7 +121,7 @@ def removals(disk: MemoryDisk) -> list[int]:
 
 @pytest.mark.parametrize("name", [name for name in NEEDS_A_LEADER if "mark" not in name])
 def test_the_mark_is_lowered_durably_before_anything_is_cut(name: str) -> None:
-    """**S** What it says to be durable is there, at any moment."""
+    """Safety: What it says to be durable is there, at any moment."""
     disk = NEEDS_A_LEADER[name].make()
     open_memory(disk)
     if removals(disk) and name != "a torn tail and no ballot":

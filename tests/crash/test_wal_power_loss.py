@@ -16,7 +16,7 @@ import pytest
 from kvnode.log.errors import DiskError, LogError, NoSpaceError
 from kvnode.log.hard_state import HardState
 from kvnode.log.identity import Identity, cluster_id
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
@@ -292,7 +292,7 @@ def check_latched(disk: MemoryDisk, log: WriteAheadLog, where: str) -> None:
         lambda: log.save_hard_state(99, None),
         lambda: log.save_identity(log.identity),
         lambda: log.set_aside(0, "why"),
-        lambda: log.heal(Mark(), 0, b""),
+        lambda: log.heal(RecordEnd(), 0, b""),
         log.release_reserve,
         log.refill_reserve,
     ):

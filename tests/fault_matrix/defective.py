@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from kvnode.cli import main
 from kvnode.node.node import Node
 from kvnode.runtime.connections import ClientConnection, LinkConnection
-from kvnode.runtime.log_writer import Reading, Writing
+from kvnode.runtime.log_writer import LogWriter, Reading
 from kvnode.runtime.loop import Runtime
 from kvnode.store.keyspace import KeySpace
 
@@ -31,7 +31,7 @@ class Place(NamedTuple):
 
 
 PLACES = {
-    "writer": Place(Writing, "perform"),
+    "writer": Place(LogWriter, "perform"),
     "reader": Place(Reading, "perform"),
     "applier": Place(KeySpace, "apply"),
     "evaluation": Place(KeySpace, "put"),

@@ -41,11 +41,13 @@ def around(name: str, roles: tuple[str, ...], call: str) -> list[Failpoint]:
 
 
 MESSAGES = [
-    *around("the reply to an Append", (FOLLOWER,), f"send {message(m.Appended)} n={{n}}"),
+    *around("the reply to an Append", (FOLLOWER,), f"send {message(m.AppendReply)} n={{n}}"),
     *around("a request for votes", (VOTER,), f"send {message(m.VoteRequest)}"),
     *around("a vote", (VOTER,), f"send {message(m.VoteReply)}"),
     *around("sending an Append", (LEADER,), f"send {message(m.Append)} n={{n}}"),
-    Failpoint("before what a majority has is applied", (LEADER,), f"recv {message(m.Appended)} n={{n}} crash=before"),
+    Failpoint(
+        "before what a majority has is applied", (LEADER,), f"recv {message(m.AppendReply)} n={{n}} crash=before"
+    ),
     Failpoint("before what is committed is applied", (FOLLOWER,), f"recv {message(m.Append)} n={{n}} crash=before"),
     *around("a reply to a client", (LEADER, FOLLOWER), "send client n={n}"),
     *around("a reply to who forwarded", (LEADER,), f"send {message(wire.ForwardReplies)} n={{n}}"),

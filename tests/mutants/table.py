@@ -1,6 +1,6 @@
 """For each mutant the tests that are to catch it, and what the simulator can see of it.
 
-M01 to M30 are the rules that others broke and lost data by, M31 to M84 those that this product marks with **S** in its
+M01 to M30 are the rules that others broke and lost data by, M31 to M84 those that this product marks "Safety:" in its
 design and its code, from M85 on those by which nothing from outside stops a node or makes it answer wrongly. Where the
 product does not have yet what a rule is about, the nearest rule that it has is taken.
 """

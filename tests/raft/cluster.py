@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from kvnode.raft import Cut, LogIndex, Options, Output, Raft, Role, SaveHardState
+from kvnode.raft import LogIndex, Options, Output, Raft, Role, SaveHardState, TruncateSuffix
 from kvnode.raft import messages as m
 from tests.raft.promises import Promises
 from tests.raft.spelling import Record, spell, spell_records
@@ -44,7 +44,7 @@ class Disk:
     """Known committed on start besides what the records say."""
     base_seq: int = 0
     """What a checkpoint stands for: the core knows no record up to there."""
-    queue: list[SaveHardState | Cut | Record] = field(default_factory=list)
+    queue: list[SaveHardState | TruncateSuffix | Record] = field(default_factory=list)
     is_held: bool = False
     room: int | None = None
     """How many records can still be written, if not all."""
@@ -58,35 +58,35 @@ class Disk:
 
     def keeps(self, seq: int) -> bool:
         """Whether the record that ends at `seq` survives a crash now and after each queued deed."""
-        return self.has(seq) and not any(isinstance(op, Cut) and op.after_seq < seq for op in self.queue)
+        return self.has(seq) and not any(isinstance(op, TruncateSuffix) and op.after_seq < seq for op in self.queue)
 
     def next_op(self) -> int | None:
         """Where in the queue it stands: what has no room is overtaken, and cut where it waits."""
         first = next((i for i, op in enumerate(self.queue) if self.room != 0 or not isinstance(op, Record)), None)
         op = None if first is None else self.queue[first]
-        if first and isinstance(op, Cut):
+        if first and isinstance(op, TruncateSuffix):
             kept = [each for each in self.queue[:first] if isinstance(each, Record) and each.last_seq <= op.after_seq]
             self.queue[:first] = kept
             first = len(kept)
         return first
 
-    def do_next(self) -> SaveHardState | Cut | Record:
+    def do_next(self) -> SaveHardState | TruncateSuffix | Record:
         op = self.queue.pop(self.next_op() or 0)
         if isinstance(op, Record) and self.room:
             self.room -= 1
         if isinstance(op, SaveHardState):
             self.hard_state = (op.term, op.vote)
-        elif isinstance(op, Cut):
+        elif isinstance(op, TruncateSuffix):
             self.records = [record for record in self.records if record.last_seq <= op.after_seq]
         else:
             self.records.append(op)
         return op
 
 
-def spell_op(op: SaveHardState | Cut | Record) -> str:
+def spell_op(op: SaveHardState | TruncateSuffix | Record) -> str:
     if isinstance(op, SaveHardState):
         return f"ballot term {op.term}" + (f" vote {op.vote}" if op.vote else "")
-    return f"cut after {op.after_seq}" if isinstance(op, Cut) else f"append {op}"
+    return f"cut after {op.after_seq}" if isinstance(op, TruncateSuffix) else f"append {op}"
 
 
 class Member:
@@ -223,10 +223,10 @@ class Cluster:
         first = index.last_seq + 1
         return Record(first, first + entries - 1, raft.term, index.last_checksum, raft.commit_seq)
 
-    def set_room(self, member_id: str, records: int | None) -> None:
+    def set_disk_space(self, member_id: str, records: int | None) -> None:
         """Room for so many records, or for all; the core is told as soon as it changes."""
         self.members[member_id].disk.room = records
-        self.event(member_id, lambda raft: raft.set_room(has_room=records is None))
+        self.event(member_id, lambda raft: raft.set_disk_space(has_disk_space=records is None))
 
     def finish_op(self, member_id: str, *, unseen: bool = False) -> None:
         """The next deed of the disk is done. `unseen`: its completion will never be told."""
@@ -249,7 +249,7 @@ class Cluster:
                 told = ", ".join(f"{name} {value}" for name, value in fields.items())
                 self.say(f"{member.id} notes: {event} ({told})")
         for op in output.disk:
-            if isinstance(op, Cut):
+            if isinstance(op, TruncateSuffix):
                 member.records = [record for record in member.records if record.last_seq <= op.after_seq]
             elif not isinstance(op, SaveHardState):
                 assert isinstance(op, Record)

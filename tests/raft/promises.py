@@ -47,7 +47,7 @@ class Promises:
         if isinstance(message, m.VoteReply) and message.granted:
             promise(vote == to, f"{member.id} grants {to} a vote that is not on its disk ({vote})")
             self._vote(member.id, term, to)
-        elif isinstance(message, m.Appended) and message.match_seq:
+        elif isinstance(message, m.AppendReply) and message.match_seq:
             promise(
                 member.disk.keeps(message.match_seq),
                 f"{member.id} acknowledges seq {message.match_seq}, which its disk may lose: {member.disk}",

@@ -150,9 +150,9 @@ class Stage:
             disk.is_held = True
             self.cluster.members[name].raft.is_disk_stalled = True
         elif words[1:3] == ["is", "full"]:
-            self.cluster.set_room(name, int(words[-1]) if len(words) > 3 else 0)
+            self.cluster.set_disk_space(name, int(words[-1]) if len(words) > 3 else 0)
         elif words[1:] == ["has", "room"]:
-            self.cluster.set_room(name, None)
+            self.cluster.set_disk_space(name, None)
         elif words[1] == "does":
             for _ in range(int(words[2])):
                 self.cluster.finish_op(name, unseen=words[3:] == ["unseen"])
@@ -226,7 +226,7 @@ class Stage:
     def forget(self, words: list[str]) -> None:
         name, seq = words[0], int(words[1])
         self.cluster.members[name].disk.base_seq = seq
-        self.cluster.event(name, lambda raft: raft.forget(seq))
+        self.cluster.event(name, lambda raft: raft.compact(seq))
 
     def give(self, words: list[str]) -> None:
         receiver, giver = (self.cluster.members[name].disk for name in words)

@@ -58,7 +58,7 @@ PLACES_OF = {
     for kind in KINDS.values()
 }
 UNSPOKEN = {"last_checksum", "checksum"}
-UNSPOKEN_WHEN_TRUE = {"voting", "has_room"}
+UNSPOKEN_WHEN_TRUE = {"voting", "has_disk_space"}
 
 
 def spell(message: m.Message, records: Iterable[RecordHead] = ()) -> str:

@@ -68,7 +68,7 @@ class Schedule:
         for member in cluster.members.values():
             self._release(member)
             if member.is_running:
-                cluster.set_room(member.id, None)
+                cluster.set_disk_space(member.id, None)
             else:
                 cluster.start(member.id)
         for one in cluster.members:
@@ -151,11 +151,11 @@ class Schedule:
 
     def fill_disk(self) -> None:
         if running := self._running():
-            self.cluster.set_room(self.random.choice(running).id, self.random.choice([0, 0, 1, 3]))
+            self.cluster.set_disk_space(self.random.choice(running).id, self.random.choice([0, 0, 1, 3]))
 
     def free_disk(self) -> None:
         if running := self._running():
-            self.cluster.set_room(self.random.choice(running).id, None)
+            self.cluster.set_disk_space(self.random.choice(running).id, None)
 
     def finish_op(self) -> None:
         waiting = [member for member in self._running() if member.disk.next_op() is not None]

@@ -97,7 +97,7 @@ class Checks:
                 log.hard_state.vote == peer and log.hard_state.term == message.term, host, "a vote is durable first"
             )
             self._vote(host, message.term, peer)
-        elif isinstance(message, m.Appended):
+        elif isinstance(message, m.AppendReply):
             index, seq = node.raft.index, message.match_seq
             is_durable = seq <= log.last_seq and (seq < index.base_seq or index.ends_at(seq))
             self._require(is_durable, host, f"what is acknowledged is durable: {message}, {log!r}")
@@ -144,7 +144,7 @@ class Checks:
             self._require(raft.term >= term_before, host, f"S5 the term goes back from {term_before}")
         self._require(applied_seq <= raft.commit_seq, host, "S4 applied beyond the commit seq")
         self._check_role(host, node)
-        if raft.strays is not None and self.world.forgot is not None and self._strays.get(host.id) != host.life:
+        if raft.divergence is not None and self.world.forgot is not None and self._strays.get(host.id) != host.life:
             self._strays[host.id] = host.life
             self.world.forgot = self.world.tick()  # up to now it has answered in good faith
         if life != host.life or raft.commit_seq != commit_before:
@@ -184,7 +184,9 @@ class Checks:
         furthest = max((progress.match_seq for progress in followers), default=0)  # it may still be catching up
         stands = (host.id, host.life, raft.term, raft.commit_seq, furthest)
         has_work = (
-            raft.commit_seq < raft.index.last_seq or node.leading.evaluation.effects or len(node.sessions.waiting)
+            raft.commit_seq < raft.index.last_seq
+            or node.leader_service.evaluation.effects
+            or len(node.sessions.waiting)
         )
         if stands != self._stands or not has_work:
             self._stands, self._stands_since_ms = stands, now_ms
@@ -193,7 +195,7 @@ class Checks:
             if host not in well or len(well) <= len(self.hosts) // 2:
                 self._stands_since_ms = now_ms
             is_brief = now_ms - self._stands_since_ms <= self._stands_ms_max
-            self._require(is_brief, host, f"S15 commits nothing, and has work and a majority: {node.leading!r}")
+            self._require(is_brief, host, f"S15 commits nothing, and has work and a majority: {node.leader_service!r}")
 
     def _check_commit(self, host: Host, index: LogIndex, seq: int) -> None:
         if self.world.forgot is not None:

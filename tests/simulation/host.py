@@ -15,7 +15,7 @@ from kvnode.config import Config, Member
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.wal import LogOptions
 from kvnode.node.disk_ops import AppendRecords, Event, Outputs
-from kvnode.node.repair.repair_mode import SetAside
+from kvnode.node.repair.repair_mode import RepairMode
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 from tests.simulation.machine import EPOCH_MS, Machine
 from tests.simulation.network import Connection, Network
@@ -156,7 +156,7 @@ class Host(Machine):
         log_options = LogOptions(segment_bytes=options.segment_bytes, reserve_bytes=options.reserve_bytes)
         random = Random(self.random.getrandbits(64))
         self.open(config, log_options, random, self.now_ms, self.wall_ms, self._require_spoiled)
-        if isinstance(self.machine, SetAside):
+        if isinstance(self.machine, RepairMode):
             self.world.count("lives set aside")
         self._retry_writing(self.life)
 

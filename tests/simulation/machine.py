@@ -2,8 +2,8 @@
 is set aside.
 
 What the runtime does outside the simulator is small: event loop, sockets, threads and signals. All else is the product:
-`Node.turn`, `SetAside.turn`, `open_log`, and the log writer (kvnode.runtime.log_writer). The caller decides when turns
-run, and what happens to network traffic and disk operations.
+`Node.turn`, `RepairMode.turn`, `open_log`, and the log writer (kvnode.runtime.log_writer). The caller decides when
+turns run, and what happens to network traffic and disk operations.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from kvnode.log.wal import LogOptions
 from kvnode.node.applying import Applier
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
-from kvnode.node.repair.repair_mode import SetAside
-from kvnode.runtime.log_writer import Reading, Writing
+from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.runtime.log_writer import LogWriter, Reading
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.simulation.rot import intact_restore_points
@@ -46,7 +46,7 @@ class Machine:
         self.disk: Any = disk
         self.directory = directory
         self.life = 0
-        self.machine: Node | SetAside | None = None
+        self.machine: Node | RepairMode | None = None
         self.log: Any = None
         self.wall_offset_ms = 0.0
         self.work_ms = 0.0
@@ -111,7 +111,7 @@ class Machine:
             from kvnode.log.repair.damaged import DamagedLog
 
             self.log = DamagedLog.open(self.directory, **self.whose, files=self.disk)
-            self.machine = SetAside(
+            self.machine = RepairMode(
                 config,
                 self.cluster_id,
                 tuple(self.log.holes),
@@ -135,7 +135,7 @@ class Machine:
                 now_ms=now_ms,
                 wall_ms=wall_ms,
             )
-        self.writing = Writing(self.log, self.post_all, lambda: self.now_ms / 1000)
+        self.writing = LogWriter(self.log, self.post_all, lambda: self.now_ms / 1000)
         self.reading = Reading(self.log, self.post_all)
         self.writing.begin()
 

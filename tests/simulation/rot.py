@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, read_checkpoint
-from kvnode.log.mark import Mark, decode_mark, encode_mark
+from kvnode.log.mark import RecordEnd, decode_mark, encode_mark
 from kvnode.log.record import BadRecord, Record, SegmentHeader, decode_header, encode, encode_header, split
 from kvnode.log.segment import first_seq_of, segment_name
 from tests.crash.memory_disk import MemoryDisk, MemoryFile
@@ -25,7 +25,7 @@ def segments_of(disk: MemoryDisk, directory: Path) -> list[str]:
     return [name for name in names if first_seq_of(name) is not None]
 
 
-def mark_of(disk: MemoryDisk, directory: Path) -> Mark | None:
+def mark_of(disk: MemoryDisk, directory: Path) -> RecordEnd | None:
     """The one that a start after a loss of power would find; None without one that speaks of a record."""
     try:
         mark = decode_mark(disk.file(directory / "mark").synced)
@@ -106,12 +106,12 @@ def forge(disk: MemoryDisk, directory: Path, random: Random) -> dict[int, int]:
             checksum = record.checksum
             parts.append(record.raw)
             if record.last_seq == mark.seq:
-                disk.put(directory / "mark", encode_mark(Mark(mark.seq, record.term, record.checksum)))
+                disk.put(directory / "mark", encode_mark(RecordEnd(mark.seq, record.term, record.checksum)))
         disk.put(directory / name, b"".join(parts))
     return forged
 
 
-def holds(disk: MemoryDisk, directory: Path, mark: Mark) -> bool:
+def holds(disk: MemoryDisk, directory: Path, mark: RecordEnd) -> bool:
     """Whether the record that the mark speaks of is on the platter, in a log without damage."""
     contents = [_content(disk.file(directory / name)) for name in segments_of(disk, directory)]
     records = [record for content in contents if content is not None for record in content[2]]

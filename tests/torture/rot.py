@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 from kvnode.log.identity import decode_identity
-from kvnode.log.mark import Mark, decode_mark
+from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import BadRecord
 from tests.faults import damage
 
@@ -29,12 +29,12 @@ def may_vote(directory: Path) -> bool:
         return False
 
 
-def mark_of(directory: Path) -> Mark:
+def mark_of(directory: Path) -> RecordEnd:
     """An empty one where it is missing or bad."""
     try:
         return decode_mark((directory / "mark").read_bytes())
     except (BadRecord, FileNotFoundError):
-        return Mark()
+        return RecordEnd()
 
 
 def durable(directory: Path) -> Segments:

@@ -17,7 +17,7 @@ from random import Random
 
 import pytest
 
-from kvnode.log.mark import Mark, encode_mark
+from kvnode.log.mark import RecordEnd, encode_mark
 from tests.checker import linearizable
 from tests.checker.history import OK
 from tests.checker.models import may_write
@@ -85,7 +85,7 @@ def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: TorturedCl
     cluster.kill("A")
     places = list(damage.places(cluster.data("A")))
     middle = next(place for place in places if place.record.last_seq >= 100)
-    mark = Mark(middle.record.last_seq, middle.record.term, middle.record.checksum)
+    mark = RecordEnd(middle.record.last_seq, middle.record.term, middle.record.checksum)
     (cluster.data("A") / "mark").write_bytes(encode_mark(mark))
     seen = set()
     for seed in range(60):

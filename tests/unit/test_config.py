@@ -211,7 +211,7 @@ def test_a_file_that_can_not_be_read_is_the_only_fault(tmp_path: Path) -> None:
     assert len(faults({}, {}, tmp_path / "file")) == 1
 
 
-# The data directory: **S** what an earlier version stored under the text as it stood is not passed over.
+# The data directory: Safety: what an earlier version stored under the text as it stood is not passed over.
 
 
 def test_the_home_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -29,9 +29,9 @@ from kvnode.runtime.log_writer import (
     REST_S_MAX,
     RESTS,
     RETRY_S,
+    LogWriter,
     Performable,
     Reading,
-    Writing,
 )
 from kvnode.runtime.loop import Runtime
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, raws, segment_paths
@@ -52,7 +52,7 @@ class Rig:
         self.log.save_hard_state(1, None)
         self.now_s = 100.0
         self.events: list[Event] = []
-        self.writing = Writing(self.log, self.events.extend, lambda: self.now_s)
+        self.writing = LogWriter(self.log, self.events.extend, lambda: self.now_s)
         self.writing.begin()
 
     def open(self, disk: MemoryDisk, seen: list[Record] | None = None) -> WriteAheadLog:
@@ -163,7 +163,7 @@ def test_what_was_done_before_it_became_full_is_told() -> None:
     rig.disk.room = rig.disk.bytes_used + 1000 + len(rig.disk.file(DIRECTORY / "ballot").data)
     large = chain(1, term=2, after=records[-1], value=LARGE)
     assert rig.perform(hard_state, *appends(records), *appends(large)) == [
-        ("on_ballot_saved", (2, "B")),
+        ("on_hard_state_saved", (2, "B")),
         *map(appended, records),
         FULL,
     ]
@@ -175,11 +175,11 @@ def test_a_ballot_overtakes_what_is_kept_and_has_the_reserve() -> None:
     rig.fill(100)
     assert rig.perform(*appends([record])) == [FULL]
     assert rig.has_reserve(), "a large append does not get it"
-    assert rig.perform(SaveHardState(2, None)) == [("on_ballot_saved", (2, None))]
+    assert rig.perform(SaveHardState(2, None)) == [("on_hard_state_saved", (2, None))]
     assert not rig.has_reserve()
     assert rig.perform(SaveHardState(3, "C"), SaveHardState(4, "A")) == [
-        ("on_ballot_saved", (3, "C")),
-        ("on_ballot_saved", (4, "A")),
+        ("on_hard_state_saved", (3, "C")),
+        ("on_hard_state_saved", (4, "A")),
     ]
     assert rig.pause() == []
     assert rig.has_reserve(), "a ballot takes the room of the one before"
@@ -203,7 +203,7 @@ def test_small_appends_have_a_part_of_the_reserve() -> None:
     assert not rig.has_reserve()
     assert rig.disk.room is not None
     assert rig.disk.room - rig.disk.bytes_used > RESERVE_BYTES - RESERVE_APPEND_BYTES_MAX - 1000, "the rest is kept"
-    assert rig.perform(SaveHardState(2, "B")) == [("on_ballot_saved", (2, "B"))]
+    assert rig.perform(SaveHardState(2, "B")) == [("on_hard_state_saved", (2, "B"))]
     assert rig.pause() == []
     assert rig.records() == raws(done)
     rig.make_room()
@@ -253,7 +253,7 @@ def test_other_deeds_wait_for_the_reserve_too() -> None:
     rig.fill()
     assert rig.perform(GrantRightToVote(), CutLog(records[1].last_seq), SaveHardState(2, None)) == [
         FULL,
-        ("on_ballot_saved", (2, None)),
+        ("on_hard_state_saved", (2, None)),
     ]
     assert not rig.log.identity.may_vote
     assert rig.records() == raws(records)
@@ -274,7 +274,7 @@ def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
     rig.perform(*appends(records[2:4]), GrantRightToVote(), *appends(records[4:]))
     cut_at = records[kept - 1].last_seq if kept else 0
     later = chain(2, term=2, after=records[kept - 1] if kept else None)
-    assert rig.perform(CutLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [("on_ballot_saved", (2, "B"))]
+    assert rig.perform(CutLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [("on_hard_state_saved", (2, "B"))]
     rig.make_room()
     events = rig.pause()
     expected: list[Event] = []
@@ -309,7 +309,12 @@ def test_ballots_stay_in_order_and_before_the_records_of_their_term() -> None:
     assert rig.perform(SaveHardState(2, "B"), SaveHardState(3, None), *appends(records)) == [FULL]
     assert rig.pause() == []
     rig.make_room()
-    assert rig.pause() == [("on_ballot_saved", (2, "B")), ("on_ballot_saved", (3, None)), appended(records[0]), ROOM]
+    assert rig.pause() == [
+        ("on_hard_state_saved", (2, "B")),
+        ("on_hard_state_saved", (3, None)),
+        appended(records[0]),
+        ROOM,
+    ]
 
 
 def test_it_is_tried_again_every_now_and_then() -> None:
@@ -395,7 +400,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
         elif kind == "ballot":
             term += 1
             rig.writing.perform([SaveHardState(term, "A")])
-            asked.append(("on_ballot_saved", (term, "A")))
+            asked.append(("on_hard_state_saved", (term, "A")))
         elif kind == "fill":
             rig.fill(random.choice((0, 3000, 50_000)))
         elif kind == "room":
@@ -408,7 +413,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
             if name == "on_appended":
                 # Unless it was cut by a deed of the same retry, which tells of it.
                 assert what[0] <= on_disk or any(event[0] == "on_cut" for event in rig.events[told:]), (seed, step)
-            elif name == "on_ballot_saved":
+            elif name == "on_hard_state_saved":
                 assert rig.log.hard_state.term >= what[0], (seed, step)
         told = len(rig.events)
         logs.append(raws(model))
@@ -422,7 +427,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
     rig.writing.perform([])
     assert rig.records() == raws(model), seed
     assert rig.log.hard_state.term == term
-    assert of("on_ballot_saved", rig.events) == of("on_ballot_saved", asked), "in order, none left out"
+    assert of("on_hard_state_saved", rig.events) == of("on_hard_state_saved", asked), "in order, none left out"
     cuts = [(e[1][0], a[1][0]) for e, a in zip(of("on_cut", rig.events), of("on_cut", asked), strict=True)]
     assert all(told <= asked for told, asked in cuts), "a later cut may have been made at once"
     states = [name for name, _ in rig.events if name.startswith("on_disk")]
@@ -472,7 +477,7 @@ class Posted:
 
 def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
     rig, posted = Rig(), Posted()
-    worker = Worker("writer", Writing(rig.log, posted.post_all), posted.fail)
+    worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     block = Blocking(threading.Event(), threading.Event())
     worker.put(block)
     assert block.begun.wait(10)
@@ -485,7 +490,7 @@ def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
     assert posted.events == [
         ("on_blocked", ()),
         appended(records[3]),
-        ("on_ballot_saved", (2, None)),
+        ("on_hard_state_saved", (2, None)),
         appended(records[8]),
     ]
     assert rig.disk.calls.count(("fdatasync", segment_paths(rig.disk)[0].name)) == 2
@@ -494,7 +499,7 @@ def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
 
 def test_only_so_much_is_written_at_once() -> None:
     rig, posted = Rig(), Posted()
-    worker = Worker("writer", Writing(rig.log, posted.post_all), posted.fail)
+    worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     block = Blocking(threading.Event(), threading.Event())
     worker.put(block)
     assert block.begun.wait(10)
@@ -511,7 +516,7 @@ def test_the_writer_rests_after_what_nobody_waits_for() -> None:
     rig = Rig()
     took_s = 0.002
     clock = iter(number * took_s for number in range(100))
-    writing = Writing(rig.log, rig.events.extend, lambda: next(clock))
+    writing = LogWriter(rig.log, rig.events.extend, lambda: next(clock))
     first, second, third, fourth = chain(4)
     missed = AppendRecords([first], is_missed=True)
     missed.add([second], is_missed=True)
@@ -528,7 +533,7 @@ def test_the_writer_rests_after_what_nobody_waits_for() -> None:
 def test_a_slow_disk_has_no_long_rests() -> None:
     rig = Rig()
     clock = iter((0.0, 60.0))
-    writing = Writing(rig.log, rig.events.extend, lambda: next(clock))
+    writing = LogWriter(rig.log, rig.events.extend, lambda: next(clock))
     writing.perform([AppendRecords(chain(1), is_missed=True)])
     assert writing.rest_s == REST_S_MAX
 
@@ -538,7 +543,7 @@ def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch)
     rests: list[float] = []
     monkeypatch.setattr(disk.time, "sleep", rests.append)
     clock = iter((0.0, 60.0))
-    worker = Worker("writer", Writing(rig.log, posted.post_all, lambda: next(clock)), posted.fail)
+    worker = Worker("writer", LogWriter(rig.log, posted.post_all, lambda: next(clock)), posted.fail)
     missed, new = chain(2)
     worker.put(AppendRecords([missed], is_missed=True))
     posted.wait_for("on_appended")
@@ -550,7 +555,7 @@ def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch)
 
 def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
     rig, posted = Rig(), Posted()
-    worker = Worker("writer", Writing(rig.log, posted.post_all), posted.fail)
+    worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     written = chain(2)
     large = chain(1, after=written[-1], value=LARGE)
     rig.fill(1000)
@@ -562,14 +567,14 @@ def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
     worker.stop()
     rig.log.close()
     assert posted.failures == []
-    assert posted.events[-1] == ("on_ballot_saved", (2, "B"))
+    assert posted.events[-1] == ("on_hard_state_saved", (2, "B"))
     assert appended(large[0]) not in posted.events
     assert rig.records() == raws(written)
 
 
 def test_the_thread_tries_again_by_itself() -> None:
     rig, posted = Rig(), Posted()
-    worker = Worker("writer", Writing(rig.log, posted.post_all), posted.fail)
+    worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     large = chain(1, value=LARGE)
     rig.fill(1000)
     worker.put(AppendRecords(large))
@@ -583,7 +588,7 @@ def test_the_thread_tries_again_by_itself() -> None:
 def test_a_failure_ends_the_thread_and_nothing_more_is_told() -> None:
     rig, posted = Rig(), Posted()
     rig.disk.fail_at = {len(rig.disk.calls) + 1: OSError(5, "Broken")}
-    worker = Worker("writer", Writing(rig.log, posted.post_all), posted.fail)
+    worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
     for op in (*appends(chain(1)), SaveHardState(2, None)):
         worker.put(op)
     worker.stop()

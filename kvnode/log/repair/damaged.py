@@ -28,11 +28,11 @@ from kvnode.log.discard import Cut
 from kvnode.log.errors import DoesNotFit, LogError, NoSpaceError
 from kvnode.log.files import REAL, Files, read_piece
 from kvnode.log.identity import Identity
-from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.operations import Operations
 from kvnode.log.record import BadRecord, Record
 from kvnode.log.repair.filler import Filler
-from kvnode.log.repair.layout import Picture, resolve
+from kvnode.log.repair.layout import LogLayout, resolve
 from kvnode.log.repair.mend import cut_off, take_right_away
 from kvnode.log.repair.origin import Origin, find_origin
 from kvnode.log.repair.runs import Run, SegmentRuns
@@ -65,7 +65,7 @@ class DamagedLog:
         # looks again when the files may have changed while it read.
         self._guard = threading.Lock()
         self._generation = 0
-        self._picture = Picture(BEGINNING)
+        self._picture = LogLayout(BEGINNING)
         self._segments: list[SegmentRuns] = []
         self.origin: Origin = find_origin(files, directory, (identity.cluster_id, identity.node_id))
         self._look(progress=progress)
@@ -98,7 +98,7 @@ class DamagedLog:
         return f"damaged log of {self.identity.node_id} last={self.last_seq} holes={len(self._picture.breaks)}"
 
     @property
-    def base(self) -> Mark:
+    def base(self) -> RecordEnd:
         """What stands before the first record that it should have."""
         return self._picture.base
 
@@ -218,7 +218,7 @@ class DamagedLog:
             self._picture = picture
             self._generation += 1
 
-    def _read_mark(self) -> Mark | None:
+    def _read_mark(self) -> RecordEnd | None:
         try:
             return read_mark(self.files, self.directory)
         except BadRecord:

@@ -22,7 +22,7 @@ from kvnode.log.discard import move_segments
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.files import Files
 from kvnode.log.identity import Identity
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, encode_header, split
 from kvnode.log.repair.draft import Draft
 from kvnode.log.repair.layout import Break
@@ -30,7 +30,7 @@ from kvnode.log.repair.runs import SegmentRuns
 from kvnode.log.segment import header_after, segment_name
 
 
-def take_missing(hole: Hole, at: Mark, offered: bytes) -> tuple[list[Record], Mark]:
+def take_missing(hole: Hole, at: RecordEnd, offered: bytes) -> tuple[list[Record], RecordEnd]:
     """Of a run of records that should follow `at` (the hole's `before` at first): those that belong into the hole, at
     least one, and the end of the last. Raises DoesNotFit.
 
@@ -49,7 +49,7 @@ def take_missing(hole: Hole, at: Mark, offered: bytes) -> tuple[list[Record], Ma
         raise DoesNotFit("after", f"a record that was offered reaches beyond seq {hole.last_seq}")
     if is_end and (last.checksum != hole.next_prev_checksum or last.term > hole.next_term):
         raise DoesNotFit("after", f"the record from seq {hole.next_seq} on does not continue what was offered")
-    return missing, Mark(last.last_seq, last.term, last.checksum)
+    return missing, RecordEnd(last.last_seq, last.term, last.checksum)
 
 
 class Filler:
@@ -94,7 +94,7 @@ class Filler:
         """The next records of the hole, as take_missing gives them. Raises DoesNotFit."""
         for record in records:
             self._place(record)
-            self.end = Mark(record.last_seq, record.term, record.checksum)
+            self.end = RecordEnd(record.last_seq, record.term, record.checksum)
 
     def finish(self) -> None:
         """The hole is full: write the rest, and make all drafts durable under their temporary names."""

@@ -12,8 +12,8 @@ Where two cannot both be true,
 Between what was chosen is a hole wherever the bytes are not one good log: also where no entry is missing.
 The first bad place above the mark, where a crash may have left it, ends the log: a torn write.
 
-**S** Above the mark, which reaches the disk only now and then, there may be records that this node has acknowledged. So
-what later records call committed was no torn write, but for one case: records that were missed are written many at a
+Safety: Above the mark, which reaches the disk only now and then, there may be records that this node has acknowledged.
+So what later records call committed was no torn write, but for one case: records that were missed are written many at a
 time, and such a write may arrive in part, too. Then there are sectors to which nothing was written, near the log's
 end.
 """
@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.log.damage import FAILURE, Hole
-from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.repair.runs import Link, Problem, Run, SegmentRuns
 
 Place = tuple[Path, int, Problem]
@@ -51,7 +51,7 @@ class Break:
 
 
 @dataclass(slots=True)
-class Picture:
+class LogLayout:
     """The runs that are the log, which begins after its `base`, in order, and where it is broken. `end`: of the last
     record in them.
 
@@ -59,14 +59,14 @@ class Picture:
     that behind, nothing durable is missing.
     """
 
-    base: Mark
+    base: RecordEnd
     kept: list[Run] = field(default_factory=list)
     breaks: list[Break] = field(default_factory=list)
     tail: Place | None = None
     is_torn: bool = False
 
     @property
-    def end(self) -> Mark:
+    def end(self) -> RecordEnd:
         return self.kept[-1].mark if self.kept else self.base
 
     @property
@@ -74,12 +74,12 @@ class Picture:
         return min(max((run.commit_seq for run in self.kept), default=0), self.end.seq)
 
 
-def resolve(segments: Sequence[SegmentRuns], mark: Mark | None, base: Mark = BEGINNING) -> Picture:
+def resolve(segments: Sequence[SegmentRuns], mark: RecordEnd | None, base: RecordEnd = BEGINNING) -> LogLayout:
     """Choose the runs that are the log, and find the places where it is broken. Without a mark none is a torn write."""
     chosen, reasons = _choose([run for segment in segments for run in segment.runs], base)
     breaks = _Breaks(segments, reasons, base)
     commit_seq = max((run.commit_seq for run in chosen), default=0)  # a record calls none committed that follows it
-    picture = Picture(base)
+    picture = LogLayout(base)
     last: Run | None = None
     for number, run in enumerate(chosen):
         if (
@@ -109,7 +109,7 @@ def resolve(segments: Sequence[SegmentRuns], mark: Mark | None, base: Mark = BEG
     return picture
 
 
-def _may_be_torn(place: Place, end: Mark, mark: Mark | None) -> bool:
+def _may_be_torn(place: Place, end: RecordEnd, mark: RecordEnd | None) -> bool:
     return place[2].may_be_torn and mark is not None and end.seq >= mark.seq
 
 
@@ -122,7 +122,7 @@ def _was_whole(place: Place, last: Run, *, is_committed: bool) -> bool:
     return is_committed and not (problem.is_unwritten and last.end - offset <= WRITE_BYTES_MAX)
 
 
-def _choose(runs: Sequence[Run], base: Mark) -> tuple[list[Run], dict[tuple[Path, int], Problem]]:
+def _choose(runs: Sequence[Run], base: RecordEnd) -> tuple[list[Run], dict[tuple[Path, int], Problem]]:
     """The runs that are the log; and why not, for the others, by where they begin."""
     kept: list[Run] = []
     reasons: dict[tuple[Path, int], Problem] = {}
@@ -169,7 +169,9 @@ def _choose(runs: Sequence[Run], base: Mark) -> tuple[list[Run], dict[tuple[Path
 class _Breaks:
     """Where a sequence of runs is not one good log, byte by byte."""
 
-    def __init__(self, segments: Sequence[SegmentRuns], reasons: dict[tuple[Path, int], Problem], base: Mark) -> None:
+    def __init__(
+        self, segments: Sequence[SegmentRuns], reasons: dict[tuple[Path, int], Problem], base: RecordEnd
+    ) -> None:
         self.base = base
         self.segments = segments
         self.reasons = reasons

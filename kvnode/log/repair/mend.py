@@ -1,7 +1,7 @@
 """The steps with which a node that may have lost something is made fit to be brought up to date by a leader.
 
-Each is durable on return. **S** The right to vote goes first: whatever a crash interrupts then, the next start finds a
-node that may not vote, and goes on.
+Each is durable on return. Safety: The right to vote goes first: whatever a crash interrupts then, the next start finds
+a node that may not vote, and goes on.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvnode.log import mark as marks
 from kvnode.log.discard import Cut, copy_end, discarded, move_segments
 from kvnode.log.files import Files, replace_durably
 from kvnode.log.identity import Identity, encode_identity
-from kvnode.log.mark import Mark, encode_mark
+from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import encode_header
 from kvnode.log.segment import header_after, segment_name, written_size
 
@@ -27,7 +27,7 @@ def take_right_away(files: Files, directory: Path, identity: Identity, reason: s
     return taken
 
 
-def save_mark(files: Files, directory: Path, mark: Mark) -> None:
+def save_mark(files: Files, directory: Path, mark: RecordEnd) -> None:
     """Not in place: where the old mark stands, the disk may be bad."""
     replace_durably(files, directory / marks.NAME, encode_mark(mark))
 
@@ -38,7 +38,7 @@ def cut_off(
     identity: Identity,
     kept: tuple[Path, int] | None,
     later: Sequence[Path],
-    end: Mark,
+    end: RecordEnd,
     reason: str,
     *,
     lowers_mark: bool,

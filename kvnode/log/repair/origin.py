@@ -13,7 +13,7 @@ from typing import Any
 from kvnode.log.checkpoint import Checkpoint, checkpoint_path, checkpoint_seqs, read_checkpoint
 from kvnode.log.damage import WARNING, Damage
 from kvnode.log.files import Files
-from kvnode.log.mark import BEGINNING, Mark
+from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord
 
 BeginState = Callable[[int], Callable[[Sequence[Any]], None]]
@@ -25,7 +25,7 @@ class Origin:
     """`base`: what stands before the first segment that is read. `findings`: checkpoints that cannot be read."""
 
     checkpoint: Checkpoint | None
-    base: Mark
+    base: RecordEnd
     findings: tuple[Damage, ...]
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from kvnode.invariant import InvariantError
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.files import Files
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import HEADER_BYTES, BadRecord, Record, SegmentHeader, decode_header, why_not_next
 from kvnode.log.segment import HEADER_BYTES_MAX, Segment, refuse_newer, why_header_is_wrong, written_size
 from kvnode.log.window import Window
@@ -126,9 +126,9 @@ class Run(Segment):
         return segment
 
     @property
-    def mark(self) -> Mark:
+    def mark(self) -> RecordEnd:
         """Its end."""
-        return Mark(self.last_seq, self.last_term, self.last_checksum)
+        return RecordEnd(self.last_seq, self.last_term, self.last_checksum)
 
     def checksum_at(self, seq: int) -> int | None:
         """The checksum of the record that ends at `seq`."""
@@ -136,7 +136,7 @@ class Run(Segment):
         is_there = position < len(self.last_seqs) and self.last_seqs[position] == seq
         return self.checksums[position] if is_there else None
 
-    def link(self, end: Mark) -> Link:
+    def link(self, end: RecordEnd) -> Link:
         """How this run stands to a log that ends so."""
         if self.first_seq <= end.seq:
             return Link.OVERLAPS
@@ -164,11 +164,11 @@ class SegmentRuns:
         self.runs: list[Run] = []
         self.problems: dict[int, Problem] = {}
 
-    def end_after(self, before: Mark) -> Mark | None:
+    def end_after(self, before: RecordEnd) -> RecordEnd | None:
         """The end of a log that ended at `before` and goes on here, if all of this segment is good."""
         return self.runs[0].mark if self.continues(before) and not self.problems else None
 
-    def continues(self, before: Mark) -> bool:
+    def continues(self, before: RecordEnd) -> bool:
         header = self.header
         return header is not None and (header.first_seq - 1, header.prev_term, header.prev_checksum) == (
             before.seq,
@@ -184,7 +184,7 @@ def read_runs(
     high_seq: int,
     whose: tuple[str, str],
     progress: Callable[[int], None] | None = None,
-    before: Mark | None = None,
+    before: RecordEnd | None = None,
     on_record: Callable[[Record], None] | None = None,
 ) -> SegmentRuns:
     """Read the segment file named by `first_seq`, in bounded memory; `whose`: (cluster id, node id).

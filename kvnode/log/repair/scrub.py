@@ -14,7 +14,7 @@ from pathlib import Path
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.files import CHUNK_BYTES, Files
 from kvnode.log.identity import Identity
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import FORMAT_VERSION, HEADER_BYTES, BadRecord, decode_header, encode_header, unframe
 from kvnode.log.segment import Segment, header_after, segment_after, segment_to_follow, why_header_is_wrong
 from kvnode.log.window import read_past_errors
@@ -129,7 +129,7 @@ def place_records(segments: Sequence[Segment], after_seq: int, to_seq: int, data
     return patches
 
 
-def place_header(segments: Sequence[Segment], before: Mark, identity: Identity) -> Patch:
+def place_header(segments: Sequence[Segment], before: RecordEnd, identity: Identity) -> Patch:
     """The header of the segment that begins after `before`. Raises DoesNotFit."""
     if before.seq + 1 < segments[0].first_seq:  # retention was quicker
         raise DoesNotFit("within", f"the log begins later than after seq {before.seq}")

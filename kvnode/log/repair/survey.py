@@ -29,9 +29,9 @@ from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, Files, file_size
 from kvnode.log.hard_state import HardState
 from kvnode.log.identity import Identity, refuse_foreign
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, Record
-from kvnode.log.repair.layout import Picture, resolve
+from kvnode.log.repair.layout import LogLayout, resolve
 from kvnode.log.repair.origin import Origin, find_origin
 from kvnode.log.repair.runs import Run, SegmentRuns, read_runs
 
@@ -66,10 +66,10 @@ class Survey:
     directory: Path
     identity: Identity | None
     hard_state: HardState | None
-    mark: Mark | None
+    mark: RecordEnd | None
     origin: Origin
     segments: list[SegmentRuns]
-    picture: Picture
+    picture: LogLayout
     tail: Damage | None
     findings: list[Damage]
 
@@ -78,7 +78,7 @@ class Survey:
         return [each.hole for each in self.picture.breaks]
 
     @property
-    def end(self) -> Mark:
+    def end(self) -> RecordEnd:
         """Of the last good record."""
         return self.picture.end
 
@@ -196,7 +196,9 @@ def judge(notes: Notes, origin: Origin, segments: list[SegmentRuns]) -> Survey:
     return Survey(directory, notes.identity, hard_state, mark, origin, segments, picture, tail, findings)
 
 
-def _judge_tail(directory: Path, segments: Sequence[SegmentRuns], picture: Picture, mark: Mark | None) -> Damage | None:
+def _judge_tail(
+    directory: Path, segments: Sequence[SegmentRuns], picture: LogLayout, mark: RecordEnd | None
+) -> Damage | None:
     next_seq = picture.end.seq + 1
     durable_seq = mark.seq if mark is not None and mark.seq >= next_seq else None
     if picture.tail is not None:
@@ -240,7 +242,7 @@ def read_segments(
             progress(done, total)
 
     segments: list[SegmentRuns] = []
-    end: Mark | None = origin.base  # as long as all is good
+    end: RecordEnd | None = origin.base  # as long as all is good
     high_seqs = [first_seq - 1 for first_seq, _ in found[1:]] + [SEQ_MAX]
     for (first_seq, path), high_seq in zip(found, high_seqs, strict=False):
         segment = there.get(path)
@@ -251,7 +253,7 @@ def read_segments(
     return segments
 
 
-def _is_another(mark: Mark, kept: Sequence[Run]) -> bool:
+def _is_another(mark: RecordEnd, kept: Sequence[Run]) -> bool:
     """Whether another record is there than the one that the mark speaks of. It may also be missing."""
     position = bisect_right(kept, mark.seq, key=lambda run: run.first_seq) - 1
     if position < 0 or mark.seq > kept[position].last_seq:

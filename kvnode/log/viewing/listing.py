@@ -17,7 +17,7 @@ from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, Files, file_size
 from kvnode.log.identity import NAME as IDENTITY
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.log.segment import first_seq_of, read_header, refuse_newer, written_size
 from kvnode.log.window import Window
@@ -45,7 +45,7 @@ class Listing:
     path: Path
     is_directory: bool
     whose: tuple[str, str]
-    mark: Mark | None
+    mark: RecordEnd | None
     segments: tuple[SegmentFile, ...]
     is_whole: bool = False
     backup: Backup | None = None
@@ -78,7 +78,7 @@ def look_at(path: Path | str, files: Files = REAL) -> Listing:
     raise LogError(f"can not read {path}: {reason}.")
 
 
-def read_mark(path: Path, files: Files = REAL) -> Mark | None:
+def read_mark(path: Path, files: Files = REAL) -> RecordEnd | None:
     """The mark of a data directory; None when it cannot be read, which may be for a moment only."""
     with suppress(OSError, BadRecord, LogError):
         return directory.read_mark(files, path)

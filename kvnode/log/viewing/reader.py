@@ -21,7 +21,7 @@ from typing import NamedTuple
 from kvnode.log.backup_format import HEAD_BYTES_MAX, Backup, trailer
 from kvnode.log.damage import entries
 from kvnode.log.files import REAL, Files
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode, why_not_next
 from kvnode.log.repair.runs import Problem, Run, SegmentRuns, read_runs
 from kvnode.log.segment import read_header, refuse_newer, why_header_is_wrong, written_size
@@ -80,7 +80,7 @@ class _Place(NamedTuple):
     path: Path
     offset: int
     size: int
-    end: Mark
+    end: RecordEnd
 
 
 class Reader:
@@ -94,7 +94,7 @@ class Reader:
         self, log: Listing, from_seq: int | None = None, to_seq: int | None = None, *, files: Files = REAL
     ) -> None:
         self.log = log
-        self.end = Mark()
+        self.end = RecordEnd()
         self._files = files
         self._from_seq = from_seq or 1
         self._to_seq = SEQ_MAX if to_seq is None else to_seq
@@ -120,7 +120,7 @@ class Reader:
         self._progress = progress
         return self._read_backup(self.log.backup) if self.log.backup else self._read(self._to_seq)
 
-    def read_on(self, mark: Mark) -> Iterator[Item]:
+    def read_on(self, mark: RecordEnd) -> Iterator[Item]:
         """What has become durable since the last call or iteration: the records up to `mark`, read just now."""
         self._mark = mark
         if mark.seq <= self.end.seq and mark != self.end:
@@ -135,7 +135,7 @@ class Reader:
         first_seq = self.log.segments[self._position].first_seq
         self._is_chained = self.log.is_whole and self._position == 0
         """Whether `end` is known in full, rather than by its seq."""
-        self.end = Mark() if self._is_chained else Mark(first_seq - 1)
+        self.end = RecordEnd() if self._is_chained else RecordEnd(first_seq - 1)
 
     def _read(self, to_seq: int) -> Iterator[Item]:
         while self.end.seq < to_seq:
@@ -175,7 +175,7 @@ class Reader:
                     if record.first_seq > self._from_seq or missing[0] is None:
                         yield Fault(path, offset, start - offset, reason, *missing)
                     offset = start
-                self.end = Mark(record.last_seq, record.term, record.checksum)
+                self.end = RecordEnd(record.last_seq, record.term, record.checksum)
                 if record.last_seq >= self._from_seq and record.first_seq <= self._to_seq:
                     yield Found(record, path, offset)
                 offset += record.size
@@ -208,7 +208,7 @@ class Reader:
                 record = window.record_at(offset)
                 if why_not_next(record, self.end.seq, self.end.term, self.end.checksum):
                     return False
-                self.end = Mark(record.last_seq, record.term, record.checksum)
+                self.end = RecordEnd(record.last_seq, record.term, record.checksum)
                 self._places.append(_Place(path, offset, record.size, self.end))
                 offset = self._offset = offset + record.size
                 if record.last_seq >= self._from_seq:
@@ -224,7 +224,7 @@ class Reader:
         segment = self.log.segments[self._position]
         header, start = read_header(self._files, fd)
         refuse_newer(segment.path, header)
-        before = Mark(header.first_seq - 1, header.prev_term, header.prev_checksum)
+        before = RecordEnd(header.first_seq - 1, header.prev_term, header.prev_checksum)
         is_next = before == self.end if self._is_chained else before.seq == self.end.seq
         if not is_next or why_header_is_wrong(header, *self.log.whose, segment.first_seq):
             raise BadRecord("it belongs elsewhere")
@@ -279,11 +279,11 @@ class Reader:
         problem = self._problem(found, run)
         is_torn = problem.may_be_torn and self._may_be_torn(problem, run, is_last=not following)
         if run is not None:
-            end, size = Mark(run.first_seq - 1, run.first_term, run.prev_checksum), run.begin - offset
+            end, size = RecordEnd(run.first_seq - 1, run.first_term, run.prev_checksum), run.begin - offset
         elif is_foreign:  # what is missing for it, the next segment or the mark will tell
             end, size = self.end, found.end
         else:
-            end, size = Mark(high_seq, self.end.term) if following else self._mark or self.end, found.end - offset
+            end, size = RecordEnd(high_seq, self.end.term) if following else self._mark or self.end, found.end - offset
         first_seq, last_seq = (self.end.seq + 1, end.seq) if end.seq > self.end.seq else (None, None)
         is_known = run is not None or following or is_torn or is_foreign or problem.check == "chain"
         if last_seq is None and not is_known:
@@ -318,7 +318,7 @@ class Reader:
         return self.end.seq >= self._mark.seq and not was_whole
 
 
-def _after(end: Mark, run: Run) -> Run | None:
+def _after(end: RecordEnd, run: Run) -> Run | None:
     """What of a run comes after a log that ends so: it may begin with records that were read already."""
     if run.first_seq > end.seq:
         return run

@@ -10,7 +10,7 @@ A member that is short of disk space deletes history and asks for a checkpoint e
 
 Safety: retention runs only right after a job (job.py), with the checkpoints that the job has verified.
 
-**S** The entry is logged when all members know what it is: when they have said so, or when the log has one already.
+Safety: The entry is logged when all members know what it is: when they have said so, or when the log has one already.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.config import Config
 from kvnode.log.checkpoint import Checkpoint
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.recovery import Recovered
 from kvnode.log.repair.runs import Run
 from kvnode.log.retention import RestorePoint
@@ -31,7 +31,7 @@ from kvnode.log.space import UNLIMITED, Space
 from kvnode.node.applying import Applier
 from kvnode.node.checkpoints import job
 from kvnode.node.disk_health import DiskHealth
-from kvnode.node.disk_ops import ForgetFront, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
+from kvnode.node.disk_ops import CompactLog, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
 from kvnode.node.peers import Peers
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.turn import Turn
@@ -200,7 +200,7 @@ class Checkpoints:
             self._is_at_front = self._is_forgetting = True
             verified, self._verified = self._verified, []
             kept = verified, self._config.retain_bytes, self._records.given_seq()
-            turn.outputs.disk.append(ForgetFront(*kept, self._may_free_space, self._is_out_of_space()))
+            turn.outputs.disk.append(CompactLog(*kept, self._may_free_space, self._is_out_of_space()))
         elif not self._has_read_history:
             self._is_at_front = True
             turn.outputs.reads.append(ReadHistory())
@@ -309,7 +309,7 @@ class Checkpoints:
         self._update_bytes_needed()
 
     def _is_out_of_space(self) -> bool:
-        return not self._raft.has_room or self._unfit_bytes is not None
+        return not self._raft.has_disk_space or self._unfit_bytes is not None
 
     def _update_bytes_needed(self) -> None:
         self._disk.bytes_needed = self._space.needed(self._unfit_bytes or 0) if self._is_out_of_space() else 0
@@ -337,7 +337,7 @@ class Checkpoints:
         self._is_at_front = False
         self._restore_points = points
 
-    def on_forgotten(self, base: Mark, points: list[RestorePoint]) -> None:
+    def on_forgotten(self, base: RecordEnd, points: list[RestorePoint]) -> None:
         self._is_at_front = self._is_forgetting = self._awaits_first_record = False
         if points != self._restore_points or base.seq > self._raft.index.base_seq:
             self._free_space_due_ms = -inf  # If nothing has changed, another attempt would be useless for now.
@@ -348,14 +348,14 @@ class Checkpoints:
         self._free_space_due_ms = min(self._free_space_due_ms, self._turn.now_ms + FOLD_AGAIN_MS)
         self._restore_points = points
         if base.seq > self._raft.index.base_seq:
-            self._raft.forget(base.seq)
+            self._raft.compact(base.seq)
 
     def tell_behind(self, peer: str) -> None:
         """Its log ends before this one begins; unless it is still to be found that this one begins earlier."""
         if self._has_read_history:
             self._peers.send(peer, Behind(self._raft.term, self._raft.index.base_seq))
 
-    def on_history(self, found: Run | bool, base: Mark, reason: str) -> None:
+    def on_history(self, found: Run | bool, base: RecordEnd, reason: str) -> None:
         """`base`: what stands before what is known now."""
         self._is_at_front = False
         if isinstance(found, Run):

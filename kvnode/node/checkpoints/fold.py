@@ -1,7 +1,7 @@
 """Making a checkpoint: the one before and the log after it, folded into the shortest log of the state.
 
-Nothing that is in memory is needed, so another process does it while the node serves. **S** Its bytes are a function of
-the log up to its seq: whichever checkpoint was before, at whichever member.
+Nothing that is in memory is needed, so another process does it while the node serves. Safety: Its bytes are a function
+of the log up to its seq: whichever checkpoint was before, at whichever member.
 
 What keys become is held in memory for so many bytes of log; what there is more of goes into runs beside the checkpoint,
 each in the order of the keys, and these are merged.
@@ -28,7 +28,7 @@ from kvnode.log.checkpoint import (
 )
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, settle_file
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.log.space import SPILL_BYTES
 from kvnode.log.viewing.listing import Listing, look_at
@@ -109,7 +109,7 @@ class _Fold:
             self._rest()
             yield from block
 
-    def _read_log(self, log: Listing, from_seq: int, folding: Folding) -> tuple[Mark, int]:
+    def _read_log(self, log: Listing, from_seq: int, folding: Folding) -> tuple[RecordEnd, int]:
         """The end of the last record, and its time."""
         reader = Reader(log, from_seq + 1, self._to_seq, files=self._files)
         time_ms = 0

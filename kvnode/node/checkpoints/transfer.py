@@ -22,7 +22,7 @@ PIECE_PAUSE_MS: Final = 10.0
 """After each piece: a member that serves gives 100 MB/s at most."""
 
 
-class Receiving:
+class CheckpointReceiver:
     """`is_active`: from the first question on until it is whole. `seq`, `size`, `offset`: of the checkpoint that comes,
     and how much of it is here."""
 

@@ -17,17 +17,17 @@ and says so in one line. With no majority on either side nobody is cut: the line
 Setting aside: the right to vote is given up durably, then all after the last common record is cut (a copy stays in
 discarded/), then the node begins anew and rejoins by the leader as an empty directory does (voter_admission.py).
 
-**S** A node may do this to itself at any time. It forgets entries that it has acknowledged, and that commits may rest
+Safety: A node may do this to itself at any time. It forgets entries that it has acknowledged, and that commits may rest
 on; it is then a member whose disk was lost, which neither counts nor votes before a leader that a majority without it
 confirms has brought it up to what was committed. From the moment of the order it sends nothing: not what is in its
 outboxes, not what a completion of the disk would release. What has left before was true when it left. Its hard state
 stays, so it votes in no term twice.
 
-**S** Too many at once would end the cluster. So only members with the right to vote count for a majority, which is of
+Safety: Too many at once would end the cluster. So only members with the right to vote count for a majority, which is of
 all members: while one has no right, another one of three is not set aside. And a leader tells others only when it has
 committed in its own term, beyond the place: then a majority holds its records there durably.
 
-**S** Matching is decided by (seq, term) alone, as ever: nothing here makes logs match, and nothing is cut while the
+Safety: Matching is decided by (seq, term) alone, as ever: nothing here makes logs match, and nothing is cut while the
 node takes part. An order is for the log that was asked about, from the leader of the present term: it names the
 checksum that this log must have where the common part ends, and one that it must not have further on. Records are
 indivisible, so this log may have no end at that second place: then it obeys only where it knows itself that it strays.
@@ -86,12 +86,12 @@ class Difference:
         return self.answers[peer].checksums[self.seqs.index(seq)]
 
     def holds_by_its_end(self, peer: str, seq: int, end_checksum: int | None) -> bool:
-        """**S** Whether the member has the leader's record at `seq`, though it has forgotten it: its log is the same
+        """Safety: Whether the member has the leader's record at `seq`, though it has forgotten it: its log is the same
         further on, and each checksum covers that of the record before. Who merely lacks the record has no evidence."""
         return 0 < seq <= self.end_seq and self.answers[peer].checksums[-1] == end_checksum
 
 
-class Comparing:
+class DivergenceDetector:
     def __init__(self, turn: Turn, peers: Peers, set_aside: Callable[[int, str], None], nonce: int) -> None:
         """`set_aside`: (after_seq, reason), what this node does to itself."""
         self.raft = peers.raft
@@ -131,12 +131,13 @@ class Comparing:
         return index.checksum_at(seq) if index.ends_at(seq) else None
 
     def _on_order(self, order: StandAside) -> None:
-        """**S** Only while this log is the one that was asked about; `after_seq` may well be committed and applied."""
+        """Safety: Only while this log is the one that was asked about; `after_seq` may well be committed and
+        applied."""
         is_common = self._checksum_at(order.after_seq) == order.after_checksum
         if is_common and order.after_seq < order.seq and self._checksum_at(order.seq) not in (None, order.checksum):
             self._set_aside(order.after_seq, order.reason)
             return
-        is_astray = self.raft.strays is not None and order.after_seq < self.raft.commit_seq
+        is_astray = self.raft.divergence is not None and order.after_seq < self.raft.commit_seq
         if is_common and is_astray and self._checksum_at(order.seq) is None:
             self._set_aside(order.after_seq, order.reason)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from kvnode.node.checkpoints.transfer import Receiving, piece_of, reading_of
+from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, reading_of
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
 from kvnode.node.links import Link, Message
 from kvnode.node.peers import Peers
@@ -22,7 +22,7 @@ GIVEN_MS_MAX: Final = 3_600_000.0
 class RecordServer:
     """Questions go to whom they concern, and so do the answers to those of this node."""
 
-    def __init__(self, turn: Turn, peers: Peers, scrubbing: Scrubber, receiving: Receiving) -> None:
+    def __init__(self, turn: Turn, peers: Peers, scrubbing: Scrubber, receiving: CheckpointReceiver) -> None:
         self._turn = turn
         self._raft = peers.raft
         self._scrubbing = scrubbing

@@ -2,12 +2,12 @@
 
     holes known -> ask a member for what follows the last good record -> check -> write -> … -> no hole: start anew
 
-**S** Nothing is taken on trust. The records must continue the good one before the hole, and the good one after it must
-continue them: so they are, as far as checksums can tell, byte for byte what was lost. Hence no leader is needed, and
-two members with damage in different places heal each other: while set aside, a node gives others what it can still
+Safety: Nothing is taken on trust. The records must continue the good one before the hole, and the good one after it
+must continue them: so they are, as far as checksums can tell, byte for byte what was lost. Hence no leader is needed,
+and two members with damage in different places heal each other: while set aside, a node gives others what it can still
 read.
 
-**S** Where a leader that has committed in its term cannot give records that fit on both sides, what this node has
+Safety: Where a leader that has committed in its term cannot give records that fit on both sides, what this node has
 there is no committed history. Then it is cut off, and the node has to be brought up to date by a leader before it votes
 again (voter_admission.py). Giving up on the word of a stale leader would be as safe, for a node without the right to
 vote counts for nothing; it would only be a pity.
@@ -30,10 +30,10 @@ from random import Random
 from kvnode.config import Config
 from kvnode.log.damage import Hole
 from kvnode.log.errors import DoesNotFit
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.repair.filler import take_missing
-from kvnode.node.checkpoints.transfer import Receiving, piece_of, reading_of
+from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, reading_of
 from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, Event, FetchFromDamaged, GiveUp, HealHole, Outputs
@@ -70,7 +70,7 @@ class EntriesLost(Exception):
         )
 
 
-class SetAside:
+class RepairMode:
     """Takes turns as a Node does, until `outputs.restart` says that the log can be opened again.
 
     `now_ms` is monotonic. `holes` are those of the log, in order; the disk tells what is left of them."""
@@ -89,7 +89,7 @@ class SetAside:
     ) -> None:
         self.present = turn = Turn(now_ms)
         self._holes = holes
-        self._at = Mark()
+        self._at = RecordEnd()
         self._is_writing = self._is_full = False
         self._begin_due_ms = inf
         self._peers = tuple(peer.id for peer in config.peers)
@@ -111,13 +111,13 @@ class SetAside:
         self.on_dialed, self.on_accepted = self._links.on_dialed, self._links.on_accepted
         self.on_link_bytes, self.on_link_closed = self._links.on_bytes, self._links.on_closed
         self._fetcher = RecordFetcher(self, turn, self._links, self._peers, random.getrandbits(48))
-        self._receiving = Receiving(turn, self._links, self._peers, random.getrandbits(48))
+        self._receiving = CheckpointReceiver(turn, self._links, self._peers, random.getrandbits(48))
         self.on_part_found, self.on_piece_saved = self._receiving.on_part_found, self._receiving.on_piece_saved
         self._began_ms = now_ms
         self._go_on()
 
     def __repr__(self) -> str:
-        return f"SetAside holes={len(self._holes)} at={self._at.seq}"
+        return f"RepairMode holes={len(self._holes)} at={self._at.seq}"
 
     def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
         """Take the events in order; the outputs are to be carried out in full. An exception ends the node."""

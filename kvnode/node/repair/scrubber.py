@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from math import inf
 
 from kvnode.config import Config
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, split
 from kvnode.log.repair.scrub import BadRange
 from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS, HealRecords, ScrubRecords
@@ -208,7 +208,7 @@ class Scrubber:
     def _write(self, data: bytes) -> None:
         bad, index = self._bad[0], self.raft.index
         self.fetcher.stop()
-        before = Mark(bad.after_seq, index.term_at(bad.after_seq), index.checksum_at(bad.after_seq))
+        before = RecordEnd(bad.after_seq, index.term_at(bad.after_seq), index.checksum_at(bad.after_seq))
         self._turn.outputs.disk.append(HealRecords(before, bad.last_seq, data))
 
     def on_records(self, peer: str, answer: Answer) -> str | None:

@@ -1,6 +1,6 @@
 """The batches of a leader: what it has evaluated becomes a record, and who asked is answered when that is safe.
 
-**S** On loss of leadership nothing is answered that was not committed: what was never logged is run again, what was
+Safety: On loss of leadership nothing is answered that was not committed: what was never logged is run again, what was
 logged stays pending (in doubt) until its (seq, term) is committed, or cannot be any more because a newer term has
 committed without it; at its deadline it is answered -UNKNOWN.
 """
@@ -27,14 +27,14 @@ answers."""
 LARGE_BATCH_BYTES: Final = 32 * 1024
 """A batch of this size waits for no company, and follows a record that is under way: members and their disks work on
 one while the next is made. (50 clients with pipelines of 16: a twentieth more. With 8 KiB it was less, not more.)"""
-HOPE_MS: Final = 2.0
+LINGER_MS: Final = 2.0
 """How long a batch waits for company at most."""
 HOPE_PAUSE_MAX: Final = 64
 """Records that are not waited for after company did not come; fewer the first times. Were it many more, one pause of
 the clients would cost them the larger batches for long."""
 
 
-class Company:
+class GroupCommitDelay:
     """Clients that wait for each reply part into two cohorts, one under way and one waiting, and records have half the
     size that they could. So a batch waits a moment for those who were answered together. (Measured with 50 clients: see
     PERFORMANCE.)"""
@@ -43,16 +43,16 @@ class Company:
         self._turn = turn
         self._expected = 0  # pending replies that the batch should have before it is proposed …
         self._until_ms = 0.0  # … unless it is later than this
-        self._hopeless = self._pause = 0  # records that are not waited for; how many the last time
+        self._backoff_batches = self._pause = 0  # records that are not waited for; how many the last time
 
     def expect(self, answered: int, waiting: int) -> None:
         """So many pending replies were answered together, and their clients may ask again together. `waiting`: already
         there."""
-        if self._hopeless:
-            self._hopeless -= 1
+        if self._backoff_batches:
+            self._backoff_batches -= 1
         elif answered > 1:
             self._expected = (answered + waiting) * 3 // 4
-            self._until_ms = self._turn.now_ms + HOPE_MS
+            self._until_ms = self._turn.now_ms + LINGER_MS
 
     def is_awaited(self, pending_replies: int, *, is_large: bool) -> bool:
         """Whether a batch of so many waits on; one that is large does not. If not, nobody is expected any more."""
@@ -61,7 +61,7 @@ class Company:
                 return True
             # They did not come: these clients do not ask again at once. Do not wait for a while.
             self._pause = min(2 * self._pause + 8, HOPE_PAUSE_MAX)
-            self._hopeless = self._pause
+            self._backoff_batches = self._pause
         elif self._expected:
             self._pause = 0
         self._expected = 0
@@ -77,7 +77,8 @@ class Company:
 
 
 class Batches:
-    """`open`: who waits for the batch that is being made. `has_room`: not too much is logged and not committed."""
+    """`open`: who waits for the batch that is being made. `below_uncommitted_limit`: not too much is logged and not
+    committed."""
 
     def __init__(self, sessions: Sessions, time: ClusterTime) -> None:
         self._sessions = sessions
@@ -88,8 +89,8 @@ class Batches:
         self._time = time
         self.open = CommitWaiters()
         self.open_bytes = 0
-        self.has_room = True
-        self._company = Company(self._turn)
+        self.below_uncommitted_limit = True
+        self._delay = GroupCommitDelay(self._turn)
         self._uncommitted_bytes_max = sessions.config.uncommitted_bytes_max
         self._logged: deque[CommitWaiters] = deque()
         self._in_doubt: list[CommitWaiters] = []
@@ -112,16 +113,16 @@ class Batches:
             return
         leader = self._raft.leading
         if leader is not None and leader.has_named_successor:
-            self._company.forget()
+            self._delay.forget()
             return  # it is not logged yet, so the next leader can have it
-        if not self._company.is_awaited(len(self.open.pending_replies), is_large=is_large):
+        if not self._delay.is_awaited(len(self.open.pending_replies), is_large=is_large):
             self.propose()
 
     def deadline_ms(self) -> float:
         """When the open batch is to be looked at again. Where it waits for a commit, that brings the next turn."""
         if not self._evaluation.effects or len(self._logged) >= RECORDS_IN_FLIGHT_MAX:
             return inf
-        return self._company.deadline_ms()
+        return self._delay.deadline_ms()
 
     def propose(self) -> None:
         """Make the open batch a record, and propose it."""
@@ -138,13 +139,13 @@ class Batches:
         raft.propose(record)
         self._note_room()
 
-    def take_back(self) -> None:
-        """**S** Nothing of the open batch is in a record, so it certainly has no effect: it is run again, as soon as it
-        can be."""
+    def roll_back(self) -> None:
+        """Safety: Nothing of the open batch is in a record, so it certainly has no effect: it is run again, as soon as
+        it can be."""
         waiters, self.open = self.open, CommitWaiters()
-        self._evaluation.take_back()
+        self._evaluation.roll_back()
         self.open_bytes = 0
-        self._company.forget()
+        self._delay.forget()
         for session in self._run_lost_again([waiters]):
             logged = (
                 pending.waiters.last_seq
@@ -167,8 +168,11 @@ class Batches:
         """While too much is logged and not committed, commands wait, and are refused at their deadline."""
         index = self._raft.index
         uncommitted = index.bytes_until(index.last_seq) - index.bytes_until(self._raft.commit_seq)
-        had_room, self.has_room = self.has_room, uncommitted < self._uncommitted_bytes_max
-        if self.has_room and not had_room:
+        was_below_limit, self.below_uncommitted_limit = (
+            self.below_uncommitted_limit,
+            uncommitted < self._uncommitted_bytes_max,
+        )
+        if self.below_uncommitted_limit and not was_below_limit:
             self._sessions.retry_waiting()
 
     # Resolving
@@ -182,7 +186,7 @@ class Batches:
             answered += len(logged[0].pending_replies)
             self._fulfil(logged.popleft())
         if answered:
-            self._company.expect(answered, len(self.open.pending_replies))
+            self._delay.expect(answered, len(self.open.pending_replies))
         if self._in_doubt:
             self._resolve_in_doubt()
         self._note_room()
@@ -228,9 +232,9 @@ class Batches:
         return sessions
 
     def lose_leadership(self) -> None:
-        """**S** Take back all that is not committed; run again what was never logged; keep pending what was."""
+        """Safety: Take back all that is not committed; run again what was never logged; keep pending what was."""
         self._applier.follow(self._raft.commit_seq)
-        self._company.forget()
+        self._delay.forget()
         open_waiters, self.open = self.open, CommitWaiters()
         self.open_bytes = 0
         self._in_doubt += self._logged
@@ -239,7 +243,7 @@ class Batches:
             self._sort_out(session, open_waiters)
 
     def _sort_out(self, session: Session, open_waiters: CommitWaiters) -> None:
-        """**S** All that follows the session's newest logged pending reply runs again, finished or not: it was not
+        """Safety: All that follows the session's newest logged pending reply runs again, finished or not: it was not
         logged.
 
         What stands before that pending reply was evaluated before it, so should that very record be committed, then

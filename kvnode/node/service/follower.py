@@ -6,7 +6,7 @@ to the leader for all of a turn, then they are evaluated here. A run that begins
 reads that follow it, since the leader evaluates them in order anyway; the cursors of SCAN and other reads of the whole
 key space stay here.
 
-**S** A forward names the leader and term that it is meant for. Refused, it certainly had no effect and is run again;
+Safety: A forward names the leader and term that it is meant for. Refused, it certainly had no effect and is run again;
 sent and not refused, its outcome is unknown when the link breaks or its time is up, and it is never sent again.
 """
 
@@ -76,7 +76,7 @@ class FollowerService:
     def run(self, session: Session) -> None:
         """Run what has arrived until something has to be waited for."""
         while (batch := session.batch) is not None and not session.pending_replies and not session.is_backed_up:
-            if self._sessions.has_had_enough(session):
+            if self._sessions.should_yield(session):
                 self._sessions.run_next_turn(session)
                 return
             command = batch.commands[batch.position]
@@ -92,12 +92,13 @@ class FollowerService:
             if spec.name in OF_TRANSACTIONS and spec.kind is Kind.SESSION:
                 self._transactions.run(session, batch)
                 continue
-            if self.raft.strays is not None and (spec.kind is not Kind.SESSION or spec.name == "WAIT"):
-                # **S** What is applied here is not the cluster's. Writes would be; but who writes here reads here, too.
+            if self.raft.divergence is not None and (spec.kind is not Kind.SESSION or spec.name == "WAIT"):
+                # Safety: What is applied here is not the cluster's. Writes would be; but who writes here reads here,
+                # too.
                 if batch.deadline_ms > self._turn.now_ms:
                     self._sessions.wait(session)  # it may well have healed by then
                     return
-                refusal = f"CLUSTERDOWN {self.raft.strays}: this node does not serve. {NOT_APPLIED}"
+                refusal = f"CLUSTERDOWN {self.raft.divergence}: this node does not serve. {NOT_APPLIED}"
                 self._sessions.answer(self._sessions.start(session, batch), CommandError(refusal))
                 continue
             if self._sessions.refuse_expired(session, batch, spec):
@@ -266,7 +267,7 @@ class FollowerService:
         self._requests_bytes = 0
 
     def on_link_down(self, peer: str) -> None:
-        """**S** What was sent may have been applied, and nobody will tell. Reads are asked again."""
+        """Safety: What was sent may have been applied, and nobody will tell. Reads are asked again."""
         self._give_up(lambda leader, _: leader == peer, reads_again=True)
 
     def expire(self) -> None:
@@ -286,7 +287,8 @@ class FollowerService:
     # Requests that others forward to this node
 
     def on_forward(self, peer: str, forward: Forward) -> None:
-        """**S** Only the leader of that very term takes them: any other node's refusal proves that nothing happened."""
+        """Safety: Only the leader of that very term takes them: any other node's refusal proves that nothing
+        happened."""
         if self.raft.leading is None or forward.term != self.raft.term:
             for request in forward.requests:
                 self._sessions.outcome(peer, [request[0], 0, b"", 0])

@@ -1,9 +1,9 @@
 """What a leader does with commands: evaluate on arrival, log the effects in batches, answer when it is safe.
 
-**S** A command is evaluated against the key space with the effects of all that came before it. What it changed, or read
-from the open batch, is answered when that batch's record is committed; what it read from a record that is not committed
-yet, when that is; any other read when a round sent after it has confirmed leadership. A commit in this term of a record
-proposed after a read confirms as much as a round.
+Safety: A command is evaluated against the key space with the effects of all that came before it. What it changed, or
+read from the open batch, is answered when that batch's record is committed; what it read from a record that is not
+committed yet, when that is; any other read when a round sent after it has confirmed leadership. A commit in this term
+of a record proposed after a read confirms as much as a round.
 """
 
 from __future__ import annotations
@@ -88,16 +88,17 @@ class LeaderService:
         self._has_freed = False
         self._takes_long = False  # the next command: it was begun, and has to be run in slices
         self.halfway: Reading | None = None
-        """A write on very many keys that is half evaluated. **S** Meanwhile nothing else is, and nothing is logged."""
+        """A write on very many keys that is half evaluated. Safety: Meanwhile nothing else is, and nothing is
+        logged."""
 
     # Running commands
 
     def can_serve(self) -> bool:
         """Not a leader that could not log."""
-        return self.raft.has_room and self._sessions.disk.refusal is None and self._can_evaluate()
+        return self.raft.has_disk_space and self._sessions.disk.refusal is None and self._can_evaluate()
 
     def _can_evaluate(self) -> bool:
-        """**S** A new leader evaluates nothing until the no-op of its term is committed and applied.
+        """Safety: A new leader evaluates nothing until the no-op of its term is committed and applied.
 
         Safety: it also waits for a quorum's clock readings, because any command may set or check an expiry time."""
         leader = self.raft.leading
@@ -108,7 +109,7 @@ class LeaderService:
             and not leader.is_handing_over
             and self._time.is_confirmed
             and self.halfway is None
-            and not self.evaluation.is_going_back
+            and not self.evaluation.is_rolling_back
         )
 
     def free(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
@@ -135,7 +136,7 @@ class LeaderService:
         while (batch := session.batch) is not None and not session.is_blocked and not session.is_backed_up:
             if session.pending_bytes > self._reply_bytes_max:
                 return  # it goes on when these have left
-            if sessions.has_had_enough(session):
+            if sessions.should_yield(session):
                 sessions.run_next_turn(session)
                 return
             if session.queue is not None:
@@ -161,8 +162,8 @@ class LeaderService:
         replies = pending.replies
         protocol = session.protocol
         is_plain = session.is_plain
-        has_room = batches.has_room
-        measures = not has_room or batch.size + batches.open_bytes > self._batch_bytes_max
+        below_limit = batches.below_uncommitted_limit
+        measures = not below_limit or batch.size + batches.open_bytes > self._batch_bytes_max
         is_full = is_stuck = reads = wrote = self._takes_long = False
         reply_bytes = misses = 0
         effects = evaluation.effects  # a new list only when a batch is proposed
@@ -199,7 +200,7 @@ class LeaderService:
                         misses += 1
                 elif spec.kind is WRITE:
                     if measures:
-                        is_stuck = not has_room
+                        is_stuck = not below_limit
                         if is_stuck:
                             break
                         size = sum(map(len, command))
@@ -283,13 +284,13 @@ class LeaderService:
             evaluation.seen = OPEN
             session.told_seq = last_seq
         else:
-            # **S** What is told waits for that seq to be committed, as if the read had seen what is there.
+            # Safety: What is told waits for that seq to be committed, as if the read had seen what is there.
             evaluation.seen = max(evaluation.seen, session.told_seq)
             session.told_seq = max(evaluation.seen, self.raft.commit_seq)
         return session.told_seq
 
     def _await_conditions(self, pending: PendingReply, wrote: bool, reads: bool) -> None:
-        """**S** What has to come true before the pending reply is answered."""
+        """Safety: What has to come true before the pending reply is answered."""
         seen = OPEN if wrote else self.evaluation.seen
         self._batches.add(pending, seen)
         if reads and seen != OPEN:
@@ -337,7 +338,7 @@ class LeaderService:
     def expire_keys(self) -> None:
         """Some of those whose time is up: nobody need ask for them. On full disks, too, a record at a time."""
         keyspace, raft = self.evaluation.keyspace, self.raft
-        if not keyspace.deadlines.count or not self._batches.has_room or not self._can_evaluate():
+        if not keyspace.deadlines.count or not self._batches.below_uncommitted_limit or not self._can_evaluate():
             return
         is_full = not self.can_serve()
         if is_full and (self._sessions.disk.refusal is None or raft.commit_seq < raft.index.last_seq):
@@ -357,7 +358,7 @@ class LeaderService:
         turn, evaluation = self._turn, self.evaluation
         while self._wide:
             pending = self._wide[0]
-            if self.halfway is None and not (self._batches.has_room and self.can_serve()):
+            if self.halfway is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
                 return
             turn.outputs.wants_turn = True
             if self.halfway is None:
@@ -377,7 +378,7 @@ class LeaderService:
                 self._finish_wide(pending, stop.value)
             except CommandError as error:
                 remember_scripts(evaluation, pending.session.scripts, pending.commands[0])
-                evaluation.take_back()
+                evaluation.roll_back()
                 evaluation.seen = min(evaluation.seen, self.raft.index.last_seq)
                 self._finish_wide(pending, error)
 
@@ -419,11 +420,11 @@ class LeaderService:
         if self.halfway is None:
             self._batches.maybe_propose()
 
-    def take_back(self) -> None:
-        """**S** What is not in a record certainly has no effect: it is run again, as soon as it can be. The writes on
+    def roll_back(self) -> None:
+        """Safety: What is not in a record certainly has no effect: it is run again, as soon as it can be. The writes on
         very many keys first, since they came last."""
         self._take_back_wide()
-        self._batches.take_back()
+        self._batches.roll_back()
 
     def lose_leadership(self) -> None:
         self._take_back_wide()

@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Final
 from kvnode.node import info
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.script_commands import ScriptCommands
-from kvnode.node.service.session_commands import NOTHING, Handler, Here, SessionCommands
+from kvnode.node.service.session_commands import NOTHING, CommandContext, Handler, SessionCommands
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
@@ -36,8 +36,8 @@ class NodeCommands(SessionCommands):
         sessions.applier.keyspace.on_script_flush = self._scripts.flush
         self.script_commands = ScriptCommands(sessions)
 
-    def here(self) -> Here:
-        return Here(self._sessions.config, self._turn.now_ms, self._turn.wall_ms, self._status.standing())
+    def here(self) -> CommandContext:
+        return CommandContext(self._sessions.config, self._turn.now_ms, self._turn.wall_ms, self._status.standing())
 
     def sessions(self) -> Mapping[int, Session]:
         return self._sessions.clients

@@ -107,7 +107,7 @@ class Reads:
     # Evaluating
 
     def is_for_leader(self, session: Session, spec: CommandSpec, command: Command) -> bool:
-        """**S** A key goes when the leader says so: it answers where that may be about to happen, or overdue. A
+        """Safety: A key goes when the leader says so: it answers where that may be about to happen, or overdue. A
         leader that reads what is committed, because it cannot evaluate now, waits until an overdue key has gone."""
         keyspace = self._applier.keyspace
         if spec.whole or session.reads_locally:
@@ -131,7 +131,7 @@ class Reads:
             self._evaluate(heappop(self._applying)[2])
 
     def _may_evaluate(self) -> bool:
-        """**S** Nobody sees a record of which a part is applied. Nor does a turn last for ever."""
+        """Safety: Nobody sees a record of which a part is applied. Nor does a turn last for ever."""
         return self._turn.budget > 0 and not self._applier.is_halfway
 
     def read_locally(self, pending: PendingReply) -> None:

@@ -39,13 +39,13 @@ Handler = Callable[[Any, Session, Command], Reply | Reading]
 
 
 @dataclass(frozen=True, slots=True)
-class Here:
+class CommandContext:
     """What handlers go by. `now_ms` is monotonic, `wall_ms` the wall clock."""
 
     config: Config
     now_ms: float
     wall_ms: float
-    standing: info.Standing
+    standing: info.ReplicationInfo
 
 
 class SessionCommands(ABC):
@@ -53,7 +53,7 @@ class SessionCommands(ABC):
     while there is none, in its place (kvnode.runtime.loading)."""
 
     @abstractmethod
-    def here(self) -> Here: ...
+    def here(self) -> CommandContext: ...
 
     @abstractmethod
     def sessions(self) -> Mapping[int, Session]:
@@ -293,7 +293,7 @@ class SessionCommands(ABC):
     }
 
 
-def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here: Here) -> list[Session]:
+def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here: CommandContext) -> list[Session]:
     """Whom an option of CLIENT KILL fits."""
     match option:
         case b"ID":
@@ -323,7 +323,7 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here
             raise syntax_error()
 
 
-def _describe(session: Session, here: Here) -> str:
+def _describe(session: Session, here: CommandContext) -> str:
     """A line of CLIENT LIST: what Redis 7.0 tells there, as far as it is known here, in its order."""
     library = session.library
     age_s, idle_s = (int((here.now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))

@@ -4,7 +4,7 @@
     EXEC, DISCARD    run them all as one entry, or forget them
     WATCH            have the leader remember some keys: EXEC does nothing if one has changed
 
-**S** None of these is looked at before all that came earlier is answered: else that might be run again, within them.
+Safety: None of these is looked at before all that came earlier is answered: else that might be run again, within them.
 """
 
 from __future__ import annotations

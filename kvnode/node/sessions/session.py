@@ -137,7 +137,7 @@ class Session:
 
     @property
     def reads_locally(self) -> bool:
-        """**S** Not while it watches: a local read may be older than the WATCH, and EXEC would not notice."""
+        """Safety: Not while it watches: a local read may be older than the WATCH, and EXEC would not notice."""
         return self.is_readonly and not self.watch
 
     @property

@@ -111,7 +111,7 @@ class Sessions:
         for session in waiting.values():
             self.enqueue(session)
 
-    def has_had_enough(self, session: Session) -> bool:
+    def should_yield(self, session: Session) -> bool:
         """Whether this turn has been long enough, or what the session was answered in it should leave first."""
         if self.turn.budget <= 0:
             return True
@@ -204,7 +204,7 @@ class Sessions:
         self.release(session)
 
     def answer_unknown(self, pending: PendingReply) -> None:
-        """**S** It was logged or sent, and it is not known what became of it. Its reads certainly changed nothing."""
+        """Safety: It was logged or sent, and it is not known what became of it. Its reads certainly changed nothing."""
         pending.session.told_seq = 0  # it was told nothing about this
         self._answer_all(pending, lambda command: UNKNOWN if may_write(command) else NO_LEADER)
 

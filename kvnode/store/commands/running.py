@@ -91,8 +91,8 @@ def _check_changes(store: Evaluation) -> None:
 
 
 def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
-    """A command that takes several turns. **S** All of it sees the time of the first one, and its keys that are past by
-    then go before it: else it would write into a value that counts as gone."""
+    """A command that takes several turns. Safety: All of it sees the time of the first one, and its keys that are past
+    by then go before it: else it would write into a value that counts as gone."""
     keyspace = store.keyspace
     began_ms = keyspace.now_ms
     with closing(_expire_and_evaluate(store, command)) as slices:

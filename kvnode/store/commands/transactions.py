@@ -164,8 +164,8 @@ def size_of(reply: Reply) -> int:
 def watch(store: Evaluation, args: list[bytes]) -> Reply:
     """WATCH: name of the watch, whether it is the first one under this name, keys.
 
-    **S** It counts as reading them: what has changed them before is committed when the client hears of it. Else a read
-    at a follower might miss that, and EXEC would not notice."""
+    Safety: It counts as reading them: what has changed them before is committed when the client hears of it. Else a
+    read at a follower might miss that, and EXEC would not notice."""
     store.expire(args[3:])
     for key in args[3:]:
         store.lookup(key)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import Mark, encode_mark
+from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import Record, encode
 from kvnode.log.recovery import open_log
 from kvnode.log.segment import segment_name
@@ -70,4 +70,4 @@ def add(path: Path, data: bytes) -> None:
 def lower_mark(directory: Path, seq: int) -> None:
     """As after a power loss: the mark that reached the disk is an older one."""
     record = next(record for record in records() if record.last_seq == seq)
-    (directory / "mark").write_bytes(encode_mark(Mark(seq, record.term, record.checksum)))
+    (directory / "mark").write_bytes(encode_mark(RecordEnd(seq, record.term, record.checksum)))

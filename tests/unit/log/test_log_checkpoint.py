@@ -13,13 +13,13 @@ import pytest
 from kvnode.log import checkpoint as module
 from kvnode.log.checkpoint import Checkpoint, read_checkpoint, write_checkpoint
 from kvnode.log.errors import ForeignLogError
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, frame
 from tests.crash.log_maker import DIRECTORY
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 
 ENTRIES = [("SET", b"key %02d" % number, b"value") for number in range(30)]
-END = Mark(42, 3, 12345)
+END = RecordEnd(42, 3, 12345)
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ import pytest
 from kvnode.log.errors import LogError
 from kvnode.log.files import RealFiles
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import Mark, encode_mark
+from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import Record
 from kvnode.log.recovery import open_log
 from kvnode.log.viewing.compare import Comparison, compare
@@ -157,7 +157,7 @@ def test_a_damaged_header_costs_reading_and_nothing_else(tmp_path: Path) -> None
 def test_an_unfinished_end_is_the_end(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS)
-    (tmp_path / "B" / "mark").write_bytes(encode_mark(Mark(70, 1, 0)))
+    (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(70, 1, 0)))
     last = look_at(tmp_path / "B").segments[-1].path
     last.write_bytes(last.read_bytes()[:-1])
     assert parted_at(compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))) == [79, None]
@@ -172,7 +172,7 @@ def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> Non
     data = bytearray(path.read_bytes())
     data[unwritten : unwritten + 512] = bytes(512)
     path.write_bytes(data)
-    (tmp_path / "B" / "mark").write_bytes(encode_mark(Mark(torn.record.first_seq - 1, 1, 0)))
+    (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(torn.record.first_seq - 1, 1, 0)))
     first_seq = torn.record.first_seq
     assert parted_at(compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))) == [first_seq, None], (
         "a start would cut there"

@@ -11,7 +11,7 @@ import pytest
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.hard_state import COPY_OFFSET, HardState, decode_hard_state, encode_hard_state
 from kvnode.log.identity import Identity, cluster_id, decode_identity, encode_identity, refuse_foreign
-from kvnode.log.mark import MARK_BYTES, Mark, decode_mark, encode_mark
+from kvnode.log.mark import MARK_BYTES, RecordEnd, decode_mark, encode_mark
 from kvnode.log.metadata import decode_note, encode_note
 from kvnode.log.record import BadRecord, frame
 
@@ -22,8 +22,8 @@ IDENTITY = Identity("c1", "B", ("A", "B", "C"), may_vote=True)
     ("encoded", "decoder", "value"),
     [
         (encode_identity(IDENTITY), decode_identity, IDENTITY),
-        (encode_mark(Mark(2**62, 9, 2**32 - 1)), decode_mark, Mark(2**62, 9, 2**32 - 1)),
-        (encode_mark(Mark()), decode_mark, Mark()),
+        (encode_mark(RecordEnd(2**62, 9, 2**32 - 1)), decode_mark, RecordEnd(2**62, 9, 2**32 - 1)),
+        (encode_mark(RecordEnd()), decode_mark, RecordEnd()),
     ],
 )
 def test_every_change_is_noticed(encoded: bytes, decoder: Callable[[bytes], Any], value: Any) -> None:
@@ -39,8 +39,8 @@ def test_every_change_is_noticed(encoded: bytes, decoder: Callable[[bytes], Any]
             decoder(encoded[:length])
 
 
-@pytest.mark.parametrize("mark", [Mark(), Mark(1, 1, 1), Mark(2**63 - 1, 2**63 - 1, 2**32 - 1)])
-def test_a_mark_always_has_the_same_size_and_fits_a_sector(mark: Mark) -> None:
+@pytest.mark.parametrize("mark", [RecordEnd(), RecordEnd(1, 1, 1), RecordEnd(2**63 - 1, 2**63 - 1, 2**32 - 1)])
+def test_a_mark_always_has_the_same_size_and_fits_a_sector(mark: RecordEnd) -> None:
     assert len(encode_mark(mark)) == MARK_BYTES <= 512
 
 

@@ -158,7 +158,7 @@ def test_a_header_that_has_gone_meanwhile_is_not_healed() -> None:
     ends = boundaries(disk, records)
     cover(disk, ends[2])
     log = open_memory(disk).log
-    assert log.forget([ends[2].last_seq], 0, 1 << 30) == end_of(ends[2])
+    assert log.compact([ends[2].last_seq], 0, 1 << 30) == end_of(ends[2])
     with pytest.raises(DoesNotFit, match="begins later"):
         log.heal(end_of(ends[0]), ends[0].last_seq, b"")
     log.heal(end_of(ends[2]), ends[2].last_seq, b"")
@@ -176,12 +176,12 @@ def test_the_front_goes_with_what_checkpoints_cover() -> None:
     assert log.base == BEGINNING
     verified = [end.last_seq for end in ends[1:4]]
     size = len(disk.file(segment_paths(disk)[3]).data)
-    assert log.forget(verified, 3 * size + size // 2) == BEGINNING, "all of it is kept for history"
-    assert log.forget(verified, size + 1) == end_of(ends[1])
+    assert log.compact(verified, 3 * size + size // 2) == BEGINNING, "all of it is kept for history"
+    assert log.compact(verified, size + 1) == end_of(ends[1])
     assert len(disk.listdir(DIRECTORY / "checkpoints")) == 3
-    assert log.forget(verified, 0) == end_of(ends[2])
-    assert log.forget(verified[:-1], 0, 1 << 30) == end_of(ends[2]), "an unverified checkpoint replaces nothing"
-    assert log.forget(verified, 0, 1) == end_of(ends[3])
+    assert log.compact(verified, 0) == end_of(ends[2])
+    assert log.compact(verified[:-1], 0, 1 << 30) == end_of(ends[2]), "an unverified checkpoint replaces nothing"
+    assert log.compact(verified, 0, 1) == end_of(ends[3])
     assert log.read(ends[0].last_seq, 100) == (b"", ends[0].last_seq)
     assert log.read(ends[3].last_seq, 1 << 20)[0]
     log.close()

@@ -14,7 +14,7 @@ import pytest
 from kvnode.log.errors import LogError
 from kvnode.log.files import RealFiles
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import Mark, encode_mark
+from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import Record, SegmentHeader, decode_header, encode_header, frame
 from kvnode.log.recovery import open_log
 from kvnode.log.repair.survey import survey
@@ -460,9 +460,9 @@ def test_an_unfinished_end_is_told_and_is_no_damage(directory: Path, junk: bytes
     assert fault.first_seq is None
 
 
-@pytest.mark.parametrize("mark", [None, Mark(18, 1, 0)])
+@pytest.mark.parametrize("mark", [None, RecordEnd(18, 1, 0)])
 def test_below_the_mark_it_is_damage_and_without_a_mark_only_the_end_may_be_torn(
-    directory: Path, mark: Mark | None
+    directory: Path, mark: RecordEnd | None
 ) -> None:
     path, offset = places(items(directory))[21]
     last = places(items(directory))[23]
@@ -574,7 +574,7 @@ def test_reading_on_looks_at_no_earlier_segment(tmp_path: Path) -> None:
     last = segments(tmp_path / "A")[-1].path
     opened.clear()
     log.append([RECORDS[9]])
-    assert len(list(reader.read_on(Mark(20, 1, RECORDS[9].checksum)))) == 1
+    assert len(list(reader.read_on(RecordEnd(20, 1, RECORDS[9].checksum)))) == 1
     assert {path for path in opened if path.suffix == ".log"} == {last}
     log.close()
 
@@ -584,23 +584,23 @@ def test_reading_on_notices_a_cut_before_and_after_it_was_written_over(tmp_path:
     reader = Reader(look_at(tmp_path / "A"))
     list(reader)
     log.cut(10)
-    assert list(reader.read_on(Mark(10, 1, RECORDS[4].checksum))) == [Replaced(10)]
+    assert list(reader.read_on(RecordEnd(10, 1, RECORDS[4].checksum))) == [Replaced(10)]
     instead = chain(9, term=2, after=RECORDS[4])
     for record in instead:
         log.append([record])
-    assert found(list(reader.read_on(Mark(28, 2, instead[-1].checksum)))) == raws(instead)
+    assert found(list(reader.read_on(RecordEnd(28, 2, instead[-1].checksum)))) == raws(instead)
     log.cut(12)
     again = chain(2, term=2, after=instead[0], value=b"w")
     log.append(again)
-    given = list(reader.read_on(Mark(16, 2, again[-1].checksum)))
+    given = list(reader.read_on(RecordEnd(16, 2, again[-1].checksum)))
     assert given[0] == Replaced(12)
     assert found(given) == raws(again)
     log.cut(0)
-    assert list(reader.read_on(Mark())) == [Replaced(0)]
-    assert list(reader.read_on(Mark())) == []
+    assert list(reader.read_on(RecordEnd())) == [Replaced(0)]
+    assert list(reader.read_on(RecordEnd())) == []
     new = chain(3, term=2, value=b"new")
     log.append(new)
-    assert found(list(reader.read_on(Mark(6, 2, new[-1].checksum)))) == raws(new)
+    assert found(list(reader.read_on(RecordEnd(6, 2, new[-1].checksum)))) == raws(new)
     log.close()
 
 
@@ -614,7 +614,7 @@ def test_after_a_cut_further_back_than_the_reader_remembers_all_is_given_anew(
     log.cut(6)
     instead = chain(10, term=2, after=RECORDS[2])
     log.append(instead)
-    given = list(reader.read_on(Mark(26, 2, instead[-1].checksum)))
+    given = list(reader.read_on(RecordEnd(26, 2, instead[-1].checksum)))
     assert given[0] == Replaced(0)
     assert found(given) == raws(RECORDS[:3] + instead)
     log.close()
@@ -632,7 +632,7 @@ def test_a_large_record_is_found_in_a_file_whose_header_is_damaged(tmp_path: Pat
 # What is no log.
 
 
-@pytest.mark.parametrize("data", [b"", b"*3\r\n$3\r\nSET\r\n", bytes(5000), b"\x92\xce" * 50, encode_mark(Mark())])
+@pytest.mark.parametrize("data", [b"", b"*3\r\n$3\r\nSET\r\n", bytes(5000), b"\x92\xce" * 50, encode_mark(RecordEnd())])
 def test_what_is_not_a_log_is_named(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "file"
     path.write_bytes(data)

@@ -16,7 +16,7 @@ from kvnode.invariant import invariant
 from kvnode.log.errors import DamageError, ForeignLogError, LockedError, LogError
 from kvnode.log.hard_state import COPY_OFFSET, HardState, encode_hard_state
 from kvnode.log.identity import cluster_id, encode_identity
-from kvnode.log.mark import Mark, decode_mark
+from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import Record, SegmentHeader, decode_header, encode, encode_header, frame
 from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.segment import segment_name
@@ -220,7 +220,7 @@ def check_set_aside(disk: MemoryDisk, records: list[Record], words: str) -> Reco
 @pytest.mark.parametrize("name", ["identity", "ballot", "mark"])
 @pytest.mark.parametrize("how", HOWS)
 def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool) -> None:
-    """**S** It is not known what this node has promised, or whether it still has it."""
+    """Safety: It is not known what this node has promised, or whether it still has it."""
     records = chain(5, term=3)
     disk = make_log(records)
     disk.put(DIRECTORY / "identity", encode_identity(replace(identity_of(disk), may_vote=may_vote)))
@@ -228,7 +228,7 @@ def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool)
     make_bad(disk, DIRECTORY / name, how)
     recovered = check_set_aside(disk, records, name)
     last = records[-1]
-    assert mark_of(disk) == Mark(last.last_seq, last.term, last.checksum)
+    assert mark_of(disk) == RecordEnd(last.last_seq, last.term, last.checksum)
     assert (
         hard_state_of(disk) == recovered.hard_state == (HardState(3, None) if name == "ballot" else HardState(5, "B"))
     )
@@ -236,7 +236,7 @@ def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool)
 
 @pytest.mark.parametrize("name", ["ballot", "mark", "00000000000000000001.log"])
 def test_an_empty_log_with_a_file_missing_is_not_a_new_one(name: str) -> None:
-    """**S** Every file is there before `identity` is: an identity alone is what a wiped disk looks like."""
+    """Safety: Every file is there before `identity` is: an identity alone is what a wiped disk looks like."""
     disk = MemoryDisk()
     open_memory(disk).log.close()
     disk.remove(DIRECTORY / name)
@@ -402,7 +402,7 @@ def test_the_mark_is_raised_to_what_was_verified() -> None:
     disk = make_log(records, synced=2)
     open_memory(disk)
     last = records[-1]
-    assert decode_mark(disk.file(MARK).synced) == Mark(last.last_seq, last.term, last.checksum)
+    assert decode_mark(disk.file(MARK).synced) == RecordEnd(last.last_seq, last.term, last.checksum)
 
 
 def test_left_over_temporary_files_are_removed_and_strange_ones_are_not() -> None:

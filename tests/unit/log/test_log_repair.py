@@ -158,7 +158,7 @@ OFFERS = offers()
 
 @pytest.mark.parametrize("name", OFFERS)
 def test_what_does_not_fit_changes_nothing(name: str) -> None:
-    """**S** Only what chains on both sides is what was lost."""
+    """Safety: Only what chains on both sides is what was lost."""
     pieces, side = OFFERS[name]
     disk = holed(2, 3)
     log = open_damaged(disk)
@@ -284,7 +284,7 @@ def test_two_nodes_with_damage_in_different_places_heal_from_each_other() -> Non
 @pytest.mark.parametrize("name", ["a record", "two segments"])
 @pytest.mark.parametrize("model", MODELS)
 def test_what_was_closed_is_durable(name: str, model: str) -> None:
-    """**S** The vote comes back with it."""
+    """Safety: The vote comes back with it."""
     disk = holed(2)
     if name == "two segments":
         disk.put(FIRST, b"garbage")

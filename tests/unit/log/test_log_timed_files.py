@@ -16,7 +16,7 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.files import REAL, settle_file
 from kvnode.log.hard_state import HardState
 from kvnode.log.identity import Identity, cluster_id
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.segment import Segment
 from kvnode.log.timed_files import SLOW_FSYNCS_MAX, Counters, WatchedFiles
 from kvnode.log.wal import LogOptions, WriteAheadLog
@@ -51,7 +51,7 @@ def slow_log(warn_ms: int = 200) -> tuple[SlowDisk, WriteAheadLog]:
         DIRECTORY,
         Identity(cluster_id(MEMBERS), "A", MEMBERS, may_vote=True),
         HardState(1, None),
-        Mark(),
+        RecordEnd(),
         [segment],
         files=disk,
         options=LogOptions(segment_bytes=400, reserve_bytes=100, fsync_warn_ms=warn_ms),

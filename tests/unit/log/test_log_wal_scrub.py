@@ -14,7 +14,7 @@ from kvnode.invariant import InvariantError
 from kvnode.log.errors import DiskError, DoesNotFit
 from kvnode.log.files import CHUNK_BYTES, PAGE_BYTES
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import HEADER_BYTES, Record, SegmentHeader, encode_header, frame
 from kvnode.log.recovery import open_log
 from kvnode.log.repair.scrub import BadRange
@@ -57,9 +57,9 @@ def seq_before(records: list[Record], position: int) -> int:
     return records[position - 1].last_seq if position else 0
 
 
-def end_at(records: list[Record], seq: int) -> Mark:
+def end_at(records: list[Record], seq: int) -> RecordEnd:
     """Of the record that ends there."""
-    return next((Mark(seq, each.term, each.checksum) for each in records if each.last_seq == seq), Mark(seq))
+    return next((RecordEnd(seq, each.term, each.checksum) for each in records if each.last_seq == seq), RecordEnd(seq))
 
 
 def scrub(log: WriteAheadLog, after_seq: int, records: list[Record], first: int = 0) -> tuple[list[BadRange], int]:

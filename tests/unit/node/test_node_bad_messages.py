@@ -46,11 +46,11 @@ COMPARE_ANSWER = 23
 RECORD = encode_record(0, 1, 1, 1, 0, [("SET", b"k", b"v")])
 GOOD: list[tuple[str, Any]] = [
     ("data", [0, 1, 0, 0, 0, 1, 0, 1, RECORD.raw]),
-    ("control", m.Appended(1, 1, True)),
+    ("control", m.AppendReply(1, 1, True)),
     ("control", m.Heartbeat(1, 1, 1, False, 0)),
     ("control", m.HeartbeatReply(1, 1, True, True)),
-    ("control", m.ReadQuestion(1, 1)),
-    ("control", m.ReadAnswer(1, 1, 1)),
+    ("control", m.ReadIndexRequest(1, 1)),
+    ("control", m.ReadIndexReply(1, 1, 1)),
     ("control", m.LogPosition(1, 0, 0, 0, True)),
     ("control", m.ConflictHint(1, 0, 0)),
     ("control", m.Damaged(1, 0)),

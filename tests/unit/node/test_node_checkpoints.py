@@ -10,7 +10,7 @@ import pytest
 from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, read_checkpoint
 from kvnode.node import wire
 from kvnode.node.checkpoints import transfer
-from kvnode.node.disk_ops import ForgetFront, SavePiece
+from kvnode.node.disk_ops import CompactLog, SavePiece
 from kvnode.node.repair.record_server import GIVEN_MS
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import DIRECTORY, Cluster, Host, led_by
@@ -168,7 +168,7 @@ def test_a_slow_member_is_no_reason_to_end() -> None:
     cluster = small()
     write(cluster, 60)
     raft = cluster["A"].raft
-    raft.step("C", m.Appended(raft.term, 1, True), cluster.now_ms)
+    raft.step("C", m.AppendReply(raft.term, 1, True), cluster.now_ms)
     raft.step("C", m.LogPosition(raft.term, 1, 1, 0, True), cluster.now_ms)
     assert not raft.output.drop_links
     assert raft.output.behind == ["C"]
@@ -243,7 +243,7 @@ def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
     checkpoints.on_sealed()
     outputs = checkpoints._turn.outputs
     checkpoints.sweep()
-    assert ([type(op) for op in outputs.disk], outputs.folds) == ([ForgetFront], ())
+    assert ([type(op) for op in outputs.disk], outputs.folds) == ([CompactLog], ())
     checkpoints.sweep()
     assert outputs.folds == ()
     checkpoints.on_forgotten(cluster.hosts["B"].log.base, [])

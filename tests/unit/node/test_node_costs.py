@@ -57,7 +57,7 @@ def test_others_are_answered_while_a_leader_evaluates_one() -> None:
     writer.ask("SET k 0")
     slow.send(pairs(b"v"))
     before = cluster["A"].present.number
-    while cluster["A"].leading.halfway is None:
+    while cluster["A"].leader_service.halfway is None:
         cluster._step()
     reader.send("GET k")
     writer.send("SET k 1")
@@ -74,7 +74,7 @@ def halfway() -> tuple[Cluster, Client]:
     client = cluster.client("A")
     assert client.ask("INCR n") == 1
     client.send(pairs(b"v"), "INCR n")
-    while cluster["A"].leading.halfway is None:
+    while cluster["A"].leader_service.halfway is None:
         cluster._step()
     return cluster, client
 
@@ -95,7 +95,7 @@ def test_one_that_is_half_evaluated_when_no_disk_has_room_is_refused_and_has_no_
     cluster.run(5000)
     replies = client.take()
     assert all(str(reply).startswith(("-MISCONF", "-UNKNOWN")) for reply in replies), replies
-    assert len(cluster["A"].leading.evaluation.effects) == 0
+    assert len(cluster["A"].leader_service.evaluation.effects) == 0
 
 
 def test_nobody_sees_a_part_of_a_record(monkeypatch: pytest.MonkeyPatch) -> None:

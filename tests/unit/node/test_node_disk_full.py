@@ -72,11 +72,11 @@ def test_what_is_evaluated_but_in_no_record_is_the_successors() -> None:
     cluster.settle()
     clients += [cluster.client("A").send("INCR n") for _ in range(3)]
     cluster.settle()
-    assert len(cluster["A"].leading.evaluation.effects) == 3
+    assert len(cluster["A"].leader_service.evaluation.effects) == 3
     cluster.fill_disk("A")
     cluster.start_disk("A")
     cluster.settle()
-    assert len(cluster["A"].leading.evaluation.effects) == 0
+    assert len(cluster["A"].leader_service.evaluation.effects) == 0
     cluster.heal()
     cluster.run(20)
     assert cluster.leaders != ["A"]
@@ -200,7 +200,7 @@ def test_what_was_refused_in_an_earlier_term_is_taken_in_another() -> None:
 
 def test_a_leader_that_lacks_room_logs_nothing_before_it_knows_what_to_do() -> None:
     cluster = led_by("A")
-    cluster["A"].raft.set_room(has_room=False)
+    cluster["A"].raft.set_disk_space(has_disk_space=False)
     write = cluster.client("A").send("SET k 1")
     cluster.settle()
     assert (write.replies, cluster["A"].raft.index.last_seq) == ([], 1)

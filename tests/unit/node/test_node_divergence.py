@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.log.record import Record, encode
 from kvnode.node.disk_ops import GrantRightToVote, SetAsideLog
-from kvnode.node.repair.divergence import Comparing
+from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.wire import CompareAnswer, CompareQuestion, StandAside
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import Cluster, Host, led_by
@@ -206,13 +206,13 @@ def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
     forge(cluster, wrong, seq)
     cluster.start("A", "B", "C")
     cluster.elect("A")
-    asker = cluster["A"].comparing
+    asker = cluster["A"].divergence_detector
     asked = 0
     for _ in range(100):
         before = asker._nonce
         cluster.run(10)
         asked += asker._nonce - before
-        if cluster["A"].comparing is not asker or was_set_aside(cluster, wrong):
+        if cluster["A"].divergence_detector is not asker or was_set_aside(cluster, wrong):
             break
     assert was_set_aside(cluster, wrong)
     (told,) = {error["seq"] for error in errors(cluster.hosts["A"])}
@@ -337,7 +337,7 @@ def test_what_is_not_true_any_more_is_forgotten() -> None:
     cluster.inject("C", "A", m.LogPosition(1, 2, 1, 12345, True))
     cluster.settle()
     assert not errors(cluster.hosts["A"])
-    assert not cluster["A"].comparing._differences
+    assert not cluster["A"].divergence_detector._differences
     cluster.client("A").ask("SET k 2")
     cluster.run(200)
     assert agree(cluster, "A", "B", "C")
@@ -352,7 +352,7 @@ def test_a_member_that_does_not_have_the_record_yet_does_not_differ() -> None:
     cluster.run(1000)
     assert cluster["C"].raft.index.last_seq == 1
     assert not errors(cluster.hosts["A"])
-    assert not cluster["A"].comparing._differences
+    assert not cluster["A"].divergence_detector._differences
 
 
 def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
@@ -362,15 +362,15 @@ def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
     cluster.start("A", "B", "C", "D")
     cluster.elect("A")
     cluster.run(5000)
-    difference = cluster["A"].comparing._differences["C"]
-    assert cluster["A"].comparing.told() == "C@2,D@2"
+    difference = cluster["A"].divergence_detector._differences["C"]
+    assert cluster["A"].divergence_detector.told() == "C@2,D@2"
     assert b"histories_differ:C@2" in cluster.client("A").ask("INFO raft")
     cluster.run(5000)
-    assert cluster["A"].comparing._differences["C"] is difference
+    assert cluster["A"].divergence_detector._differences["C"] is difference
     cluster.crash("C")
     cluster.run(4000)
     assert cluster.leaders == ["A"]
-    assert cluster["A"].comparing.told() == "D@2"
+    assert cluster["A"].divergence_detector.told() == "D@2"
 
 
 def test_who_leads_no_more_forgets_differences() -> None:
@@ -379,15 +379,15 @@ def test_who_leads_no_more_forgets_differences() -> None:
     cluster.start("A", "C")
     cluster.elect("A")
     cluster.run(1000)
-    assert cluster["A"].comparing.told() == "C@2"
+    assert cluster["A"].divergence_detector.told() == "C@2"
     cluster.cut_off("A")
     cluster.run(1500)
     assert cluster.leaders == []
-    assert not cluster["A"].comparing._differences
+    assert not cluster["A"].divergence_detector._differences
 
 
 def test_a_leader_tells_others_only_when_it_has_committed() -> None:
-    """**S** Before, nobody knows that a majority holds its records durably."""
+    """Safety: Before, nobody knows that a majority holds its records durably."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
     cluster.start("A", "B", "C")
@@ -405,7 +405,7 @@ def test_a_leader_tells_others_only_when_it_has_committed() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-def asked_of_c() -> tuple[Cluster, Comparing]:
+def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
     """The leader A has asked C, whose answers do not reach it."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
@@ -415,7 +415,7 @@ def asked_of_c() -> tuple[Cluster, Comparing]:
     cluster.run(300)
     assert cluster.leaders == ["A"]
     cluster.let_go("C>A")
-    comparing = cluster["A"].comparing
+    comparing = cluster["A"].divergence_detector
     while not comparing._differences:
         assert cluster._step()
     cluster.hold("C>A")
@@ -464,7 +464,7 @@ def told_to_stand_aside() -> Cluster:
     cluster.stop_disk("C")
     for _ in range(100):
         cluster.run(10)
-        if cluster["C"].leaving.is_over:
+        if cluster["C"].restart.is_over:
             return cluster
     raise AssertionError("C was not told")
 
@@ -539,7 +539,7 @@ def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
     before = said_by(cluster, "C")
     cluster.let_go("A>C")
     cluster.settle()
-    assert cluster["C"].leaving.is_over
+    assert cluster["C"].restart.is_over
     assert said_by(cluster, "C") == before
     assert [type(op) for op in cluster.hosts["C"].ops] == [SetAsideLog]
 
@@ -571,7 +571,7 @@ def test_what_the_disk_would_release_is_not_said() -> None:
     term, index = cluster["B"].raft.term, cluster["B"].raft.index
     cluster.inject("B", "C", StandAside(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because"))
     cluster.settle()
-    assert cluster["C"].leaving.is_over
+    assert cluster["C"].restart.is_over
     host = cluster.hosts["C"]
     while not isinstance(host.ops[0], SetAsideLog):
         host.work_on_disk(1)
@@ -650,7 +650,7 @@ def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
     assert not cluster["C"].raft.may_vote
     cluster.stop_disk("C")
     cluster.run(1500)
-    assert cluster["C"].leaving.is_over
+    assert cluster["C"].restart.is_over
     cluster.hold("C>A C>B")
     cluster.run(1000)
     assert said_by(cluster, "C") == 0  # not even a question about joining
@@ -680,7 +680,7 @@ def test_it_may_be_killed_before_it_has_joined_again() -> None:
 
 
 def test_a_member_that_is_set_aside_elects_nobody() -> None:
-    """**S** It has forgotten what commits may rest on: without it two of three are needed."""
+    """Safety: It has forgotten what commits may rest on: without it two of three are needed."""
     cluster = told_to_stand_aside()
     cluster.start_disk("C")
     cluster.settle()
@@ -697,7 +697,7 @@ def test_a_member_that_is_set_aside_elects_nobody() -> None:
 
 
 def test_nobody_is_set_aside_while_another_has_no_right() -> None:
-    """**S** Else one of three would be left, and nobody could bring the others up to date."""
+    """Safety: Else one of three would be left, and nobody could bring the others up to date."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.client("A").ask("SET k 2")
@@ -786,10 +786,10 @@ def test_answers_to_no_question_are_not_heard(late: CompareAnswer) -> None:
     cluster.start("A", "C")
     cluster.elect("A")
     cluster.run(1000)
-    before = repr(cluster["A"].comparing)
+    before = repr(cluster["A"].divergence_detector)
     cluster.inject("C", "A", late)
     cluster.settle()
-    assert repr(cluster["A"].comparing) == before
+    assert repr(cluster["A"].divergence_detector) == before
 
 
 @pytest.mark.parametrize("extra", [0, 2])
@@ -830,7 +830,7 @@ def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> N
     assert len(question.seqs) <= 3
     cluster.let_go("A>C")
     cluster.run(500)
-    assert not cluster["A"].comparing._differences
+    assert not cluster["A"].divergence_detector._differences
     assert agree(cluster, "A", "B", "C")
 
 

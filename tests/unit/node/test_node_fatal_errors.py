@@ -13,8 +13,8 @@ import pytest
 from kvnode.config import Config, Member
 from kvnode.log.damage import Hole
 from kvnode.log.errors import DiskError
-from kvnode.log.mark import Mark
-from kvnode.node.repair.repair_mode import SetAside
+from kvnode.log.mark import RecordEnd
+from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import ClientConnection
 from kvnode.runtime.loop import Runtime
 from tests.unit.node.test_node_divergence import forged
@@ -132,15 +132,15 @@ HOLE = Hole(
     1,
     39,
     "the checksum does not match",
-    Mark(),
+    RecordEnd(),
     4711,
     1,
 )
 
 
-def set_aside() -> SetAside:
+def set_aside() -> RepairMode:
     config = Config("A", Path("data"), tuple(Member(id, "host", 3000, "host", 13000) for id in "ABC"))
-    return SetAside(config, "cluster", (HOLE,), random=Random(1), now_ms=0.0)
+    return RepairMode(config, "cluster", (HOLE,), random=Random(1), now_ms=0.0)
 
 
 def test_a_member_that_is_set_aside_knows_all_that_can_be_told_to_it() -> None:
@@ -197,7 +197,7 @@ def test_a_full_disk_is_told_of_once_while_a_hole_is_fetched_again_and_again() -
 
 
 def test_damage_in_records_that_are_cut_is_forgotten() -> None:
-    """**S** What stands there now is another record: it must not be made anew from what was, nor looked for."""
+    """Safety: What stands there now is another record: it must not be made anew from what was, nor looked for."""
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)
@@ -223,7 +223,7 @@ def test_damage_in_records_that_are_cut_is_forgotten() -> None:
 
 
 def test_a_member_with_another_history_that_verifies_does_not_heal() -> None:
-    """**S** It chains in itself from there on, so only what this node remembers tells that it is another one."""
+    """Safety: It chains in itself from there on, so only what this node remembers tells that it is another one."""
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)

@@ -31,7 +31,7 @@ def test_an_answer_is_waited_for_until_it_is_applied() -> None:
     cluster.client("A").ask("SET k 1")
     reader = cluster.client("B").send("GET k")
     cluster.settle()
-    assert cluster.messages("A>B", m.ReadAnswer) == []
+    assert cluster.messages("A>B", m.ReadIndexReply) == []
     assert cluster["B"].reads._applying
     assert reader.replies == []
     cluster.let_go_link(data)
@@ -70,11 +70,11 @@ def test_the_question_leaves_after_the_replies_to_earlier_writes() -> None:
     cluster.settle()
     cluster.hold("B>A")
     cluster.run(10)
-    assert cluster.messages("B>A", m.ReadQuestion) == []
+    assert cluster.messages("B>A", m.ReadIndexRequest) == []
     cluster.let_go("A>B")
     cluster.settle()
     assert client.take() == [b"OK"]
-    assert len(cluster.messages("B>A", m.ReadQuestion)) == 1
+    assert len(cluster.messages("B>A", m.ReadIndexRequest)) == 1
     cluster.let_go("B>A")
     cluster.settle()
     assert client.take() == [[b"k"]]
@@ -98,17 +98,17 @@ def test_reads_of_one_turn_share_a_question_and_those_after_it_share_the_next() 
     for _ in range(3):
         cluster.client("B").send("GET k")
     cluster.settle()
-    assert len(cluster.messages("B>A", m.ReadQuestion)) == 1
+    assert len(cluster.messages("B>A", m.ReadIndexRequest)) == 1
     cluster.hold("A>B")
     cluster.let_go("B>A")
     cluster.settle()
     late = [cluster.client("B").send("GET k") for _ in range(3)]
     cluster.hold("B>A")
     cluster.settle()
-    assert cluster.messages("B>A", m.ReadQuestion) == []
+    assert cluster.messages("B>A", m.ReadIndexRequest) == []
     cluster.let_go("A>B")
     cluster.settle()
-    assert len(cluster.messages("B>A", m.ReadQuestion)) == 1
+    assert len(cluster.messages("B>A", m.ReadIndexRequest)) == 1
     assert [client.replies for client in late] == [[], [], []]
     cluster.let_go("B>A")
     cluster.settle()

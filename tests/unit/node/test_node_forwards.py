@@ -1,4 +1,4 @@
-"""**S** A forward is for one leader and term: refused, it had no effect; in doubt, it is never sent again."""
+"""Safety: A forward is for one leader and term: refused, it had no effect; in doubt, it is never sent again."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ def test_nothing_later_leaves_before_a_forward_is_resolved() -> None:
     client.send("GET n", "INCR n", "KEYS *")
     cluster.settle()
     assert requests(cluster, "B>A") == [[b"INCR", b"n"]]
-    assert cluster.messages("B>A", m.ReadQuestion) == []
+    assert cluster.messages("B>A", m.ReadIndexRequest) == []
     assert client.replies == []
     cluster.let_go("A>B B>A")
     cluster.run(50)

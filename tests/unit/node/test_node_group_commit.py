@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.node.service.batches import HOPE_MS
+from kvnode.node.service.batches import LINGER_MS
 from tests.unit.node.small_cluster import Client, Cluster, led_by
 
 
@@ -48,7 +48,7 @@ def test_it_waits_no_longer_than_a_moment_and_then_not_again_for_a_while() -> No
     clients[0].send("SET k 1")
     cluster.settle()
     assert clients[0].replies == []
-    cluster.run(HOPE_MS)
+    cluster.run(LINGER_MS)
     assert clients[0].take() == [b"OK"]
     for client in clients[:3]:
         client.send("SET k 2")
@@ -82,7 +82,7 @@ def test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other() -> N
             leader.post("on_link_bytes", link.ids[leader], link.on_its_way[leader].popleft())
     leader.turn()
     clients[0].send("SET k 3")
-    cluster.run(HOPE_MS + 1)
+    cluster.run(LINGER_MS + 1)
     assert len(clients[0].replies) == 1
     leader.turn()
     assert leader.outputs.deadline_ms > cluster.now_ms

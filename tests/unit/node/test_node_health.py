@@ -61,7 +61,7 @@ def test_a_member_that_holds_what_its_leader_lacks() -> None:
     cluster.start("A", "B")
     cluster.elect("A")
     cluster.start("C")
-    while cluster["C"].raft.strays is None:
+    while cluster["C"].raft.divergence is None:
         cluster.run(20)
     assert cluster["C"].status.state() == "strays"
     assert "committed here, and A, which leads, has other ones" in cluster["C"].status.why_no_writes()

@@ -7,7 +7,7 @@ from signal import ITIMER_VIRTUAL, SIGVTALRM, setitimer, signal
 
 import pytest
 
-from kvnode.node.service.batches import HOPE_MS
+from kvnode.node.service.batches import LINGER_MS
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import Cluster, led_by
 
@@ -98,7 +98,7 @@ def test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_commi
     assert (in_record.replies, in_open_batch.replies, failed.replies) == ([], [], [])
     assert elsewhere.take() == [None]
     cluster.start_disk("B", "C")
-    cluster.run(HOPE_MS)  # those who were answered with the record might have more for the open batch
+    cluster.run(LINGER_MS)  # those who were answered with the record might have more for the open batch
     assert (in_record.take(), in_open_batch.take(), failed.take()) == ([b"1"], [b"1"], [None])
 
 
@@ -176,7 +176,7 @@ def test_a_deposed_leader_tells_followers_nothing_either() -> None:
     cluster.hold("C>A")
     reader = cluster.client("C").send("GET k")
     cluster.settle()
-    assert cluster.messages("C>A", m.ReadQuestion)
+    assert cluster.messages("C>A", m.ReadIndexRequest)
     cluster.campaign("B")
     cluster.hold("B>C C>B")
     cluster.let_go("C>A")

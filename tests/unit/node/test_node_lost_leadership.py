@@ -1,4 +1,4 @@
-"""**S** On loss of leadership nothing is answered that was not committed, nothing runs twice, nothing overtakes."""
+"""Safety: On loss of leadership nothing is answered that was not committed, nothing runs twice, nothing overtakes."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from kvnode.log.record import Record, encode
 from kvnode.log.viewing.listing import look_at
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.node.repair import record_fetcher
-from kvnode.node.repair.repair_mode import EntriesLost, SetAside
+from kvnode.node.repair.repair_mode import EntriesLost, RepairMode
 from tests.unit.node.small_cluster import Cluster
 
 VALUE = "v" * 300
@@ -51,7 +51,7 @@ def flip(cluster: Cluster, member: str, seq: int) -> None:
 
 
 def is_set_aside(cluster: Cluster, member: str) -> bool:
-    return isinstance(cluster.hosts[member].machine, SetAside)
+    return isinstance(cluster.hosts[member].machine, RepairMode)
 
 
 def raws(cluster: Cluster, member: str, to_seq: int) -> list[bytes]:
@@ -159,7 +159,7 @@ def test_the_wait_for_a_member_that_is_down_has_no_end(tmp_path: Path) -> None:
 
 
 def test_records_of_another_history_do_not_close_a_hole(tmp_path: Path) -> None:
-    """**S** What continues the record before the hole must itself be continued by the one after it."""
+    """Safety: What continues the record before the hole must itself be continued by the one after it."""
     cluster = filled(tmp_path)
     record, path, offset = place_of(cluster, "C", 17)
     r = record

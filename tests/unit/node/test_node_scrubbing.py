@@ -111,7 +111,7 @@ def test_a_leader_with_damage_hands_over_and_heals_without_a_lost_reply() -> Non
 
 
 def test_what_a_member_gives_is_compared_with_what_this_node_remembers() -> None:
-    """**S** A member whose record verifies but is another one must not be believed."""
+    """Safety: A member whose record verifies but is another one must not be believed."""
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)

@@ -63,7 +63,7 @@ def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:
 def is_one(cluster: Cluster, *members: str) -> bool:
     logs = [cluster.hosts[member].raws for member in members]
     return all(
-        log == logs[0] and cluster[member].raft.may_vote and cluster[member].raft.strays is None
+        log == logs[0] and cluster[member].raft.may_vote and cluster[member].raft.divergence is None
         for member, log in zip(members, logs, strict=True)
     )
 
@@ -99,10 +99,10 @@ def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
     cluster.elect("A")
     cluster.start("C")
     for _ in range(100):
-        if cluster["C"].raft.strays is not None:
+        if cluster["C"].raft.divergence is not None:
             break
         cluster.run(20)
-    strays = cluster["C"].raft.strays
+    strays = cluster["C"].raft.divergence
     assert strays is not None
     assert (strays.leader, strays.leader_seq, strays.commit_seq) == ("A", 11, 22)
     assert str(strays) == (
@@ -123,9 +123,9 @@ def test_it_serves_nothing_and_says_why() -> None:
     cluster.start("C")
     client, reader = cluster.client("C"), cluster.client("C")
     reader.ask("READONLY")
-    while cluster["C"].raft.strays is None:
+    while cluster["C"].raft.divergence is None:
         cluster.run(20)
-    text = str(cluster["C"].raft.strays)
+    text = str(cluster["C"].raft.divergence)
     cluster.crash("B")  # so there is no majority to say who is right
     told = dict(line.split(":", 1) for line in client.ask("INFO").decode().splitlines() if ":" in line)
     assert (told["strays"], told["serving"], told["master_link_status"]) == (text, "0", "down")
@@ -204,17 +204,17 @@ def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_
 
 
 def test_a_leader_that_has_all_of_it_is_followed_again() -> None:
-    """**S** What is known of one leader holds until another one has shown that it has what is committed here."""
+    """Safety: What is known of one leader holds until another one has shown that it has what is committed here."""
     cluster = set_back("A")
     cluster.start("B", "C")
     cluster.elect("B")
     raft = cluster["C"].raft
     for _ in range(10):
         raft.step("B", m.ConflictHint(raft.term, 3, 1), cluster.now_ms)
-    assert raft.strays is not None
+    assert raft.divergence is not None
     assert cluster.client("C").send("GET k").replies == []
     cluster.run(300)
-    assert raft.strays is None
+    assert raft.divergence is None
     assert cluster.client("C").ask("GET k") == FORGOTTEN
 
 

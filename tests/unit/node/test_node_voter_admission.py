@@ -1,4 +1,4 @@
-"""**S** How a directory without a past comes to vote: nobody may vote twice because its disk was lost."""
+"""Safety: How a directory without a past comes to vote: nobody may vote twice because its disk was lost."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def set_aside(cluster: Cluster, member: str) -> None:
 
 
 def test_a_member_that_was_set_aside_is_never_empty() -> None:
-    """**S** Else members that have all lost their disks would begin anew, as if nothing had ever been committed."""
+    """Safety: Else members that have all lost their disks would begin anew, as if nothing had ever been committed."""
     cluster = Cluster("ABC", may_vote=False, down="ABC")
     set_aside(cluster, "B")
     cluster.start("A")
@@ -109,7 +109,8 @@ def test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed
 
 
 def test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_more() -> None:
-    """**S** Else the target that it is given would not cover the commit, and it could vote for a member without it."""
+    """Safety: Else the target that it is given would not cover the commit, and it could vote for a member without
+    it."""
     cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "B", "data"])
     cluster.stop_disk("A")

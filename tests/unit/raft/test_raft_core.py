@@ -10,7 +10,7 @@ import pytest
 from kvnode.invariant import InvariantError
 from kvnode.raft import LogIndex, Options, Raft, Role, SaveHardState
 from kvnode.raft import messages as m
-from kvnode.raft.state import TERMS_AHEAD_MAX, Strays
+from kvnode.raft.state import TERMS_AHEAD_MAX, Divergence
 from tests.raft.spelling import Record
 
 MEMBERS = ("A", "B", "C")
@@ -144,7 +144,7 @@ def test_a_deadline_that_was_served_is_not_due_any_more(members: tuple[str, ...]
 def test_an_idle_leader_is_quiet_but_for_heartbeats() -> None:
     raft = elect(make())
     for peer in raft.peers:
-        raft.step(peer, m.Appended(raft.term, 1, True), raft.now_ms)
+        raft.step(peer, m.AppendReply(raft.term, 1, True), raft.now_ms)
     carry_out(raft)
     sent, turns, until_ms = [], 0, raft.now_ms + 1000
     while raft.deadline_ms() < until_ms:
@@ -163,7 +163,7 @@ def test_an_idle_leader_is_quiet_but_for_heartbeats() -> None:
 def test_a_silent_member_is_asked_ever_more_rarely() -> None:
     """Pitfall 30: it is asked at all; and not ten times a second for ever."""
     raft = elect(make(("A", "B", "C")))
-    raft.step("B", m.Appended(raft.term, 1, True), raft.now_ms)
+    raft.step("B", m.AppendReply(raft.term, 1, True), raft.now_ms)
     asked_ms, start_ms = [], raft.now_ms
     while raft.now_ms < start_ms + 60_000:
         now_ms = raft.deadline_ms()
@@ -195,7 +195,7 @@ def test_members_that_are_sent_the_same_are_sent_equal_messages() -> None:
 def test_a_large_append_does_not_delay_a_round() -> None:
     """A heartbeat goes beside it; a small one carries the round itself."""
     raft = elect(make())
-    raft.step("B", m.Appended(raft.term, 1, True), raft.now_ms)
+    raft.step("B", m.AppendReply(raft.term, 1, True), raft.now_ms)
     carry_out(raft)
     raft.read()
     raft.propose(next_record(raft, 10))
@@ -264,12 +264,12 @@ def test_an_append_that_would_cut_what_is_committed_cuts_nothing(prev_seq: int) 
     checksum = raft.index.checksum_at(prev_seq)
     wrong = Record(prev_seq + 1, prev_seq + 1, 2, checksum)
     raft.step("B", m.Append(2, prev_seq, min(prev_seq, 1), 0, 0, 0, prev_seq + 1, (wrong,)), 0)
-    assert raft.strays == Strays("B", prev_seq, 2)
+    assert raft.divergence == Divergence("B", prev_seq, 2)
     assert raft.index.last_seq == 3
     raft.hard_state_saved(2, None)
     output = raft.take_output()
     assert not [op for op in output.disk if not isinstance(op, SaveHardState)]
-    assert [message for _, message in output.messages if isinstance(message, m.Appended)] == []
+    assert [message for _, message in output.messages if isinstance(message, m.AppendReply)] == []
     assert output.messages[-1] == ("B", m.LogPosition(2, 2, 1, raft.index.checksum_at(2), True))
 
 
@@ -376,7 +376,7 @@ def test_who_is_set_aside_says_nothing_more() -> None:
 
 def test_a_leader_that_is_set_aside_leads_no_more() -> None:
     raft = elect(make(terms=(1, 1), commit_seq=1))
-    raft.step("B", m.Appended(raft.term, 3, True), raft.now_ms)
+    raft.step("B", m.AppendReply(raft.term, 3, True), raft.now_ms)
     assert raft.read() is not None
     raft.flush()
     raft.step("B", m.HeartbeatReply(raft.term, raft._last_ticket, True, True), raft.now_ms)

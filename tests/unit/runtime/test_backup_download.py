@@ -12,7 +12,7 @@ from kvnode.backup.download import Members, fetch_backup
 from kvnode.backup.file import BackupWriter, read_backup
 from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import Mark
+from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record, encode
 from kvnode.members import Address
 from kvnode.node.checkpoints.transfer import piece_of
@@ -103,7 +103,7 @@ def fetch(
 
     members = Members([Address("member", port) for port in by_port], CLUSTER)
     about = {"from_oldest": from_oldest, "has_all": has_all}
-    target = next((end_of(record) for record in RECORDS if record.last_seq == to_seq), Mark(to_seq))
+    target = next((end_of(record) for record in RECORDS if record.last_seq == to_seq), RecordEnd(to_seq))
     fetch_backup(
         members,
         begin,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.log.mark import decode_mark
 from kvnode.node.disk_ops import AppendRecords, Event
-from kvnode.runtime.log_writer import IDLE_S, MARK_S, Writing
+from kvnode.runtime.log_writer import IDLE_S, MARK_S, LogWriter
 from tests.crash.log_maker import DIRECTORY, chain, open_memory
 from tests.crash.memory_disk import MemoryDisk
 
@@ -24,7 +24,7 @@ def test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that() -> N
     def post_all(events: list[Event]) -> None:
         marked_when_told.append(marked())
 
-    writing = Writing(log, post_all, lambda: now_s)
+    writing = LogWriter(log, post_all, lambda: now_s)
     writing.begin()
     marks: list[int] = []
     for record in chain(100, entries=1):
@@ -42,7 +42,7 @@ def test_a_member_that_is_set_aside_has_no_mark_to_sync() -> None:
             return "on_done", ()
 
     times = iter((0.0, 5.0, 9.0))
-    writing = Writing(object(), lambda events: None, lambda: next(times))  # type: ignore[arg-type]
+    writing = LogWriter(object(), lambda events: None, lambda: next(times))  # type: ignore[arg-type]
     for _ in range(3):
         writing.perform([Op()])
     assert writing.pause_s == IDLE_S

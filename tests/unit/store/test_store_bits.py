@@ -72,7 +72,7 @@ def test_setting_bits(value: bytes, in_pieces: bool, steps: list[tuple[int, int]
     follower.apply(evaluation.mark_logged(2))
     changed = int(bits, 2).to_bytes(len(bits) // 8)
     assert content(evaluation.keyspace) == content(follower) == {b"k": (changed, 0)}
-    evaluation.take_back(logged=True)
+    evaluation.roll_back(logged=True)
     assert content(evaluation.keyspace) == {b"k": (value, 0)}
 
 

@@ -307,6 +307,6 @@ def test_lost_leadership_leaves_what_is_applied() -> None:
     node.run(b"FLUSHALL")
     node.seal()
     node.run(b"SET", b"a", b"open")
-    node.evaluation.take_back(logged=True)
+    node.evaluation.roll_back(logged=True)
     assert node.run(b"GET", b"a") == b"applied"
     assert not node.evaluation.effects

@@ -47,7 +47,7 @@ def test_one_key_and_its_deadline(steps: list[tuple[Any, ...]]) -> None:
             leader.commit()
             committed = deadline
         elif verb == "take back":
-            leader.take_back()
+            leader.roll_back()
             deadline = committed
         elif verb == "wait":
             leader.keyspace.now_ms += args[0]

@@ -180,7 +180,7 @@ def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> 
                     del logged[0]
                 node.apply_one()
             case "lose":
-                node.evaluation.take_back(logged=True)
+                node.evaluation.roll_back(logged=True)
                 while node.evaluation.go_back_some(100):
                     pass
                 node.records.clear()

@@ -192,7 +192,7 @@ def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
                 assert leader.ask(verb, key) == (value is not None)
                 now.pop(key, None)
             case "log" | "commit" | "take back":
-                {"log": leader.log, "commit": leader.commit, "take back": leader.take_back}[verb]()
+                {"log": leader.log, "commit": leader.commit, "take back": leader.roll_back}[verb]()
                 if verb == "commit":
                     committed = dict(now)
                 elif verb == "take back":

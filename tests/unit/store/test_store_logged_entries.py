@@ -16,7 +16,7 @@ def test_command_is_logged_under_its_own_name(command, expiry, old_value):
 
     leader.ask(*command)
     assert leader.log() == [command]
-    leader.take_back()
+    leader.roll_back()
     assert leader.ask("GET", "k") == old_value
 
     leader.ask(*command)

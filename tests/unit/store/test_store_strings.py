@@ -237,7 +237,7 @@ def test_long_values_change_as_short_ones_do(start: bytes, parts: list[tuple], f
         )
     follower.apply(evaluation.mark_logged(2))
     assert content(evaluation.keyspace) == content(follower) == {b"k": (text, 0)}
-    evaluation.take_back(logged=True)
+    evaluation.roll_back(logged=True)
     assert content(evaluation.keyspace) == {b"k": (start, 0)}
 
 
