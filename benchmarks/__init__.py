@@ -1,11 +1,11 @@
-"""What kvnode costs, beside others with the same durability, measured in one run on one machine: `make bench`.
+"""Benchmarks that compare kvnode with Redis, etcd and PySyncObj on one machine. Run them with `make bench`.
 
-__main__.py   what is run and what is kept of it
+__main__.py   command line: runs the benchmarks and stores the results
 load/         the load generator, in C
-systems/      kvnode and its peers, as processes
-cases/        what is measured, one module for each part of the page
-proof.py      that the writes which were acknowledged meanwhile are in the logs of a majority
-results.py    what was measured, in a file, and how it becomes one figure
-goals.py      the goals, and what they are compared with
-page.py       docs/BENCHMARKS.md: tables and pictures out of results
+systems/      starts and stops kvnode and the systems it is compared with
+cases/        the benchmarks
+proof.py      checks that acknowledged writes are in the logs of a quorum
+results.py    stores samples and computes medians and ratios
+page.py       generates the figures in docs/BENCHMARKS.md
+plots.py      defines the charts, which chart.py draws as SVG
 """

@@ -1,11 +1,11 @@
-"""What kvnode costs, beside others with the same durability: everything that docs/BENCHMARKS.md shows.
+"""Compare kvnode with Redis, etcd and PySyncObj, and update docs/BENCHMARKS.md.
 
-    python -m benchmarks                   all of it, and the page: over an hour
-    python -m benchmarks --only start      one part; the others stay as they were measured
-    python -m benchmarks --render          the page anew from what was measured
-    python -m benchmarks --quick           everything once and small, to see that it works; the page is left alone
+    python -m benchmarks                   run everything (over an hour)
+    python -m benchmarks --only start      run one benchmark and keep the other results
+    python -m benchmarks --render          regenerate the page from the stored results
+    python -m benchmarks --quick           smoke test; writes to benchmarks/out/ only
 
-All processes and the load generator share this machine, and use its loopback interface alone.
+All servers and the load generator run on this machine and use only the loopback interface.
 """
 
 from __future__ import annotations
@@ -37,20 +37,23 @@ PEERS = ("redis", "etcd", "pysyncobj")
 QUICK = {"rounds": 1, "seconds": 0.3, "trials": 1, "keys": 20_000, "growth_keys": 100_000}
 
 BYTES_PER_KEY = 1000
-"""Of three nodes together, with room."""
+"""Memory per key for all three nodes together, including a margin."""
 
 
 @click.command(help=(__doc__ or "").split("\n", 1)[0])
-@click.option("--only", multiple=True, type=click.Choice(list(CASES)), help="A part; may be repeated. Default: all.")
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="The median of them is shown.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True, help="Of one load.")
-@click.option("--trials", type=click.IntRange(1), default=25, show_default=True, help="Failovers of each kind.")
-@click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="A large data set.")
+@click.option("--only", multiple=True, type=click.Choice(list(CASES)),
+              help="Run only this benchmark. Can be repeated.")  # fmt: skip
+@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="Rounds per benchmark.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True,
+              help="Duration of each throughput measurement.")  # fmt: skip
+@click.option("--trials", type=click.IntRange(1), default=25, show_default=True, help="Failover trials per signal.")
+@click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True,
+              help="Number of keys in the large data set.")  # fmt: skip
 @click.option("--growth-keys", type=click.IntRange(10_000), default=10_000_000, show_default=True,
-              help="The largest, for what a write costs as keys grow: about 1 KiB of memory each.")  # fmt: skip
-@click.option("--skip", multiple=True, type=click.Choice(PEERS), help="A peer to leave out; may be repeated.")
-@click.option("--quick", is_flag=True, help="Everything once and small; the page is left alone.")
-@click.option("--render", is_flag=True, help="Measure nothing; write the page from what was measured.")
+              help="Maximum keys in the growth benchmark. Each needs about 1 KiB of memory.")  # fmt: skip
+@click.option("--skip", multiple=True, type=click.Choice(PEERS), help="Skip this system. Can be repeated.")
+@click.option("--quick", is_flag=True, help="Run a short smoke test and write the results to benchmarks/out/.")
+@click.option("--render", is_flag=True, help="Regenerate the page from the stored results without measuring.")
 def main(
     only: Sequence[str],
     rounds: int,
@@ -62,62 +65,62 @@ def main(
     quick: bool,
     render: bool,
 ) -> None:
-    kept = OUTPUT / "quick.json" if quick else page.RESULTS
+    results_path = OUTPUT / "quick.json" if quick else page.RESULTS
     if not render:
         OUTPUT.mkdir(exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="data-", dir=OUTPUT) as home:
             bench = Bench(Path(home), OUTPUT, rounds, seconds, trials, keys, growth_keys, {})
             if quick:
                 bench = replace(bench, **QUICK)  # type: ignore[arg-type]
-            bench = replace(bench, growth_keys=what_fits(bench.growth_keys))
+            bench = replace(bench, growth_keys=limit_to_memory(bench.growth_keys))
             try:
                 build(OUTPUT)
                 bench = replace(bench, peers=find_peers(skip))
                 for name in only or CASES:
-                    results.save(kept, name, measure(bench, name))
+                    results.save(results_path, name, measure(bench, name))
             except (LoadError, NotReady, LostWrites) as error:
                 raise click.ClickException(str(error)) from None
-    written = page.write(results.load(kept), OUTPUT / "quick" if quick else page.DOCS)
-    say(f"written: {written.relative_to(Path.cwd()) if written.is_relative_to(Path.cwd()) else written.name}")
+    written = page.write(results.load(results_path), OUTPUT / "quick" if quick else page.DOCS)
+    say(f"wrote {written.relative_to(Path.cwd()) if written.is_relative_to(Path.cwd()) else written.name}")
 
 
 def find_peers(skip: Sequence[str]) -> dict[str, Path]:
-    """The peers that are there, or could be installed; a line for each that could not."""
+    """Find or install the systems to compare with. Report and skip any that cannot be installed."""
     found = {}
-    ways = {
+    finders = {
         "redis": partial(find_program, "redis-server"),
         "etcd": partial(find_program, "etcd"),
         "pysyncobj": partial(find_pysyncobj, OUTPUT / "pysyncobj"),
     }
-    for label, find in ways.items():
+    for label, find in finders.items():
         if label in skip:
             continue
         try:
             found[label] = find()
         except NotInstalled as error:
-            say(f"{label} is left out: {error}")
+            say(f"skipping {label}: {error}")
     return found
 
 
-def what_fits(keys: int) -> int:
-    """So many keys, or the power of ten below that fits into the memory that is free."""
-    told = dict(line.split(":") for line in Path("/proc/meminfo").read_text().splitlines())
-    free = 1024 * int(told["MemAvailable"].split()[0])
+def limit_to_memory(keys: int) -> int:
+    """Limit `keys` to the largest power of ten that fits in the available memory."""
+    meminfo = dict(line.split(":") for line in Path("/proc/meminfo").read_text().splitlines())
+    free = 1024 * int(meminfo["MemAvailable"].split()[0])
     fitting: int = 10 ** int(math.log10(max(free / BYTES_PER_KEY, 10_000)))
     if fitting < keys:
-        say(f"growth: to {fitting:,} keys, since {free / 2**30:.1f} GiB of memory are free")
+        say(f"growth: limited to {fitting:,} keys because only {free / 2**30:.1f} GiB of memory is available")
     return min(keys, fitting)
 
 
 def measure(bench: Bench, name: str) -> Part:
-    """One part: its samples, each shown as it is taken, with a fresh directory for its data."""
+    """Run one benchmark in a new data directory, and print each sample as it is taken."""
     home = bench.home / name
     home.mkdir()
     part = Part(describe(home, bench.rounds, bench.seconds))
     begin = time.monotonic()
     for item in CASES[name](replace(bench, home=home)):
         if isinstance(item, Proof):
-            say(f"{name}: all {item.acknowledged:,} acknowledged writes are in the logs of a majority")
+            say(f"{name}: all {item.acknowledged:,} acknowledged writes are in the logs of a quorum")
             part.proof["acknowledged"] = part.proof.get("acknowledged", 0) + item.acknowledged
             part.proof["everywhere"] = part.proof.get("everywhere", 0) + item.everywhere
         else:
@@ -129,7 +132,7 @@ def measure(bench: Bench, name: str) -> Part:
 
 
 def say(text: str) -> None:
-    """Progress, on standard error."""
+    """Print progress to standard error."""
     click.echo(text, err=True)
 
 

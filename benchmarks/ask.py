@@ -1,4 +1,4 @@
-"""One command to one server, kvnode or Redis."""
+"""Sends a single command to a kvnode or Redis server."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["KVError", "ask"]
 
 
 def ask(port: int, command: str, *more: str) -> str:
-    """The reply as text; `more`: words that have spaces. Raises KVError."""
+    """Return the reply as text, or raise KVError. `command` is split at spaces; the arguments in `more` are not."""
     with KVClient(f"{HOST}:{port}", timeouts=Timeouts(TIMEOUT_S, TIMEOUT_S, TIMEOUT_S)) as client:
         reply = client.command(*command.split(), *more)
     return reply.decode() if isinstance(reply, bytes) else str(reply)

@@ -1,4 +1,4 @@
-"""What a case is given: how long to measure, where to put data, and the systems."""
+"""The settings of a benchmark run, and factories for the systems under test."""
 
 from __future__ import annotations
 
@@ -17,15 +17,16 @@ from benchmarks.systems.redis import Redis
 T = TypeVar("T")
 
 Measured = Iterator[Sample | Proof]
-"""What a case yields: samples as they are taken, and what was proved about the writes that were acknowledged."""
+"""A benchmark yields its samples as it takes them, and the result of each durability check."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """`seconds`: of one measurement of throughput. `keys`: what a large data set is. `growth_keys`: the largest.
+    """The settings passed to every benchmark.
 
-    `home`: a new directory for data. `tools`: where programs are built. `peers`: what is installed, by its label;
-    a program, PySyncObj its Python.
+    `home` is a new directory for data, and `tools` is the build directory of the load generator. `seconds` is the
+    duration of one throughput measurement. `keys` is the size of the large data set, and `growth_keys` is the largest
+    size in the growth benchmark. `peers` maps each installed system to its executable (for PySyncObj, its Python).
     """
 
     home: Path
@@ -38,12 +39,11 @@ class Bench:
     peers: Mapping[str, Path]
 
     def kvnode(self, name: str = "kvnode", *, makes_checkpoints: bool = True) -> Kvnode:
-        """A cluster that is not started. Without checkpoints: where what they cost is not to be measured with the rest,
-        and less than 4 GiB of log are written."""
+        """Create a cluster without starting it. If `makes_checkpoints` is false, the first 4 GiB of log cause none."""
         return Kvnode(self.home / name, self.tools, WHOLE_LOG if makes_checkpoints else (*WHOLE_LOG, *NO_CHECKPOINT))
 
     def redis(self, name: str = "redis", replicas: int = 2) -> Redis | None:
-        """None where it is not installed, as with all peers."""
+        """Create a Redis master and its replicas. Like `etcd` and `pysyncobj`, return None if it is not installed."""
         return Redis(self.home / name, self.tools, replicas) if "redis" in self.peers else None
 
     def etcd(self) -> Etcd | None:
@@ -55,11 +55,11 @@ class Bench:
         return PySyncObj(self.home / "pysyncobj", self.tools, self.peers["pysyncobj"])
 
     def sizes(self) -> list[int]:
-        """Of data sets: 10,000, 100,000 … up to `keys`."""
+        """Return the data set sizes to measure: 10,000, 100,000 and so on, up to `keys`."""
         return [size for size in (10_000, 100_000, 1_000_000) if size < self.keys] + [self.keys]
 
 
 def in_turn(items: Sequence[T], number: int) -> list[T]:
-    """In round `number` each takes the place of the one before it: who comes later finds another machine."""
+    """Rotate `items` by the round number, so that drift in machine speed does not always favor the same system."""
     first = number % len(items) if items else 0
     return [*items[first:], *items[:first]]

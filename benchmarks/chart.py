@@ -1,6 +1,6 @@
-"""Line charts as SVG: some panels on a card, readable on light and dark pages. Pure: numbers in, text out.
+"""Draws line charts as SVG text that is readable on both light and dark pages. Does no I/O.
 
-Colours and dashes of the lines are classes of the style sheet below, so that a system looks the same in every chart.
+Line colors and dashes are classes in the style sheet below, so that a system looks the same in every chart.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from html import escape
 
 PANEL_WIDTH, PANEL_HEIGHT = 560, 300
 LEFT, RIGHT, TOP, BOTTOM = 70, 24, 74, 56
-"""From the edge of a panel to its axes, in pixels."""
+"""Margins between the edges of a panel and its axes, in pixels."""
 TICKS_WANTED = 5
 LEGEND_CHARACTER_PX = 6.6
-NEARLY = 1e-9
+EPSILON = 1e-9
 
 STYLE = """
     .card { fill: #ffffff; stroke: #d0d7de }
@@ -29,7 +29,6 @@ STYLE = """
     .c1 { stroke: #cf222e } .f1 { fill: #cf222e }
     .c2 { stroke: #1a7f37 } .f2 { fill: #1a7f37 }
     .c3 { stroke: #8250df } .f3 { fill: #8250df }
-    .c4 { stroke: #bc4c00 } .f4 { fill: #bc4c00 }
     .dashed { stroke-dasharray: 6 5 }
     @media (prefers-color-scheme: dark) {
       .card { fill: #151b23; stroke: #3d444d }
@@ -41,16 +40,15 @@ STYLE = """
       .c1 { stroke: #ff7b72 } .f1 { fill: #ff7b72 }
       .c2 { stroke: #3fb950 } .f2 { fill: #3fb950 }
       .c3 { stroke: #bc8cff } .f3 { fill: #bc8cff }
-      .c4 { stroke: #f0883e } .f4 { fill: #f0883e }
     }"""
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """`colour`: a number of the style sheet. `has_dots`: at each point, where points are few and measured."""
+    """One data series. `color` selects a class in the style sheet. `has_dots` draws a marker at each point."""
 
     label: str
-    colour: int
+    color: int
     points: Sequence[tuple[float, float]]
     is_dashed: bool = False
     has_dots: bool = True
@@ -58,7 +56,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """`label` says the unit. `ticks`: where, when it is known better; a linear axis begins with the first."""
+    """One axis. `label` includes the unit. `ticks` overrides the automatic ticks; a linear axis starts at the first."""
 
     label: str
     is_log: bool = False
@@ -77,7 +75,7 @@ class Panel:
 
 @dataclass(frozen=True, slots=True)
 class Scale:
-    """From values to pixels, and where the ticks are."""
+    """Maps values to pixels, and holds the tick values."""
 
     ticks: list[float]
     low: float
@@ -86,7 +84,7 @@ class Scale:
 
 
 def svg(title: str, panels: Sequence[Panel]) -> str:
-    """The panels side by side. `title` is for those who hear the picture."""
+    """Draw the panels side by side. `title` is the text for screen readers."""
     width, height = PANEL_WIDTH * len(panels), PANEL_HEIGHT + TOP
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '
@@ -121,16 +119,16 @@ def _panel(panel: Panel) -> Iterator[str]:
     for line in panel.lines:
         places = [(x.place(a), y.place(b)) for a, b in line.points if x.low <= a <= x.high and y.low <= b <= y.high]
         path = "L".join(f"{a:.1f} {b:.1f}" for a, b in places)
-        yield f'    <path class="line c{line.colour}{" dashed" if line.is_dashed else ""}" d="M{path}"/>'
+        yield f'    <path class="line c{line.color}{" dashed" if line.is_dashed else ""}" d="M{path}"/>'
         if line.has_dots:
-            yield from (f'    <circle class="dot f{line.colour}" cx="{a:.1f}" cy="{b:.1f}" r="4"/>' for a, b in places)
+            yield from (f'    <circle class="dot f{line.color}" cx="{a:.1f}" cy="{b:.1f}" r="4"/>' for a, b in places)
 
 
 def _legend(lines: Sequence[Line]) -> Iterator[str]:
     at = float(LEFT)
     for line in lines:
         dashed = " dashed" if line.is_dashed else ""
-        yield f'    <path class="line c{line.colour}{dashed}" d="M{at:.0f} 48h22"/>'
+        yield f'    <path class="line c{line.color}{dashed}" d="M{at:.0f} 48h22"/>'
         yield _text(line.label, at + 28, 52, "text", "start")
         at += 28 + len(line.label) * LEGEND_CHARACTER_PX + 18
 
@@ -140,7 +138,7 @@ def _text(text: str, x: float, y: float, kind: str, anchor: str) -> str:
 
 
 def _scale(axis: Axis, values: Sequence[float], begin: float, end: float) -> Scale:
-    """`begin` and `end`: in pixels. A logarithmic axis knows no zero: what is not above it is left out."""
+    """Fit an axis between the pixel positions `begin` and `end`. A logarithmic axis ignores values of 0 or less."""
     if axis.is_log:
         positive = [value for value in values if value > 0] or [1.0]
         ticks = list(axis.ticks) or _log_ticks(min(positive), max(positive))
@@ -153,18 +151,17 @@ def _scale(axis: Axis, values: Sequence[float], begin: float, end: float) -> Sca
 
 
 def _log_ticks(low: float, high: float) -> list[float]:
-    """Powers of ten from the last that is not above all values to the first that is not below; with 2 and 5 between
-    where there is no room for more than two of them."""
-    first, last = math.floor(math.log10(low) + NEARLY), math.ceil(math.log10(high) - NEARLY)
+    """Return powers of ten that enclose the range. If they span only one decade, add ticks at 2 and 5."""
+    first, last = math.floor(math.log10(low) + EPSILON), math.ceil(math.log10(high) - EPSILON)
     steps = (1, 2, 5) if last - first <= 1 else (1,)
     ticks = [step * 10.0**power for power in range(first, max(last, first + 1) + 1) for step in steps]
-    below = [tick for tick in ticks if tick <= low * (1 + NEARLY)]
-    above = [tick for tick in ticks if tick >= high * (1 - NEARLY)]
+    below = [tick for tick in ticks if tick <= low * (1 + EPSILON)]
+    above = [tick for tick in ticks if tick >= high * (1 - EPSILON)]
     return [tick for tick in ticks if below[-1] <= tick <= above[0]]
 
 
 def _linear_ticks(high: float) -> list[float]:
-    """From zero in steps of 1, 2 or 5 times a power of ten until `high` is reached."""
+    """Return ticks from 0 to at least `high`, in steps of 1, 2 or 5 times a power of ten."""
     rough = (high or 1.0) / TICKS_WANTED
     power = 10.0 ** math.floor(math.log10(rough))
     step = next(factor * power for factor in (1, 2, 5, 10) if factor * power >= rough)
@@ -172,7 +169,7 @@ def _linear_ticks(high: float) -> list[float]:
 
 
 def number(value: float) -> str:
-    """As short as it can be said: 0.5, 20, 30 k, 1 M."""
+    """Format a tick label compactly: 0.5, 20, 30 k, 1 M."""
     for size, unit in ((1e9, " G"), (1e6, " M"), (1e3, " k")):
         if abs(value) >= size:
             return f"{value / size:.4g}{unit}"

@@ -1,4 +1,4 @@
-"""What figures depend on: the machine, the versions, the revision. Nothing that would tell whose machine it is."""
+"""Records the hardware, software versions and commit of a run. Nothing recorded identifies the machine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PROGRAMS = {"redis": ["redis-server", "--version"], "etcd": ["etcd", "--version"
 
 
 def describe(home: Path, rounds: int, seconds: float) -> dict[str, str]:
-    """Name -> what it is. `home`: a directory on the disk that is measured."""
+    """Return the properties of the environment by name. `home` is a directory on the disk under test."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
     about = {
         "when": datetime.now(UTC).strftime("%Y-%m-%d"),
@@ -33,18 +33,18 @@ def describe(home: Path, rounds: int, seconds: float) -> dict[str, str]:
     }
     for name, command in PROGRAMS.items():
         if shutil.which(command[0]):
-            told = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-            found = re.search(r"\d+(\.\d+)+", told)
+            output = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+            found = re.search(r"\d+(\.\d+)+", output)
             about[name] = found[0] if found else "?"
     return about
 
 
 def _revision() -> str:
-    """The commit, with a plus where what was run is not what was committed; pages do not count."""
+    """Return the current commit, followed by "+" if the measured code has uncommitted changes."""
     root = Path(__file__).parents[1]
 
-    def git(*words: str) -> str:
-        done = subprocess.run(["git", "-C", str(root), *words], capture_output=True, text=True, check=False)
+    def git(*arguments: str) -> str:
+        done = subprocess.run(["git", "-C", str(root), *arguments], capture_output=True, text=True, check=False)
         return done.stdout.strip()
 
     if shutil.which("git") is None:
@@ -54,7 +54,7 @@ def _revision() -> str:
 
 
 def _is_compiled() -> bool:
-    """Whether the installed package, which the nodes run, is."""
+    """Return whether the installed package, which the nodes run, was compiled with mypyc."""
     code = "import kvnode.node.node as module; print(module.__file__)"
     done = subprocess.run([sys.executable, "-I", "-c", code], cwd="/", capture_output=True, text=True, check=True)
     return done.stdout.strip().endswith(".so")

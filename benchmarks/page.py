@@ -1,275 +1,275 @@
-"""docs/BENCHMARKS.md: its prose stays, and what stands between `<!-- NAME -->` and `<!-- end -->` is written anew.
+"""Generates the figures in docs/BENCHMARKS.md, and the charts in docs/benchmarks/, from the stored results.
 
-The pictures lie beside it, in docs/benchmarks/.
+Only the text between `<!-- NAME -->` and `<!-- end -->` is replaced. The rest of the page is maintained by editing it.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 
-from benchmarks.goals import GOALS, percentile
-from benchmarks.pictures import PICTURES
-from benchmarks.results import Part
+from benchmarks.plots import PLOTS
+from benchmarks.results import Part, percentile
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGE = "BENCHMARKS.md"
-PICTURES_DIRECTORY = "benchmarks"
-RESULTS = DOCS / PICTURES_DIRECTORY / "results.json"
-"""Kept with the page: who measures one part in a fresh checkout leaves the others as they are."""
+PLOTS_DIRECTORY = "benchmarks"
+RESULTS = DOCS / PLOTS_DIRECTORY / "results.json"
+"""This file is committed, so that rerunning one benchmark keeps the results of the others."""
 NOT_MEASURED = "Not measured yet."
-PLACE = re.compile(r"(?P<begin><!-- (?P<name>[a-z_ ]+) -->\n).*?(?P<end><!-- end -->)", re.DOTALL)
+BLOCK = re.compile(r"(?P<begin><!-- (?P<name>[a-z_ ]+) -->\n).*?(?P<end><!-- end -->)", re.DOTALL)
+MIB = 2**20
 
 Parts = Mapping[str, Part]
-Cell = str | float | None
+Block = Callable[[Parts], Iterator[str]]
+"""Yields the lines of one generated block, or nothing if its benchmark has no results."""
+
+SYSTEMS = {"kvnode": "kvnode", "redis": "Redis", "etcd": "etcd", "pysyncobj": "PySyncObj"}
+LATENCY_CLIENTS = (1, 50, 200)
+
+WORKLOADS = (  # label, benchmark, workload
+    ("SET, pipelines of 16", "throughput", "set 16"),
+    ("SET, 16 KiB values", "throughput", "set 16 KiB"),
+    ("SET through a follower", "throughput", "set at follower"),
+    ("GET", "throughput", "get"),
+    ("GET, pipelines of 16", "throughput", "get 16"),
+    ("GET on all nodes", "throughput", "get spread"),
+    ("GET on all nodes, pipelines of 16", "throughput", "get 16 spread"),
+    ("SET with a TTL", "commands", "setex"),
+    ("INCR", "commands", "incr"),
+    ("MULTI/EXEC with 5 SETs", "commands", "exec of 5 SET"),
+    ("Lock acquire or release", "commands", "lock taken or released"),
+)
 
 
 def write(parts: Parts, directory: Path) -> Path:
-    """The page and its pictures into a directory; its path."""
-    text = PLACE.sub(lambda found: f"{found['begin']}{_fill(found['name'], parts)}\n{found['end']}", _template())
-    pictures = directory / PICTURES_DIRECTORY
-    pictures.mkdir(parents=True, exist_ok=True)
-    for name, (part, draw) in PICTURES.items():
-        if part in parts:
-            (pictures / f"{name}.svg").write_text(draw(parts[part]), encoding="utf-8")
+    """Write the page and its charts to `directory`, and return the path of the page."""
+    template = (DOCS / PAGE).read_text(encoding="utf-8")
+    text = BLOCK.sub(lambda found: f"{found['begin']}{_render(found['name'], parts)}\n{found['end']}", template)
+    plots = directory / PLOTS_DIRECTORY
+    plots.mkdir(parents=True, exist_ok=True)
+    for name, draw in PLOTS.items():
+        if name in parts:
+            (plots / f"{name}.svg").write_text(draw(parts[name]), encoding="utf-8")
     path = directory / PAGE
     path.write_text(text, encoding="utf-8")
     return path
 
 
-def _template() -> str:
-    return (DOCS / PAGE).read_text(encoding="utf-8")
+def _render(name: str, parts: Parts) -> str:
+    return "\n".join(BLOCKS[name](parts)) or NOT_MEASURED
 
 
-def _fill(name: str, parts: Parts) -> str:
-    return "\n".join(TABLES[name](parts)) or NOT_MEASURED
-
-
-def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """A table of Markdown, all columns but the first to the right; nothing where there are no rows."""
+def table(head: Sequence[str], rows: Sequence[Sequence[str]], text_columns: int = 1) -> Iterator[str]:
+    """Yield a Markdown table, or nothing if there are no rows. Columns after the text columns are right-aligned."""
     if rows:
-        yield from (f"| {' | '.join(row)} |" for row in (head, ["---", *["---:"] * (len(head) - 1)], *rows))
+        rule = ["---" if column < text_columns else "--:" for column in range(len(head))]
+        yield from (f"| {' | '.join(row)} |" for row in (head, rule, *rows))
 
 
-def goals(parts: Parts) -> Iterator[str]:
-    rows = []
-    for goal in GOALS:
-        found = goal.find(parts)
-        if found is not None:
-            value = f"{found.value:,.3g}" if found.value < 1000 else f"{found.value:,.0f}"
-            rows.append([goal.work, goal.text(), f"**{value}**" if goal.is_met(found) else f"{value}", found.figures])
-    yield from table(["work", "goal", "measured", "medians"], rows)
-
-
-def taken(parts: Parts) -> Iterator[str]:
-    """What the parts have in common is said once, in a line; what they have not, in a table."""
-    told = [part.taken for part in parts.values()]
-    names = list(dict.fromkeys(name for one in told for name in one))
-    common = [name for name in names if len({one.get(name) for one in told}) == 1]
-    yield from [", ".join(f"{name} {told[0][name]}" for name in common) + "."] if told else []
-    differing = [name for name in names if name not in common]
-    if differing:
-        rows = [[name, *(part.taken.get(one, "") for one in differing)] for name, part in parts.items()]
-        yield ""
-        yield from table(["part", *differing], rows)
-
-
-SYSTEMS = {
-    "kvnode": "kvnode",
-    "redis": "Redis + `WAIT 1`",
-    "etcd": "etcd",
-    "pysyncobj": "PySyncObj",
-    "redis alone": "Redis, master alone",
-}
-
-
-def throughput(parts: Parts, name: str = "throughput") -> Iterator[str]:
-    """Writes and reads per second; in brackets what kvnode does for each one of theirs."""
-    part = parts.get(name)
-    if part is None:
+def environment(parts: Parts) -> Iterator[str]:
+    """Describe the hardware and software, then list the benchmarks that were run at each commit."""
+    if not parts:
         return
-    systems = [system for system in SYSTEMS if system in set(part.systems())]
+    every = list(parts.values())
+    yield f"- Hardware: {_taken(every, 'cores')} cores and {_taken(every, 'memory')} of memory."
+    yield (
+        f"- Software: Linux {_taken(every, 'kernel')}, Python {_taken(every, 'python')}, "
+        f"Redis {_taken(every, 'redis')}, etcd {_taken(every, 'etcd')}."
+    )
+    yield f"- Date: {_taken(every, 'when')}."
+    yield ""
+    commits: dict[str, dict[str, Part]] = {}
+    for name, part in parts.items():
+        commits.setdefault(_taken([part], "revision"), {})[name] = part
     rows = []
-    for work in dict.fromkeys(sample.work for sample in part.samples):
-        row = [_spell(work)]
-        for system in systems:
-            rate = part.median(work, system, "per_second")
-            ratio = part.ratio("per_second", (work, "kvnode"), (work, system))
-            shown = "" if rate is None else f"{rate:,.0f}"
-            row.append(shown if system == "kvnode" or ratio is None else f"{shown} ({ratio:.2f})")
-        rows.append(row)
-    yield from table(["per second", *(SYSTEMS[system] for system in systems)], rows)
+    for commit, group in commits.items():
+        names = ", ".join(f"`{name}` ({part.rounds()})" for name, part in group.items())
+        fsyncs = [float(part.taken["fsync"].split()[0]) for part in group.values() if "fsync" in part.taken]
+        rows.append([f"`{commit}`", _taken(list(group.values()), "kvnode"), names, _span(fsyncs, ".2f")])
+    yield from table(["Commit", "kvnode", "Benchmarks (rounds)", "fsync (ms)"], rows, text_columns=3)
 
 
-def latency(parts: Parts) -> Iterator[str]:
-    part = parts.get("throughput")
-    if part is None:
-        return
-    rows = []
-    for work in dict.fromkeys(sample.work for sample in part.samples):
-        for system in SYSTEMS:
-            values = [part.median(work, system, figure) for figure in ("p50_ms", "p95_ms", "p99_ms", "max_ms")]
-            if None not in values:
-                rows.append([_spell(work), SYSTEMS[system], *(f"{value:.2f}" for value in values if value is not None)])
-    yield from table(["milliseconds", "system", "p50", "p95", "p99", "max"], rows)
+def _taken(parts: Sequence[Part], name: str) -> str:
+    """Return the distinct values that one property of the environment had in these runs."""
+    return " and ".join(sorted({part.taken[name] for part in parts if name in part.taken})) or "unknown"
 
 
-def _spell(work: str) -> str:
-    """`set/50` as a person says it."""
-    name, _, clients = work.partition("/")
-    verb, _, rest = name.partition(" ")
-    rest = re.sub(r"^16(?! KiB)", "pipelines of 16", rest).replace("pipelines of 16 ", "pipelines of 16, ")
-    return ", ".join(filter(None, [verb.upper(), f"{clients or 50} client{'s' * (clients != '1')}", rest]))
+def set_throughput(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "throughput")
+    rows = [[str(count), *(_rate(part, f"set/{count}", system) for system in SYSTEMS)] for count in part.sizes("set")]
+    yield from table(["Clients", *SYSTEMS.values()], rows)
 
 
-def by_size(
-    name: str, kind: str, head: str, columns: Mapping[str, str], figure: str, show: Callable[[float], str]
-) -> Callable[[Parts], Iterator[str]]:
-    """A table with a row for each size of a part; `columns`: system -> heading."""
+def set_latency(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "throughput")
 
-    def make(parts: Parts) -> Iterator[str]:
-        part = parts.get(name)
-        if part is None:
-            return
-        systems = [system for system in columns if system in set(part.systems())]
-        rows = []
-        for size in part.sizes(kind):
-            values = [part.median(f"{kind}/{size}", system, figure) for system in systems]
-            rows.append([f"{size:,}", *("" if value is None else show(value) for value in values)])
-        yield from table([head, *(columns[system] for system in systems)], rows)
+    def cell(work: str, system: str) -> str:
+        p50, p99 = (part.median(work, system, figure) for figure in ("p50_ms", "p99_ms"))
+        return "" if p50 is None or p99 is None else f"{p50:.2f} / {p99:.2f}"
 
-    return make
+    counts = [count for count in part.sizes("set") if count in LATENCY_CLIENTS]
+    rows = [[str(count), *(cell(f"set/{count}", system) for system in SYSTEMS)] for count in counts]
+    yield from table(["Clients", *SYSTEMS.values()], rows)
 
 
-def catch_up(parts: Parts) -> Iterator[str]:
-    part = parts.get("catch_up")
-    if part is None:
-        return
-    rows = []
-    for size in part.sizes("catch up"):
-        rate, seconds = (part.median(f"catch up/{size}", "kvnode", figure) for figure in ("per_second", "seconds"))
-        rows.append([f"{size:,} entries fetched", f"{rate or 0:,.0f}/s", f"{seconds or 0:.1f} s in all"])
-    for label, work in (("writes without", "quiet"), ("writes meanwhile", "meanwhile")):
-        rate, p99 = (part.median(work, "kvnode", figure) for figure in ("per_second", "p99_ms"))
-        rows.append([label, f"{rate or 0:,.0f}/s", f"p99 {p99 or 0:.2f} ms"])
-    yield from table(["", "rate", ""], rows)
+def workloads(parts: Parts) -> Iterator[str]:
+    rows = [
+        [label, *(_rate(_part(parts, name), work, system) for system in ("kvnode", "redis"))]
+        for label, name, work in WORKLOADS
+    ]
+    rows.append(["SET, Redis without `WAIT`", "", _rate(_part(parts, "throughput"), "set/50", "redis alone")])
+    yield from table(["Workload", "kvnode", "Redis"], [row for row in rows if any(row[1:])])
 
 
-def checkpoints(parts: Parts) -> Iterator[str]:
-    part = parts.get("checkpoints")
-    if part is None:
-        return
-    rows = []
-    for label, work in (("without", "without"), ("while one is made", "meanwhile")):
-        told = [part.median(work, "kvnode", name) for name in ("per_second", "p50_ms", "p99_ms", "seconds")]
-        rate, p50, p99, seconds = (value or 0 for value in told)
-        rows.append([label, f"{rate:,.0f}/s", f"{p50:.2f} ms", f"{p99:.2f} ms", f"{seconds:.1f} s" if seconds else ""])
-    yield from table(["writes", "rate", "p50", "p99", "it took"], rows)
+def _rate(part: Part, work: str, system: str) -> str:
+    """Format a system's operations per second. For other systems, add kvnode's rate divided by theirs."""
+    rate = _format(part.median(work, system, "per_second"), ",.0f")
+    ratio = part.ratio("per_second", (work, "kvnode"), (work, system))
+    return rate if system == "kvnode" or ratio is None else f"{rate} ({ratio:.2f})"
 
 
-def expiry(parts: Parts) -> Iterator[str]:
-    part = parts.get("expiry")
-    if part is None:
-        return
-    rows = []
-    for system in part.systems():
-        for work in ("without", "meanwhile"):
-            told = [part.median(work, system, name) for name in ("gone_per_second", "per_second", "p50_ms", "p99_ms")]
-            gone, rate, p50, p99 = (value or 0 for value in told)
-            rows.append([SYSTEMS[system], f"{gone:,.0f}/s", f"{rate:,.0f}/s", f"{p50:.2f} ms", f"{p99:.2f} ms"])
-    yield from table(["", "keys that go", "SET", "p50", "p99"], rows)
+def background(parts: Parts) -> Iterator[str]:
+    """Compare SETs during each kind of background work with the baseline of the same round."""
+    expiry, catch_up, checkpoints = (_part(parts, name) for name in ("expiry", "catch_up", "checkpoints"))
+    rows: list[list[str]] = []
+
+    def add(label: str, progress: float | None, unit: str, part: Part, system: str, baseline: str) -> None:
+        if progress is not None:
+            ratios = [part.ratio(name, ("meanwhile", system), (baseline, system)) for name in ("per_second", "p99_ms")]
+            rows.append([label, unit.format(progress), *(_format(ratio, ".2f") for ratio in ratios)])
+
+    for label, system in (("Expiry", "kvnode"), ("Expiry in Redis", "redis")):
+        add(label, expiry.median("meanwhile", system, "gone_per_second"), "{:,.0f} keys/s", expiry, system, "without")
+    for size in catch_up.sizes("catch up"):
+        rate = catch_up.median(f"catch up/{size}", "kvnode", "per_second")
+        add("Catch-up", rate, "{:,.0f} entries/s", catch_up, "kvnode", "quiet")
+    seconds = checkpoints.median("meanwhile", "kvnode", "seconds")
+    add("Checkpoint", seconds, "{:.1f} s total", checkpoints, "kvnode", "without")
+    yield from table(["Background work", "Progress", "SET throughput", "SET p99"], rows)
+
+
+def checkpoint_cost(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "checkpoints")
+    new, overwrites = (part.of(f"bytes, {kind}", "kvnode") for kind in ("new keys", "overwrites"))
+    if new and overwrites:
+        peak = max(sample.figures["peak_bytes"] for sample in (*new, *overwrites)) / MIB
+        yield (
+            f"Checkpoints wrote {new[0].figures['bytes_per_byte']:.2f} bytes per byte of log for new keys "
+            f"and {overwrites[0].figures['bytes_per_byte']:.2f} for overwrites. "
+            f"The checkpoint process used at most {peak:,.0f} MiB of memory."
+        )
+
+
+def by_size(name: str, head: str, columns: Mapping[str, tuple[str, str, str]], spec: str = ".2f") -> Block:
+    """Make a table with one row per size. `columns` maps each heading to a kind of workload, a system and a figure.
+
+    Times are formatted with `spec`. Bytes are shown as MiB.
+    """
+
+    def render(parts: Parts) -> Iterator[str]:
+        part = _part(parts, name)
+
+        def cell(size: int, kind: str, system: str, figure: str) -> str:
+            value = part.median(f"{kind}/{size}", system, figure)
+            return _mebibytes(value) if figure == "bytes" else _format(value, spec)
+
+        sizes = sorted({size for kind, _, _ in columns.values() for size in part.sizes(kind)})
+        rows = [[f"{size:,}", *(cell(size, *column) for column in columns.values())] for size in sizes]
+        yield from table([head, *columns], rows)
+
+    return render
 
 
 def soak(parts: Parts) -> Iterator[str]:
-    part = parts.get("soak")
-    rows = []
-    for sample in part.of("soak", "kvnode") if part else ():
-        disk, memory, start, rate = (sample.figures[name] for name in ("disk_bytes", "bytes", "seconds", "per_second"))
-        cells = (f"{rate:,.0f}/s", _mebibytes(disk), _mebibytes(memory), _seconds(start))
-        rows.append([f"{(sample.round + 1):,} million", *cells])
-    yield from table(["overwrites", "rate", "disk", "memory", "start"], rows)
-
-
-def growth(parts: Parts) -> Iterator[str]:
-    part = parts.get("growth")
-    if part is None:
-        return
-    rows = []
-    for size in part.sizes("new"):
-        costs = [
-            part.median(f"{kind}/{size}", system, "microseconds")
-            for system in ("kvnode", "redis")
-            for kind in ("new", "overwrite")
-        ]
-        rows.append([f"{size:,}", *("" if value is None else f"{value:.1f} µs" for value in costs)])
-    yield from table(["keys", "kvnode, a new key", "an overwrite", "Redis, a new key", "an overwrite"], rows)
+    part = _part(parts, "soak")
+    disk, memory, seconds = (part.values("soak", "kvnode", name) for name in ("disk_bytes", "bytes", "seconds"))
+    if seconds:
+        disk_mib, memory_mib = (_span([value / MIB for value in values], ".1f") for values in (disk, memory))
+        yield (
+            f"The restarted leader used {disk_mib} MiB of disk and {memory_mib} MiB of memory, "
+            f"and answered after {_span(seconds, '.2f')} s."
+        )
 
 
 def failover(parts: Parts) -> Iterator[str]:
-    part = parts.get("failover")
-    if part is None:
-        return
+    part = _part(parts, "failover")
     rows = []
     for work in ("sigkill", "sigterm"):
         gaps = part.values(work, "kvnode", "gap_seconds")
         if gaps:
-            times = [f"{percentile(gaps, percent):.3f} s" for percent in (50, 95, 100)]
+            times = [f"{percentile(gaps, percent):.3f}" for percent in (50, 95, 100)]
             counts = [f"{sum(part.values(work, 'kvnode', name)):,.0f}" for name in ("writes", "not_applied", "unknown")]
-            rows.append([work.upper(), str(len(gaps)), *times, *counts])
-    head = ["", "trials", "p50", "p95", "longest", "writes that succeeded", "refused", "unknown"]
-    yield from table(head, rows)
+            rows.append([work.upper(), *times, *counts])
+    yield from table(["Signal", "p50 (s)", "p95 (s)", "Max (s)", "Succeeded", "Rejected", "Outcome unknown"], rows)
 
 
-def proof(parts: Parts) -> Iterator[str]:
-    rows = [
-        [name, f"{part.proof['acknowledged']:,}", f"{part.proof['acknowledged']:,}", f"{part.proof['everywhere']:,}"]
-        for name, part in parts.items()
-        if part.proof
-    ]
-    yield from table(["part", "acknowledged", "in two logs or three", "in all three"], rows)
+def durability(parts: Parts) -> Iterator[str]:
+    """Report the total. A run stores no results if an acknowledged write is missing (see proof.py)."""
+    total = sum(part.proof.get("acknowledged", 0) for part in parts.values())
+    if total:
+        yield f"All {total:,} acknowledged SETs were in the logs of a quorum."
 
 
-def _seconds(value: float) -> str:
-    return f"{value:.2f} s"
+def _part(parts: Parts, name: str) -> Part:
+    return parts.get(name, Part({}))
 
 
-def _mebibytes(value: float) -> str:
-    return f"{value / 2**20:,.3g} MiB"
+def _format(value: float | None, spec: str) -> str:
+    return "" if value is None else format(value, spec)
 
 
-TWO = {"kvnode": "kvnode", "redis": "Redis"}
-STARTS = {
-    "kvnode": "kvnode, one node",
-    "kvnode rdb": "after a checkpoint",
-    "kvnode all": "all three at once",
-    "redis": "Redis, AOF",
-    "redis rdb": "Redis, AOF rewritten",
+def _mebibytes(value: float | None) -> str:
+    """Format bytes as MiB with three significant digits, but never with an exponent."""
+    return "" if value is None else format(value / MIB, ".3g" if value < 100 * MIB else ",.0f")
+
+
+def _span(values: Sequence[float], spec: str) -> str:
+    """Format the range of the values, or a single value if both ends look the same."""
+    ends = [min(values), max(values)] if values else []
+    return "–".join(dict.fromkeys(format(value, spec) for value in ends))
+
+
+START_COLUMNS = {
+    "One node": ("start", "kvnode", "seconds"),
+    "After checkpoint": ("start", "kvnode rdb", "seconds"),
+    "All three": ("start", "kvnode all", "seconds"),
+    "Redis, AOF": ("start", "redis", "seconds"),
+    "Redis, rewritten AOF": ("start", "redis rdb", "seconds"),
 }
-MEMORIES = {
-    "kvnode": "kvnode, leader",
-    "kvnode follower": "follower",
-    "kvnode restarted": "restarted",
-    "redis": "Redis",
+MEMORY_COLUMNS = {
+    "Leader": ("memory", "kvnode", "bytes"),
+    "Follower": ("memory", "kvnode follower", "bytes"),
+    "After restart": ("memory", "kvnode restarted", "bytes"),
+    "Redis": ("memory", "redis", "bytes"),
+}
+MISSED_COLUMNS = {
+    "kvnode (s)": ("missed", "kvnode", "seconds"),
+    "Redis (s)": ("missed", "redis", "seconds"),
+    "kvnode (MiB)": ("missed", "kvnode", "bytes"),
+    "Redis (MiB)": ("missed", "redis", "bytes"),
+}
+GROWTH_COLUMNS = {
+    "kvnode, insert": ("new", "kvnode", "microseconds"),
+    "kvnode, overwrite": ("overwrite", "kvnode", "microseconds"),
+    "Redis, insert": ("new", "redis", "microseconds"),
+    "Redis, overwrite": ("overwrite", "redis", "microseconds"),
 }
 
-TABLES: dict[str, Callable[[Parts], Iterator[str]]] = {
-    "goals": goals,
-    "taken": taken,
-    "throughput": throughput,
-    "latency": latency,
-    "commands": partial(throughput, name="commands"),
-    "expiry": expiry,
-    "start": by_size("start", "start", "keys", STARTS, "seconds", _seconds),
-    "memory": by_size("start", "memory", "keys", MEMORIES, "bytes", _mebibytes),
-    "missed time": by_size("missed", "missed", "entries missed", TWO, "seconds", _seconds),
-    "missed bytes": by_size("missed", "missed", "entries missed", TWO, "bytes", _mebibytes),
-    "catch_up": catch_up,
-    "checkpoints": checkpoints,
-    "soak": soak,
-    "growth": growth,
+BLOCKS: dict[str, Block] = {
+    "environment": environment,
+    "durability": durability,
+    "throughput": set_throughput,
+    "latency": set_latency,
+    "workloads": workloads,
     "failover": failover,
-    "proof": proof,
+    "start": by_size("start", "Keys", START_COLUMNS),
+    "memory": by_size("start", "Keys", MEMORY_COLUMNS),
+    "missed": by_size("missed", "Writes missed", MISSED_COLUMNS),
+    "background": background,
+    "checkpoints": checkpoint_cost,
+    "growth": by_size("growth", "Keys", GROWTH_COLUMNS, ".1f"),
+    "soak": soak,
 }
-"""What stands between the marks of the page, by name."""
+"""The generated blocks of the page, by the name in their opening comment."""

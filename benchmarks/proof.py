@@ -1,9 +1,10 @@
-"""No promise is weakened for a figure: every write that was acknowledged is in the logs of a majority.
+"""Checks that every write acknowledged during a benchmark is in the logs of a quorum.
 
-Every write of the load generator has a value of its own, `RUN:NUMBER:…` (benchmarks/load/main.c). When a part of the
-benchmarks is over, the nodes are killed, and their logs are read as `kvnode inspect-log` reads them: each record by its
-checksum and as a link of its chain. (That what is in the files was also fsynced before the acknowledgement is held by
-tests/faults, where a disk forgets what was not, and by tests/costs, which count the fsyncs.)
+The load generator gives each write a unique value that starts with `RUN:NUMBER:` (see load/main.c). After a benchmark,
+the nodes are killed and their logs are read as `kvnode inspect-log` reads them, verifying the checksum chain.
+
+This does not show that a write was fsynced before it was acknowledged. That is tested in tests/faults, where the disk
+drops unsynced data, and in tests/costs, which counts fsyncs.
 """
 
 from __future__ import annotations
@@ -23,21 +24,21 @@ SHOWN_MAX = 5
 
 
 class LostWrites(Exception):
-    """An acknowledged write is not where it must be, or a log is damaged; the text names some."""
+    """An acknowledged write is missing from a quorum of logs, or a log is corrupt."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """How many writes were acknowledged, and how many of them were found in the logs of all nodes."""
+    """The number of acknowledged writes, and how many of them were found on every node."""
 
     acknowledged: int
     everywhere: int
 
 
 def prove(logs: Sequence[Path], acknowledged: Mapping[str, Collection[int]]) -> Proof:
-    """Look for the acknowledged writes, by run their numbers, in the logs of all members of a cluster.
+    """Search the logs of all nodes for the acknowledged writes, given as write numbers by run ID.
 
-    Raises LostWrites where one is in fewer than a majority of them.
+    Raises LostWrites if any write is in fewer than a quorum of the logs.
     """
     holders = {run: bytearray(max(numbers, default=-1) + 1) for run, numbers in acknowledged.items()}
     for position, log in enumerate(logs):
@@ -51,16 +52,16 @@ def prove(logs: Sequence[Path], acknowledged: Mapping[str, Collection[int]]) -> 
             lost[run] += count if held_by.bit_count() < majority else 0
     if lost.total():
         shown = ", ".join(f"{count} of run {run}" for run, count in lost.most_common(SHOWN_MAX) if count)
-        raise LostWrites(f"acknowledged writes that are in the log of a minority alone, or of nobody: {shown}")
+        raise LostWrites(f"acknowledged writes are missing from a quorum of logs: {shown}")
     return Proof(sum(map(len, acknowledged.values())), everywhere)
 
 
 def note_writes(log: Path, bit: int, holders: Mapping[str, bytearray]) -> None:
-    """Set `bit` for each write that is in this log. Raises LostWrites where the log is damaged."""
+    """Set `bit` in `holders` for each write in this log. Raises LostWrites if the log is corrupt."""
     by_name = {run.encode(): writes for run, writes in holders.items()}
     for item in Reader(look_at(log)):
         if isinstance(item, Fault) and not item.is_torn:
-            raise LostWrites(f"a log is damaged: {item}")
+            raise LostWrites(f"a log is corrupt: {item}")
         if not isinstance(item, Found):
             continue
         entries = item.record.entries

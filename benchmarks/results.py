@@ -1,13 +1,15 @@
-"""What was measured: samples, by part of the page, in one JSON file; and how samples become one figure.
+"""Stores benchmark samples in a JSON file, and computes medians and ratios from them.
 
-Parts that were measured at different times stand beside each other; a part that is measured again replaces its own.
+The file has one part per benchmark. Rerunning a benchmark replaces only its part, so parts can come from different
+commits.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import statistics
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -15,9 +17,9 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One measurement: what was done, by whom, in which round (or trial), and what came out.
+    """One measurement of a workload (`work`) on one system, in one round or trial.
 
-    The name of a figure ends with its unit: per_second, p99_ms, bytes. `percentiles_ms`: as load/main.c has them.
+    Each name in `figures` ends with its unit, as in per_second, p99_ms and bytes. load/main.c defines `percentiles_ms`.
     """
 
     work: str
@@ -33,63 +35,71 @@ class Sample:
 
 @dataclass(slots=True)
 class Part:
-    """All samples of one case. `taken`: when, of which revision, on what. `proof`: of the writes of kvnode, in all."""
+    """The results of one benchmark.
+
+    `taken` describes the environment (see machine.py). `proof` holds the totals of the durability checks.
+    """
 
     taken: dict[str, str]
     samples: list[Sample] = field(default_factory=list)
     proof: dict[str, int] = field(default_factory=dict)
 
     def of(self, work: str, system: str) -> list[Sample]:
-        """In the order of their rounds."""
+        """Return the samples of a workload on a system, ordered by round."""
         found = [sample for sample in self.samples if (sample.work, sample.system) == (work, system)]
         return sorted(found, key=lambda sample: sample.round)
 
     def values(self, work: str, system: str, figure: str) -> list[float]:
-        """One figure of all rounds that have it."""
+        """Return one figure from every round that has it."""
         return [sample.figures[figure] for sample in self.of(work, system) if figure in sample.figures]
 
     def median(self, work: str, system: str, figure: str) -> float | None:
-        """Of all rounds; None where nothing was measured."""
+        """Return the median across rounds, or None if the figure was not measured."""
         values = self.values(work, system, figure)
         return statistics.median(values) if values else None
 
     def ratio(self, figure: str, ours: tuple[str, str], theirs: tuple[str, str]) -> float | None:
-        """The median of the ratios of the rounds, each of what was measured in turn in that round; None without any.
+        """Return the median of the per-round ratios, or None if no round has both measurements.
 
-        `ours` and `theirs`: work and system.
+        `ours` is the numerator and `theirs` the denominator. Each is a workload and a system.
         """
         pairs = [{sample.round: sample.figures[figure] for sample in self.of(*who)} for who in (ours, theirs)]
         ratios = [pairs[0][at] / pairs[1][at] for at in pairs[0].keys() & pairs[1].keys() if pairs[1][at]]
         return statistics.median(ratios) if ratios else None
 
     def curve(self, work: str, system: str) -> list[float]:
-        """The percentiles, each the median of the rounds."""
+        """Return the median of each latency percentile across rounds."""
         curves = [sample.percentiles_ms for sample in self.of(work, system) if sample.percentiles_ms]
         return [statistics.median(values) for values in zip(*curves, strict=True)]
 
     def sizes(self, kind: str) -> list[int]:
-        """The numbers N for which there is work called `kind/N`, ascending."""
+        """Return every N for which a workload named `kind/N` exists, in ascending order."""
         words = {sample.work.partition("/") for sample in self.samples}
         return sorted(int(number) for name, _, number in words if name == kind and number.isdigit())
 
-    def systems(self) -> Iterator[str]:
-        """In the order in which they were first measured."""
-        yield from dict.fromkeys(sample.system for sample in self.samples)
+    def rounds(self) -> int:
+        """Return the number of rounds or trials."""
+        return len({sample.round for sample in self.samples})
+
+
+def percentile(values: Sequence[float], percent: float) -> float:
+    """Return the nearest-rank percentile, which is always one of the values."""
+    return sorted(values)[max(math.ceil(len(values) * percent / 100) - 1, 0)]
 
 
 def load(path: Path) -> dict[str, Part]:
-    """The parts in a file; none where there is no file."""
+    """Read the parts from a file. A missing file has no parts."""
     if not path.exists():
         return {}
-    told: dict[str, dict[str, Any]] = json.loads(path.read_text())
+    stored: dict[str, dict[str, Any]] = json.loads(path.read_text())
     return {
         name: Part(part["taken"], [Sample(**sample) for sample in part["samples"]], part["proof"])
-        for name, part in told.items()
+        for name, part in stored.items()
     }
 
 
 def save(path: Path, name: str, part: Part) -> None:
-    """Put a part into a file, in the place of one of the same name."""
+    """Add a part to the file, replacing any part of the same name."""
     parts = {**load(path), name: part}
     path.parent.mkdir(parents=True, exist_ok=True)
     new = path.with_suffix(".new")

@@ -1,4 +1,4 @@
-"""What is measured: one module for each part of the page, with a generator `measure(bench)`."""
+"""The benchmarks, by name. Each is a generator that takes a Bench and yields its results."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A node fetches a million entries while others go on writing: how fast, and what it costs them.
+"""Measures how fast a follower catches up under write load, and how much that slows the writes.
 
-The writers are 50 clients in a closed loop. Without: all three nodes are current. With: from the start of the node that
-was away until it is current, its own start included. Entries per second are counted from its first answer on.
+50 clients write in a closed loop. The "quiet" samples are the baseline, with all nodes up to date. The "meanwhile"
+samples cover the follower's startup and catch-up. The catch-up rate is counted from the follower's first reply.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from benchmarks.systems.kvnode import Kvnode
 
 WRITERS = Load("set", clients=50, seconds=120)
 SETTLE_SECONDS = 0.7
-"""After this the load generator has begun to count."""
+"""Time to wait for the load generator to finish its warm-up."""
 POLL_SECONDS = 0.01
 
 
 def measure(bench: Bench) -> Measured:
-    """Round after round at one cluster, whose log grows."""
+    """Run all rounds on one cluster, whose log keeps growing."""
     with bench.kvnode() as kvnode:
         kvnode.fill(100_000)
         for number in range(bench.rounds):
@@ -34,7 +34,7 @@ def measure(bench: Bench) -> Measured:
 
 
 def catch_up(kvnode: Kvnode, count: int) -> tuple[dict[str, float], dict[str, float]]:
-    """What became of the node that was away, and of the writes meanwhile."""
+    """Restart a follower that missed `count` entries. Return its figures and those of the concurrent writes."""
     name = kvnode.followers()[0]
     kvnode.end(name)
     kvnode.fill(count)
@@ -44,8 +44,8 @@ def catch_up(kvnode: Kvnode, count: int) -> tuple[dict[str, float], dict[str, fl
         wanted = int(kvnode.info(kvnode.leader())["last_seq"])
         begin = time.monotonic()
         kvnode.launch(name)
-        serves = begin + kvnode.wait_for("answer", lambda: kvnode.info(name), POLL_SECONDS)
-        kvnode.wait_for("current node", lambda: int(kvnode.info(name).get("applied_seq", 0)) >= wanted, POLL_SECONDS)
+        serves = begin + kvnode.wait_for("a reply", lambda: kvnode.info(name), POLL_SECONDS)
+        kvnode.wait_for("catch-up", lambda: int(kvnode.info(name).get("applied_seq", 0)) >= wanted, POLL_SECONDS)
         end = time.monotonic()
         entries = int(kvnode.info(name)["catch_up_entries_received"])
     except BaseException:

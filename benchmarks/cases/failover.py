@@ -1,7 +1,7 @@
-"""The leader ends, by SIGKILL or by SIGTERM: how long no write succeeds, and how many fail.
+"""Stops the leader with SIGKILL or SIGTERM, and measures how long writes stall and how many fail.
 
-The writers are threads with `kvclient`, each beginning at another node, one write after the other. The
-time without a successful write is the longest between two that succeeded, around the signal.
+Each writer is a thread that sends one write at a time with `kvclient`, starting at a different node. The failover time
+is the longest gap between two successful writes around the signal.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from kvclient import KVClient, NotApplied, Unknown
 
 PAUSE_SECONDS = 0.002
 QUIET_SECONDS = 0.5
-"""Before each trial, and after writes go on again."""
+"""How long the writers run before the signal, and again after writes resume."""
 SIGNALS = {"sigkill": signal.SIGKILL, "sigterm": signal.SIGTERM}
 
 
 def measure(bench: Bench) -> Measured:
-    """Trials of both kinds in turn, at one cluster; each time the node is started again, and all is whole."""
+    """Alternate between the two signals on one cluster. The stopped node rejoins before the next trial."""
     with bench.kvnode() as kvnode:
         kvnode.fill(100_000)
         for number in range(bench.trials):
@@ -37,7 +37,7 @@ def measure(bench: Bench) -> Measured:
 
 
 def trial(kvnode: Kvnode, number: int) -> dict[str, float]:
-    """One end of the leader under load, and its return."""
+    """Stop the leader under load with signal `number`, wait until writes resume, and restart the node."""
     kvnode.settle()
     leader = kvnode.leader()
     addresses = [f"{HOST}:{kvnode.ports[name]}" for name in kvnode.names]
@@ -49,7 +49,7 @@ def trial(kvnode: Kvnode, number: int) -> dict[str, float]:
         at = time.monotonic()
         kvnode.end(leader, number=number)
         ended_at = time.monotonic()
-        kvnode.wait_for("writes", lambda: all(writer.goes_on(ended_at) for writer in writers))
+        kvnode.wait_for("writes to resume", lambda: all(writer.has_resumed(ended_at) for writer in writers))
         time.sleep(QUIET_SECONDS)
     for writer in writers:
         kvnode.acknowledged[writer.run] = writer.acknowledged
@@ -65,7 +65,7 @@ def trial(kvnode: Kvnode, number: int) -> dict[str, float]:
 
 
 class Writer:
-    """One thread that writes until the context ends. What was acknowledged is known by its number."""
+    """A thread that writes until the context exits, and records the numbers of its acknowledged writes."""
 
     def __init__(self, addresses: list[str]) -> None:
         self.run = secrets.token_hex(8)
@@ -76,8 +76,8 @@ class Writer:
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._write)
 
-    def goes_on(self, since: float) -> bool:
-        """Whether some writes have succeeded since: the first may have been under way before."""
+    def has_resumed(self, since: float) -> bool:
+        """Return whether three writes succeeded after `since`. The first may already have been in flight."""
         return sum(moment > since for moment in self.succeeded_at[-3:]) == 3
 
     def _write(self) -> None:

@@ -1,4 +1,4 @@
-"""What a write costs as keys grow: new keys, and overwrites of random ones, 50 clients with pipelines of 16."""
+"""Measures the time per insert and per random overwrite as the data set grows (50 clients, pipelines of 16)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from benchmarks.systems.redis import Redis
 
 NEW_KEYS_MAX = 200_000
 REDIS_KEYS_MAX = 1_000_000
-"""While ten millions were written replicas fell behind, fetched everything anew, and again, and were never current."""
+"""While loading 10,000,000 keys, the Redis replicas fell into repeated full resyncs and never caught up."""
 SMALL_KEYS_MAX = 100_000
-"""Up to here each round begins with an empty key space: adding keys would otherwise soon make it a large one."""
+"""Up to this size, each round starts with FLUSHALL. Otherwise the inserts would soon multiply the size."""
 
 
 def measure(bench: Bench) -> Measured:
-    """kvnode, then Redis, for comparison: together they would take too much memory."""
+    """Run kvnode and then Redis. Running both at once would need too much memory."""
     with bench.kvnode() as kvnode:
         yield from grow(bench, kvnode, bench.growth_keys)
         yield kvnode.prove()
@@ -30,7 +30,7 @@ def measure(bench: Bench) -> Measured:
 
 
 def grow(bench: Bench, system: Kvnode | Redis, keys_max: int) -> Iterator[Sample]:
-    """One cluster that grows tenfold, again and again; only the last few rounds' keys are more than the size says."""
+    """Grow one cluster tenfold at each step. Keys inserted in earlier rounds add slightly to the nominal size."""
     size, held = 10_000, 0
     while size <= keys_max:
         for number in range(bench.rounds):
@@ -51,6 +51,6 @@ def grow(bench: Bench, system: Kvnode | Redis, keys_max: int) -> Iterator[Sample
 
 
 def cost(system: Kvnode | Redis, load: Load) -> dict[str, float]:
-    """Writes per second, and what one takes of the servers' time."""
+    """Return writes per second and its inverse, in microseconds per write."""
     per_second = system.run(load).figures["per_second"]
     return {"per_second": per_second, "microseconds": 1e6 / per_second}

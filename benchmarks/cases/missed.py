@@ -1,7 +1,7 @@
-"""A server that was away while others went on: how long from its start until it is current, and what it received.
+"""Measures how long a restarted server takes to catch up, and how many bytes it receives.
 
-kvnode: a follower. Redis: a replica, with a replication backlog of its default size, 1 MiB. Both held all keys before,
-and missed overwrites of some.
+The server is a kvnode follower, or a Redis replica with the default replication backlog of 1 MiB. It holds every key
+and misses overwrites of some of them.
 """
 
 from __future__ import annotations
@@ -17,28 +17,28 @@ from benchmarks.systems.redis import Redis
 
 POLL_SECONDS = 0.01
 SHARES = (1000, 100, 10)
-"""A 1000th, a 100th and a tenth of all keys are missed."""
+"""Divisors of the key count: the server misses overwrites of 0.1%, 1% and 10% of the keys."""
 
 
 def measure(bench: Bench) -> Measured:
-    """Each number of missed entries at each system in turn, round after round."""
+    """In each round, measure every number of missed writes on each system."""
     with ExitStack() as stack:
         kvnode = stack.enter_context(bench.kvnode())
         kvnode.fill(bench.keys)
-        ways = {kvnode.label: partial(away_from_kvnode, kvnode)}
+        restarts = {kvnode.label: partial(restart_follower, kvnode)}
         redis = bench.redis()
         if redis is not None:
             stack.enter_context(redis).fill(bench.keys)
-            ways[redis.label] = partial(away_from_redis, redis)
+            restarts[redis.label] = partial(restart_replica, redis)
         for number in range(bench.rounds):
             for share in SHARES:
                 count = bench.keys // share
-                for label in in_turn(list(ways), number):
-                    yield Sample(f"missed/{count}", label, number, ways[label](count))
+                for label in in_turn(list(restarts), number):
+                    yield Sample(f"missed/{count}", label, number, restarts[label](count))
         yield kvnode.prove()
 
 
-def away_from_kvnode(kvnode: Kvnode, count: int) -> dict[str, float]:
+def restart_follower(kvnode: Kvnode, count: int) -> dict[str, float]:
     kvnode.settle()
     name = kvnode.followers()[0]
     kvnode.end(name)
@@ -46,17 +46,17 @@ def away_from_kvnode(kvnode: Kvnode, count: int) -> dict[str, float]:
     wanted = int(kvnode.info(kvnode.leader())["last_seq"])
     begin = time.monotonic()
     kvnode.launch(name)
-    kvnode.wait_for("current node", lambda: int(kvnode.info(name).get("applied_seq", 0)) >= wanted, POLL_SECONDS)
+    kvnode.wait_for("catch-up", lambda: int(kvnode.info(name).get("applied_seq", 0)) >= wanted, POLL_SECONDS)
     seconds = time.monotonic() - begin
     return {"seconds": seconds, "bytes": float(kvnode.info(name)["catch_up_bytes_received"])}
 
 
-def away_from_redis(redis: Redis, count: int) -> dict[str, float]:
+def restart_replica(redis: Redis, count: int) -> dict[str, float]:
     redis.settle()
     redis.end("replica1")
     redis.fill(count)
     begin = time.monotonic()
     redis.launch("replica1")
-    redis.wait_for("current replica", lambda: redis.is_current("replica1"), POLL_SECONDS)
+    redis.wait_for("catch-up", lambda: redis.is_current("replica1"), POLL_SECONDS)
     seconds = time.monotonic() - begin
     return {"seconds": seconds, "bytes": float(redis.info("replica1", "stats")["total_net_repl_input_bytes"])}

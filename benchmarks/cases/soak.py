@@ -1,7 +1,7 @@
-"""Whether a cluster that is written to for long stays as it is: disk, memory and start after each million of writes.
+"""Measures whether disk usage, memory and startup time stay flat under sustained overwrites.
 
-Little of the log is kept. While clients write a follower is killed and started again; between two loads it is the
-leader. In the end all nodes have the same digest.
+Log retention is small. In each round, a follower is killed and restarted under load, and the leader afterward. At the
+end, all nodes must have the same digest.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ OPTIONS = ("--retain-bytes", "16MiB", "--checkpoint-min-bytes", "16MiB")
 
 
 def measure(bench: Bench) -> Measured:
-    """Ten times as many writes as `keys`, a sample after each tenth."""
+    """Run ten rounds of `bench.keys` overwrites (at most 1,000,000), and take a sample after each."""
     part = min(PART, bench.keys)
     with Kvnode(bench.home / "soak", bench.tools, OPTIONS) as kvnode:
         kvnode.fill(KEYS)
@@ -31,11 +31,11 @@ def measure(bench: Bench) -> Measured:
             yield Sample("soak", "kvnode", number, write(kvnode, part))
         digests = {ask(port, "DEBUG DIGEST") for port in kvnode.ports.values()}
         if len(digests) != 1:
-            raise LoadError(f"the nodes have different data after the soak: {digests}")
+            raise LoadError(f"the nodes have different data after the soak test: {digests}")
 
 
 def write(kvnode: Kvnode, count: int) -> dict[str, float]:
-    """Overwrite so many keys; what a node takes afterwards."""
+    """Make `count` overwrites, then restart the leader and measure its disk usage, memory and startup time."""
     began = time.monotonic()
     writers = kvnode.begin(OVERWRITES)
     follower = kvnode.followers()[0]
@@ -50,7 +50,7 @@ def write(kvnode: Kvnode, count: int) -> dict[str, float]:
     kvnode.end(leader, number=signal.SIGKILL)
     begin = time.monotonic()
     kvnode.launch(leader)
-    kvnode.wait_for("answer", lambda: kvnode.info(leader).get("applied_seq"), 0.01)
+    kvnode.wait_for("a reply", lambda: kvnode.info(leader).get("applied_seq"), 0.01)
     start = time.monotonic() - begin
     kvnode.settle()
     disk = sum(path.stat().st_blocks * 512 for path in Path(kvnode.data(leader)).rglob("*") if path.is_file())

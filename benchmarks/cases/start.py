@@ -1,9 +1,10 @@
-"""How long a start takes until a read is answered, and the memory of a server, by the size of its data.
+"""Measures the time from process start to the first successful GET, and memory usage, by number of keys.
 
-kvnode is measured in two ways: one node of a running cluster, and all three at once, which share the machine's cores
-and elect a leader. Each is asked for a linearizable GET until it answers. Redis is one server without replicas, once
-with the AOF as it was written, command by command, and once after it was rewritten (its base is then an RDB file). So
-is kvnode: with the log as it is after the keys were written, and right after a checkpoint.
+kvnode restarts either one follower of a running cluster, or all three nodes, which then share the cores and must elect
+a leader. Its GET is linearizable. Redis runs as one server without replicas.
+
+Both are measured again after compaction, with "rdb" added to the label: kvnode just after a checkpoint, and Redis after
+an AOF rewrite, which makes the base of the AOF an RDB file.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ ASK_SECONDS = 0.005
 
 
 def measure(bench: Bench) -> Measured:
-    """Each size by itself, each with fresh systems."""
+    """Measure each size on new clusters."""
     for size in bench.sizes():
         with ExitStack() as stack:
             kvnode = stack.enter_context(bench.kvnode(f"kvnode-{size}"))
@@ -46,30 +47,30 @@ def measure(bench: Bench) -> Measured:
 
 
 def restart_in_turn(bench: Bench, size: int, kvnode: Kvnode, redis: list[Redis], how: str = "") -> Iterator[Sample]:
-    ways = {f"kvnode{how}": partial(restart_one, kvnode)}
+    restarts = {f"kvnode{how}": partial(restart_one, kvnode)}
     if not how:
-        ways["kvnode all"] = partial(restart, kvnode, list(kvnode.names))
+        restarts["kvnode all"] = partial(restart, kvnode, list(kvnode.names))
     for system in redis:
-        ways[f"redis{how}"] = partial(restart, system, ["master"])
+        restarts[f"redis{how}"] = partial(restart, system, ["master"])
     for number in range(bench.rounds):
-        for label in in_turn(list(ways), number):
-            yield Sample(f"start/{size}", label, number, {"seconds": ways[label]()})
+        for label in in_turn(list(restarts), number):
+            yield Sample(f"start/{size}", label, number, {"seconds": restarts[label]()})
             kvnode.settle()
         name = kvnode.followers()[0]
         yield Sample(f"memory/{size}", "kvnode restarted", number, {"bytes": kvnode.memory_bytes(name)})
 
 
 def restart_one(kvnode: Kvnode) -> float:
-    """A follower, while the others go on."""
+    """Restart one follower while the other nodes keep running."""
     return restart(kvnode, kvnode.followers()[:1])
 
 
 def restart(system: Servers, names: list[str]) -> float:
-    """Seconds from the start of the processes until the first of them answers a read."""
+    """Restart the named servers. Return the seconds until the first one in `names` answers a GET."""
     system.end(*names)
     begin = time.monotonic()
     for name in names:
         system.launch(name)
     port = system.ports[names[0]]
-    system.wait_for("answer", lambda: ask_line(port, "GET key:000000000000").startswith(b"$"), ASK_SECONDS)
+    system.wait_for("a reply", lambda: ask_line(port, "GET key:000000000000").startswith(b"$"), ASK_SECONDS)
     return time.monotonic() - begin

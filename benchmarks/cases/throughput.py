@@ -1,7 +1,6 @@
-"""Commands per second and their latency, all systems in turn: SET and GET, by clients, pipelines, sizes and nodes, and
-other commands.
+"""Measures throughput and latency by command, number of clients, pipeline depth, value size and target node.
 
-In two parts, so that nobody runs beside those that are compared: with all peers, then with Redis alone.
+The workloads that compare kvnode with Redis only run separately, so that idle etcd and PySyncObj servers use no CPU.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ Choice = Callable[[Kvnode], list[str]]
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """One kind of load. `at`: the nodes of kvnode that get it, where that is not the leader; then no peer does."""
+    """One workload. `at` selects the kvnode nodes that receive it; by default it goes to the leader."""
 
     name: str
     systems: tuple[str, ...]
@@ -41,7 +40,7 @@ class Work:
     at: Choice | None = None
 
     def load(self, system: Servers, label: str, seconds: float) -> Load:
-        """The same for each system, but for what its write is called."""
+        """Build the load for a system. Only the name of the write command differs between systems."""
         is_plain = self.command == "get" or label == ALONE
         command = self.command if is_plain else system.write.replace("set", self.command)
         return Load(
@@ -50,7 +49,7 @@ class Work:
 
 
 ALONE = "redis alone"
-"""The master, without WAIT: it promises less."""
+"""Label for Redis without WAIT, which acknowledges a write before any replica has it."""
 OURS = ("kvnode",)
 REDIS = ("kvnode", "redis")
 ALL = ("kvnode", "redis", "etcd", "pysyncobj")
@@ -64,20 +63,19 @@ def all_nodes(kvnode: Kvnode) -> list[str]:
     return list(kvnode.names)
 
 
-AMONG_ALL = (
+AGAINST_ALL = (
     *(Work(f"set/{clients}", (*ALL, ALONE) if clients == 50 else ALL, clients) for clients in CLIENTS),
     Work("set at follower", OURS, at=one_follower),
 )
-BESIDE_REDIS = (
+AGAINST_REDIS = (
     Work("set 16", REDIS, pipeline=16),
     Work("get", REDIS, command="get"),
     Work("get 16", REDIS, pipeline=16, command="get"),
     Work("get spread", OURS, command="get", at=all_nodes),
     Work("get 16 spread", OURS, pipeline=16, command="get", at=all_nodes),
-    Work("set 16 KiB", REDIS, value_bytes=16 * 1024),  # the last: what is read before are small values
+    Work("set 16 KiB", REDIS, value_bytes=16 * 1024),  # last, so that the GETs read small values
 )
 OTHER_COMMANDS = (
-    Work("set", REDIS),
     Work("setex", REDIS, command="set-ex"),
     Work("incr", REDIS, command="incr"),
     Work("exec of 5 SET", REDIS, command="exec"),
@@ -86,17 +84,17 @@ OTHER_COMMANDS = (
 
 
 def measure(bench: Bench) -> Measured:
-    yield from compare(bench, AMONG_ALL, [bench.kvnode(), bench.redis(), bench.etcd(), bench.pysyncobj()])
-    yield from compare(bench, BESIDE_REDIS, [bench.kvnode("kvnode-2"), bench.redis("redis-2")])
+    yield from compare(bench, AGAINST_ALL, [bench.kvnode(), bench.redis(), bench.etcd(), bench.pysyncobj()])
+    yield from compare(bench, AGAINST_REDIS, [bench.kvnode("kvnode-2"), bench.redis("redis-2")])
 
 
 def measure_others(bench: Bench) -> Measured:
-    """What programs send beside SET and GET."""
+    """Measure SET with a TTL, INCR, transactions and locks."""
     yield from compare(bench, OTHER_COMMANDS, [bench.kvnode(), bench.redis()])
 
 
 def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None]) -> Measured:
-    """Each round: each work at each system, one directly after the other."""
+    """In each round, run every workload on each system back to back."""
     with ExitStack() as stack:
         systems = {item.label: stack.enter_context(item) for item in made if item is not None}
         if "redis" in systems:

@@ -1,4 +1,4 @@
-"""The load generator: compiled when it is first needed, run as a process of its own. What it does: main.c."""
+"""Compiles the load generator on first use and runs it as a subprocess. main.c documents its options."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ FLAGS = ("-O2", "-Wall", "-Wextra", "-Werror")
 
 
 class LoadError(Exception):
-    """The load generator cannot be built, or a command of it was refused; the text says which."""
+    """The load generator could not be built, or its run failed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What to send. `command`, `keys`, `first`, `life_ms` and `script`: see main.c.
+    """The parameters of one run. It sends `count` commands, or runs for `seconds` if `count` is 0.
 
-    `count` commands, or as many as `seconds` have room for.
+    See main.c for `command`, `keys`, `first`, `life_ms` (the TTL) and `script`.
     """
 
     command: str
@@ -48,9 +48,9 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a run of the load generator printed: commands per second, times in milliseconds.
+    """The result of one run: commands per second, and latencies in milliseconds.
 
-    `acknowledged` writes, with the numbers [0, acknowledged), bear the name `run` in their values.
+    The acknowledged writes are numbered from 0 to `acknowledged` - 1. Their values start with the run ID `run`.
     """
 
     run: str
@@ -61,52 +61,52 @@ class Answer:
 
     @classmethod
     def parse(cls, text: str) -> Answer:
-        """From the JSON object that was printed."""
-        told: dict[str, Any] = json.loads(text)
-        figures = {name: told[name] for name in ("per_second", "p50_ms", "p95_ms", "p99_ms", "max_ms")}
-        return cls(told["run"], told["acknowledged"], told["seconds"], figures, told["percentiles_ms"])
+        """Parse the JSON object that the load generator prints."""
+        result: dict[str, Any] = json.loads(text)
+        figures = {name: result[name] for name in ("per_second", "p50_ms", "p95_ms", "p99_ms", "max_ms")}
+        return cls(result["run"], result["acknowledged"], result["seconds"], figures, result["percentiles_ms"])
 
 
 def build(directory: Path) -> Path:
-    """The program, compiled into `directory` where it is missing or older than its source. Raises LoadError."""
+    """Compile the program into `directory` if it is missing or outdated, and return its path. Raises LoadError."""
     program = directory / "load.bin"
     if program.exists() and program.stat().st_mtime > max(source.stat().st_mtime for source in SOURCES):
         return program
     compiler = shutil.which("cc")
     if compiler is None:
-        raise LoadError("there is no C compiler (cc) to build benchmarks/load with (Debian: apt install gcc libc6-dev)")
+        raise LoadError("building benchmarks/load requires a C compiler, cc (Debian: apt install gcc libc6-dev)")
     directory.mkdir(parents=True, exist_ok=True)
     sources = [str(source) for source in SOURCES if source.suffix == ".c"]
     done = subprocess.run([compiler, *FLAGS, "-o", str(program), *sources], capture_output=True, text=True, check=False)
     if done.returncode:
-        raise LoadError(f"benchmarks/load can not be compiled: {done.stderr.strip()}")
+        raise LoadError(f"cannot compile benchmarks/load: {done.stderr.strip()}")
     return program
 
 
 class Running:
-    """A load that goes on while other things happen, until it has lasted its time or is told to end."""
+    """A load that runs in the background until it completes or is stopped."""
 
     def __init__(self, program: Path, load: Load, ports: Sequence[int]) -> None:
         self._words = load.words(program, ports)
         self._process = subprocess.Popen(self._words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
     def end(self) -> Answer:
-        """No more pipelines are sent; those under way are answered."""
+        """Stop sending, wait for the replies in flight and return the result."""
         self._process.terminate()
         return self.wait()
 
     def wait(self) -> Answer:
-        """Until it has ended. Raises LoadError where a command was refused, or nothing was answered."""
+        """Wait for the run to finish. Raises LoadError if a command failed or the run timed out."""
         try:
             out, error = self._process.communicate(timeout=RUN_SECONDS_MAX)
         except subprocess.TimeoutExpired:
             self.abandon()
-            raise LoadError(f"{' '.join(self._words[1:])} did not end in {RUN_SECONDS_MAX:.0f} s") from None
+            raise LoadError(f"{' '.join(self._words[1:])} did not finish in {RUN_SECONDS_MAX:.0f} s") from None
         if self._process.returncode:
             raise LoadError(f"{' '.join(self._words[1:])}: {error.strip()}")
         return Answer.parse(out)
 
     def abandon(self) -> None:
-        """It ends now, whatever was under way."""
+        """Kill the load generator without waiting for replies."""
         self._process.kill()
         self._process.wait()

@@ -1,12 +1,12 @@
-/* As much of gRPC as a Put at etcd needs: what etcd's own benchmark sends, without a library for it. (Its JSON gateway would
-   cost the server several times as much for each request.)
+/* A minimal gRPC client for etcd's Put, which is the request that etcd's own benchmark sends. The JSON gateway is not
+   used because it costs the server several times as much per request.
 
-   A request is a HEADERS frame, whose header block is the same each time (nothing in it refers to the dynamic table), and
-   a DATA frame with one PutRequest. An answer is HEADERS, DATA, HEADERS with the flag END_STREAM; an error has no DATA. So
-   nothing that the server sends has to be decoded.
+   A request is a HEADERS frame and a DATA frame with one PutRequest. The header block is constant because it does not
+   use the dynamic table. A successful response is HEADERS, DATA and HEADERS with END_STREAM. An error response has no
+   DATA frame, so the client never needs to decode a response.
 
-   Flow control: main.c sees to it that what is under way fits into the windows that every server grants. Those for what
-   the server sends are opened so far that they never close. */
+   Flow control: main.c keeps the bytes in flight within the initial window that every server grants. The client's
+   receive window is large enough that it never fills. */
 
 #include "load.h"
 #include <stdio.h>
@@ -17,7 +17,7 @@
 enum type { DATA = 0, HEADERS = 1, RST_STREAM = 3, SETTINGS = 4, PING = 6, GOAWAY = 7, WINDOW_UPDATE = 8 };
 enum flag { END_STREAM = 1, ACK = 1, END_HEADERS = 4 };
 
-/* Header fields that are not to be indexed: the number of a known name, or a name; lengths before texts. */
+/* HPACK fields without indexing. A name is a static table index or a literal. Literals are length-prefixed. */
 static const char HEADER_BLOCK[] =
     "\x83\x86"                                                /* :method POST, :scheme http */
     "\x04\x14" "/etcdserverpb.KV/Put"                         /* :path */
@@ -68,10 +68,10 @@ static char *set(struct connection *c, char *at, const char *key) {
 
 static char *get(struct connection *c, char *at, const char *key) {
     (void)c, (void)at, (void)key;
-    fail("usage", "there is no get for etcd");
+    fail("usage", "get is not supported for etcd");
 }
 
-/* A whole frame; of its payload no more than a PING has. */
+/* Handles a complete frame. `payload` holds at most its first PING_BYTES bytes. */
 static void take_frame(struct connection *c, enum type type, int flags, const char *payload) {
     char answer[FRAME_BYTES + PING_BYTES];
     if (type == RST_STREAM || type == GOAWAY) fail("refused", "etcd ended a stream or the connection");

@@ -1,4 +1,4 @@
-/* What main.c and the two protocols, resp.c and etcd.c, know of each other. */
+/* The interface between main.c and the protocol clients in resp.c and etcd.c. */
 
 #ifndef LOAD_H
 #define LOAD_H
@@ -7,31 +7,31 @@
 
 struct connection {
     int fd;
-    long missing;          /* answers of the pipeline that was sent */
-    char *out;             /* that pipeline */
+    long missing;          /* replies outstanding for the current pipeline */
+    char *out;             /* the encoded pipeline */
     size_t sent, to_send;
     int waits_to_send;
     double began;          /* when it was sent, in seconds */
     int holds_lock;
-    /* What a protocol knows of an answer that is not here as a whole. */
+    /* Parser state for a partially received reply. */
     char head[64];
     size_t head_size;
     long body;             /* bytes still to come */
-    long values;           /* etcd: how many answers had one */
-    uint32_t stream;       /* etcd: the next one's number */
+    long values;           /* etcd: DATA frames whose stream has not ended yet */
+    uint32_t stream;       /* etcd: the most recent stream ID */
 };
 
 struct protocol {
-    size_t request_bytes_max;                       /* beside key and value */
-    char *(*greet)(char *at);                       /* what a connection begins with */
+    size_t request_bytes_max;                       /* excluding the key and value */
+    char *(*greet)(char *at);                       /* writes the connection preface */
     char *(*get)(struct connection *, char *at, const char *key);
     char *(*set)(struct connection *, char *at, const char *key);
     void (*take)(struct connection *, const char *data, size_t size);
 };
 
 extern const struct protocol resp, etcd;
-extern const char *value;  /* of the next SET */
-extern long value_bytes, life_ms;  /* of a key: between this and twice as long, or 0: for good */
+extern const char *value;  /* the value for the next SET */
+extern long value_bytes, life_ms;  /* TTLs are between life_ms and twice that; 0 means no TTL */
 
 #define KEY_BYTES 16
 #define SETS_IN_EXEC 5
@@ -39,6 +39,6 @@ extern long value_bytes, life_ms;  /* of a key: between this and twice as long, 
 
 void fail(const char *what, const char *detail) __attribute__((noreturn));
 long random_below(long end);
-char *put_words(char *at, ...) __attribute__((sentinel));  /* a command of Redis, as C strings */
+char *put_words(char *at, ...) __attribute__((sentinel));  /* encodes C strings as a RESP command */
 void send_now(struct connection *, const char *data, size_t size);
 #endif

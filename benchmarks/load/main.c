@@ -1,30 +1,31 @@
-/* A closed loop of commands over many connections, for the comparisons of benchmarks/: light, so that the servers have
-   the machine, and the same for all of them.
+/* A closed-loop load generator for all benchmarked servers. It is written in C to leave most of the CPU to them.
 
        load [-c CLIENTS] [-p PIPELINE] [-s SECONDS | -n COUNT] [-d VALUE_BYTES] [-k KEYS] [-f FIRST] [-t MILLISECONDS]
             [-e SHA1] COMMAND PORT...
 
-   COMMAND   set        SET of a random one of the first KEYS keys
-             set-ex     the same, and the key goes between MILLISECONDS and twice as many later
-             incr       INCR of a random one
-             exec       MULTI, five times set, and EXEC, in one message
-             lock       in turn SET NX PX of a key that the connection has for itself, and EVALSHA of the script SHA1, which
-                        releases it
-             get        GET of a random one
-             put        as set, at etcd (gRPC)
-             ...-wait   one of the first five, and `WAIT 1 0` after each pipeline: at Redis a write is then at two servers
-   -n COUNT  not for some seconds, but COUNT keys, once each, from the key number FIRST on; with set, set-ex and put
+   COMMAND   set        SET a random key among the first KEYS keys
+             set-ex     like set, with a random TTL between MILLISECONDS and twice that
+             incr       INCR a random key
+             exec       MULTI, five SETs and EXEC, sent together
+             lock       alternately acquire the connection's own lock with SET NX PX and release it with EVALSHA SHA1
+             get        GET a random key
+             put        like set, for etcd (gRPC)
+             ...-wait   one of the first five, with `WAIT 1 0` after each pipeline, so that Redis waits for a replica
+   -n COUNT  write COUNT keys once each, from key number FIRST, instead of running for SECONDS (set, set-ex and put)
 
-   Each connection sends a pipeline; when all answers are there it sends the next. Connections are dealt to the ports in
-   turn. With SECONDS, a tenth of them and at most half a second go before, and are not counted; SIGTERM ends them early.
+   Each connection sends a pipeline and waits for all replies before it sends the next. Connections are assigned to the
+   ports round-robin. A timed run starts with an uncounted warm-up of 10% of SECONDS, at most 0.5 s. SIGTERM ends a
+   timed run early.
 
-   Keys are numbers from 0 on, which the key itself scatters: the order in which they are written is not theirs. No value is
-   written twice: it begins with the number of this run (16 hexadecimal digits), a colon, and the number of the write in
-   it (12 digits), a colon. When this program ends with 0, every write was acknowledged: those before the counted ones too.
+   Keys are numbered from 0, and the numbers are scrambled so that keys are not written in sorted order. Every value is
+   unique: it starts with the run ID (16 hex digits), a colon, the write number (12 digits) and a colon.
 
-   Prints one JSON object. `acknowledged`: all writes; `per_second`: the counted commands (WAIT is none); times of a
-   pipeline in milliseconds; `percentiles_ms`: of 0, 1, 2 ... 99, 99.5, 99.9 and 100 percent.
-   Exit code 1, with the answer, where one is an error, or a WAIT found nobody. */
+   The output is one JSON object. `acknowledged` counts all writes, including the warm-up. `per_second` excludes the
+   warm-up and WAIT. Latencies are per pipeline, in milliseconds. `percentiles_ms` lists percentiles 0, 1, 2 ... 99,
+   99.5, 99.9 and 100.
+
+   Exit code 0 means that every write was acknowledged. On an error reply, or if WAIT reports no replica, the program
+   prints the reason and exits with 1. */
 
 #define _GNU_SOURCE
 #include "load.h"
@@ -44,11 +45,11 @@
 #define PORTS_MAX 16
 #define READ_BYTES (256 * 1024)
 #define VALUE_BYTES_MIN 32
-#define ANSWERS_MAX 256            /* bytes that a connection sends unasked, waiting to be sent */
-#define ETCD_UNDER_WAY_BYTES_MAX 32768
-#define ETCD_VALUE_BYTES_MAX 16000  /* a frame of HTTP/2 */
+#define ANSWERS_MAX 256            /* limit on queued bytes of protocol acknowledgments */
+#define ETCD_IN_FLIGHT_BYTES_MAX 32768
+#define ETCD_VALUE_BYTES_MAX 16000  /* must fit in one HTTP/2 frame */
 #define SILENCE_MS 60000
-#define SCATTER 387420489L         /* 3 to the 18th has no divisor in common with KEY_SPACE: no two numbers give one key */
+#define SCATTER 387420489L         /* 3^18 is coprime with KEY_SPACE, so distinct numbers give distinct keys */
 #define KEY_SPACE 1000000000000L
 
 const char *value;
@@ -58,7 +59,7 @@ const char *release_sha = "";
 static const struct protocol *protocol = &resp;
 static int poll_fd, has_wait;
 static char *(*put_command)(struct connection *, char *);
-static long replies = 1;  /* to a command */
+static long replies = 1;  /* replies per command */
 static long pipeline = 1, keys = 100000, count, next_key, writes;
 static uint64_t run, random_state;
 static uint32_t *times_us;
@@ -87,7 +88,7 @@ static void note_time(double seconds) {
     if (times_count == times_size) {
         times_size = times_size ? 2 * times_size : 1 << 16;
         times_us = realloc(times_us, times_size * sizeof *times_us);
-        if (!times_us) fail("memory", "none");
+        if (!times_us) fail("realloc", "out of memory");
     }
     times_us[times_count++] = (uint32_t)(seconds * 1e6);
 }
@@ -109,7 +110,7 @@ static void flush_out(struct connection *c) {
 void send_now(struct connection *c, const char *data, size_t size) {
     static size_t unasked;
     if (c->sent == c->to_send) c->sent = c->to_send = unasked = 0;
-    if ((unasked += size) > ANSWERS_MAX) fail("send", "the server asks and does not read");
+    if ((unasked += size) > ANSWERS_MAX) fail("send", "the server is not reading acknowledgments");
     memcpy(c->out + c->to_send, data, size);
     c->to_send += size;
     flush_out(c);
@@ -186,14 +187,14 @@ static int has_more(double time, double end) {
     return count ? next_key < keys : time < end && !is_over;
 }
 
-/* Until all that was sent is answered. Returns how many commands were counted; `*last`: when the last answer came. */
+/* Runs until every request has a reply. Returns the number of counted commands. `*last` is the last reply's time. */
 static long answer_all(long busy, double count_from, double end, double *last) {
     static char data[READ_BYTES];
     struct epoll_event events[256];
     long done = 0;
     while (busy) {
         int ready = epoll_wait(poll_fd, events, 256, SILENCE_MS);
-        if (ready == 0) fail("silence", "no answer for a minute");
+        if (ready == 0) fail("timeout", "no reply for 60 seconds");
         for (int i = 0; i < ready; i++) {
             struct connection *c = events[i].data.ptr;
             if (events[i].events & EPOLLOUT) flush_out(c);
@@ -244,12 +245,12 @@ static void read_command(char *word) {
     if (!strcmp(word, "lock")) put_command = put_lock;
     if (!strcmp(word, "get")) put_command = put_get;
     if (!strcmp(word, "put")) put_command = put_set, protocol = &etcd;
-    if (!put_command) fail("usage", "a command is one of set, set-ex, incr, exec, lock, get, put");
+    if (!put_command) fail("usage", "COMMAND must be one of set, set-ex, incr, exec, lock, get, put");
     if (strcmp(word, "set-ex")) life_ms = 0;
-    else if (life_ms < 1) fail("usage", "set-ex wants -t");
+    else if (life_ms < 1) fail("usage", "set-ex requires -t");
 }
 
-static void be_over(int number) {
+static void on_sigterm(int number) {
     (void)number;
     is_over = 1;
 }
@@ -267,20 +268,20 @@ int main(int words_count, char **words) {
         if (option == 'f') first = atol(optarg);
         if (option == 't') life_ms = atol(optarg);
         if (option == 'e') release_sha = optarg;
-        if (option == '?') fail("usage", "see the head of main.c");
+        if (option == '?') fail("usage", "see the comment at the top of main.c");
     }
-    if (words_count - optind < 2 || words_count - optind > PORTS_MAX) fail("usage", "a command and ports are wanted");
+    if (words_count - optind < 2 || words_count - optind > PORTS_MAX) fail("usage", "expected COMMAND PORT...");
     read_command(words[optind++]);
     if (clients < 1 || pipeline < 1 || keys < 1 || count < 0 || (count && put_command != put_set)) fail("usage", "a number is out of range");
-    if (value_bytes < VALUE_BYTES_MIN) fail("usage", "values have 32 bytes or more");
-    if (protocol == &etcd && (value_bytes > ETCD_VALUE_BYTES_MAX || pipeline * value_bytes > ETCD_UNDER_WAY_BYTES_MAX))
-        fail("usage", "more bytes under way than this client of etcd can send");
+    if (value_bytes < VALUE_BYTES_MIN) fail("usage", "VALUE_BYTES must be at least 32");
+    if (protocol == &etcd && (value_bytes > ETCD_VALUE_BYTES_MAX || pipeline * value_bytes > ETCD_IN_FLIGHT_BYTES_MAX))
+        fail("usage", "the value or pipeline is too large for this etcd client");
     if (getrandom(&run, sizeof run, 0) != sizeof run) fail("random", strerror(errno));
     random_state = run | 1;
     next_key = first;
     if (count) keys = first + count;
     value = memset(malloc((size_t)value_bytes), 'x', (size_t)value_bytes);
-    sigaction(SIGTERM, &(struct sigaction){.sa_handler = be_over}, NULL);
+    sigaction(SIGTERM, &(struct sigaction){.sa_handler = on_sigterm}, NULL);
 
     poll_fd = epoll_create1(EPOLL_CLOEXEC);
     struct connection **all = calloc((size_t)clients, sizeof *all);
@@ -290,7 +291,7 @@ int main(int words_count, char **words) {
     long busy = 0;
     for (; busy < clients && has_more(begin, end); busy++) send_pipeline(all[busy], protocol->greet(all[busy]->out));
     long done = answer_all(busy, count_from, end, &last);
-    /* The last pipeline of a count may be shorter; SIGTERM may have come before the end. */
+    /* With -n, the last pipeline may be shorter. A timed run may have been ended early by SIGTERM. */
     print_result(count ? count : done, (count || last < end ? last : end) - count_from);
     return 0;
 }

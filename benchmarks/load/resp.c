@@ -1,4 +1,4 @@
-/* The protocol of Redis, as kvnode speaks it too. */
+/* A RESP client for kvnode and Redis. */
 
 #include "load.h"
 #include <stdarg.h>
@@ -38,10 +38,10 @@ static char *set(struct connection *c, char *at, const char *key) {
     return at + sprintf(at, "$2\r\nPX\r\n$%d\r\n%s\r\n", size, life);
 }
 
-/* One line of a reply, without its CRLF. No command here is answered with 0 when all is well. */
+/* Handles one reply line, without its CRLF. None of the commands sent here returns 0 on success. */
 static void take_line(struct connection *c, const char *line) {
     if (line[0] == '-') fail("refused", line);
-    if (line[0] == ':' && line[1] == '0') fail("refused", "0: WAIT found no replica, or a lock was not there");
+    if (line[0] == ':' && line[1] == '0') fail("refused", "0: WAIT found no replica, or the lock was not held");
     if (line[0] == '$' && line[1] != '-')
         c->body = atol(line + 1) + 2;
     else if (line[0] == '*')

@@ -1,7 +1,7 @@
-"""The systems under test, each a context manager over real processes of three nodes on free ports of the loopback
-interface, with its data on disk in a directory of its own.
+"""The systems under test. Each is a context manager that runs real servers on free loopback ports, with data on disk.
 
-    processes.py   what they have in common
-    kvnode.py  redis.py  etcd.py  pysyncobj.py (with pysyncobj_node.py, which runs in an environment of its own)
-    install.py     the peers that are missing on this machine
+processes.py                                 the base class
+kvnode.py, redis.py, etcd.py, pysyncobj.py   one class per system
+pysyncobj_node.py                            a PySyncObj node, run in its own virtual environment
+install.py                                   installs missing systems
 """

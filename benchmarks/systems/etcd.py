@@ -1,6 +1,6 @@
-"""Three members of etcd with their defaults, asked over gRPC (benchmarks/load/etcd.c), at the leader.
+"""Runs etcd with default settings. The load generator sends gRPC requests to the leader (see load/etcd.c).
 
-Clients share connections, as those of gRPC do: that makes etcd 15 percent faster than a connection for each.
+Clients share connections, as is usual with gRPC. This makes etcd 15% faster than one connection per client.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ CLIENTS_PER_CONNECTION = 5
 
 
 class Etcd(Servers):
-    """See the module."""
+    """A three-member etcd cluster."""
 
     label = "etcd"
     write = "put"
@@ -47,15 +47,15 @@ class Etcd(Servers):
         found: list[str] = []
 
         def is_found() -> bool:
-            told = {name: self._status(name) for name in self.names}
+            statuses = {name: self._status(name) for name in self.names}
             found[:] = [
                 name
-                for name, status in told.items()
+                for name, status in statuses.items()
                 if status and status["header"]["member_id"] == status.get("leader")
             ]
-            return bool(found) and all(told.values())
+            return bool(found) and all(statuses.values())
 
-        self.wait_for("leader", is_found)
+        self.wait_for("a leader", is_found)
         return found[0]
 
     def begin(self, load: Load, *names: str) -> Running:
@@ -66,7 +66,7 @@ class Etcd(Servers):
         url = f"http://{HOST}:{self.ports[name]}/v3/maintenance/status"
         try:
             with urllib.request.urlopen(urllib.request.Request(url, b"{}"), timeout=5) as answer:
-                told: dict[str, Any] = json.load(answer)
-                return told
+                status: dict[str, Any] = json.load(answer)
+                return status
         except (urllib.error.URLError, OSError, ValueError):
             return {}

@@ -1,4 +1,4 @@
-"""The peers that are missing on this machine: Debian packages where this is root's Debian, PyPI for PySyncObj."""
+"""Installs missing systems: Redis and etcd with apt (only as root), and PySyncObj from PyPI."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from pathlib import Path
 
 LOCK = Path(__file__).with_name("pysyncobj.lock")
 PACKAGES = {"redis-server": "redis-server", "etcd": "etcd-server"}
-"""Program -> Debian package."""
+"""The Debian package of each program."""
 
 
 class NotInstalled(Exception):
-    """A peer cannot be had; the text says why."""
+    """A system is missing and cannot be installed."""
 
 
 def find_program(program: str) -> Path:
-    """A program of PACKAGES, installed if need be. A package may start a service of its own, which is left alone."""
+    """Return the path of a program, installing it if needed. A service that the package starts is left running."""
     if found := shutil.which(program):
         return Path(found)
     package = PACKAGES[program]
@@ -31,12 +31,12 @@ def find_program(program: str) -> Path:
     ):
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise NotInstalled(f"{package} can not be installed: {(done.stderr or done.stdout).strip()[-300:]}")
+            raise NotInstalled(f"cannot install {package}: {(done.stderr or done.stdout).strip()[-300:]}")
     return Path(shutil.which(program) or program)
 
 
 def find_pysyncobj(directory: Path) -> Path:
-    """The Python of an environment in `directory` that has it, made if need be."""
+    """Return the Python of a virtual environment in `directory` that has PySyncObj, creating it if needed."""
     python = directory / "bin" / "python"
     ready = directory / ".ready"
     if ready.exists() and ready.stat().st_mtime > LOCK.stat().st_mtime:
@@ -47,6 +47,6 @@ def find_pysyncobj(directory: Path) -> Path:
     ):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise NotInstalled(f"pysyncobj can not be installed: {(done.stderr or done.stdout).strip()[-300:]}")
+            raise NotInstalled(f"cannot install pysyncobj: {(done.stderr or done.stdout).strip()[-300:]}")
     ready.touch()
     return python

@@ -1,5 +1,6 @@
-"""Three nodes of kvnode as they are installed: compiled where there is a compiler. The configuration is the default,
-but that the log stays whole beside the checkpoints: all that was acknowledged is looked for in it.
+"""Runs the installed kvnode package, which is compiled if a C compiler was available.
+
+The settings are the defaults, except that the whole log is retained so that the durability check can search it.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ from benchmarks.systems.processes import HOST, Servers, free_ports, parse_fields
 
 CHECKPOINT_SECONDS_MAX = 600.0
 CHECKPOINT_POLL_SECONDS = 0.5
-"""Asking takes a processor for milliseconds: more often, it would be in the p99 that is measured meanwhile."""
+"""Each poll takes milliseconds of CPU time. Polling more often would raise the p99 latency being measured."""
 WHOLE_LOG = "--retain-bytes", "1000GiB"
 NO_CHECKPOINT = "--checkpoint-min-bytes", "4GiB"
 
 
 class Kvnode(Servers):
-    """See the module."""
+    """A three-node kvnode cluster."""
 
     label = "kvnode"
 
@@ -48,30 +49,30 @@ class Kvnode(Servers):
         self.settle()
 
     def settle(self) -> None:
-        """All running nodes may vote, and have applied all that the leader has."""
-        self.wait_for("cluster with one log", self._is_settled)
+        """Wait until every running node is a voter and has applied the leader's whole log."""
+        self.wait_for("all nodes to catch up", self._is_settled)
 
     def _is_settled(self) -> bool:
-        told = [self.info(name) for name in self.processes]
-        ends = {fields.get("applied_seq") for fields in told} | {fields.get("last_seq") for fields in told}
-        return len(ends) == 1 and None not in ends and all(fields["may_vote"] == "1" for fields in told)
+        infos = [self.info(name) for name in self.processes]
+        ends = {fields.get("applied_seq") for fields in infos} | {fields.get("last_seq") for fields in infos}
+        return len(ends) == 1 and None not in ends and all(fields["may_vote"] == "1" for fields in infos)
 
     def info(self, name: str, section: str = "raft") -> Mapping[str, str]:
-        """A section of INFO; nothing of a node that does not answer, or still loads."""
+        """Return a section of INFO. The result is empty if the node is unreachable or still loading."""
         try:
             return parse_fields(ask(self.ports[name], f"INFO {section}"))
         except KVError:
             return {}
 
     def checkpoint(self) -> None:
-        """All nodes make one; it takes as long as it takes."""
+        """Request a checkpoint and wait until every running node has written it."""
         wanted = int(self.info(self.leader())["last_seq"])
         ask(self.ports[self.leader()], "BGSAVE")
-        self.wait_for("checkpoint", lambda: self._is_made(wanted), CHECKPOINT_POLL_SECONDS, CHECKPOINT_SECONDS_MAX)
+        self.wait_for("a checkpoint", lambda: self._is_made(wanted), CHECKPOINT_POLL_SECONDS, CHECKPOINT_SECONDS_MAX)
 
     def _is_made(self, seq: int) -> bool:
-        told = [self.info(name, "persistence") for name in self.processes]
-        return all(int(fields.get("checkpoint_seq", 0)) >= seq for fields in told)
+        infos = [self.info(name, "persistence") for name in self.processes]
+        return all(int(fields.get("checkpoint_seq", 0)) >= seq for fields in infos)
 
     def leader(self) -> str:
         found: list[str] = []
@@ -80,15 +81,15 @@ class Kvnode(Servers):
             found[:] = [name for name in self.processes if self.info(name).get("role") == "leader"]
             return bool(found)
 
-        self.wait_for("leader", is_found)
+        self.wait_for("a leader", is_found)
         return found[0]
 
     def followers(self) -> list[str]:
-        """The running nodes that do not lead."""
+        """Return the running nodes other than the leader."""
         leader = self.leader()
         return [name for name in self.processes if name != leader]
 
     def prove(self) -> Proof:
-        """Kill all nodes, and look for all that was acknowledged in what they left. Raises LostWrites."""
+        """Kill all nodes and search their logs for every acknowledged write. Raises LostWrites."""
         self.end(*list(self.processes), number=signal.SIGKILL)
         return prove([self.data(name) for name in self.names], self.acknowledged)

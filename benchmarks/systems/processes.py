@@ -1,4 +1,4 @@
-"""Some servers that belong together, as processes that live as long as a context."""
+"""Starts, stops and monitors the server processes of a system under test."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 30.0
 POLL_SECONDS = 0.02
 REST_SECONDS_MAX = 600.0
-"""Three nodes that put ten million keys in order have two cores for it."""
+"""Three nodes on two cores need minutes to index 10,000,000 keys."""
 AT_REST_CORES_MAX = 0.15
-"""What three servers may take of a core: three nodes that nobody asks anything take 0.05."""
+"""The servers count as idle if together they use less of a core than this. Three idle kvnode nodes use 0.05."""
 FILL: dict[str, Any] = {"clients": 50, "pipeline": 128}
 
 
 class NotReady(Exception):
-    """A system did not come up, or not as it should; the text says how far it got."""
+    """A server exited, or did not reach the expected state in time."""
 
 
 def free_ports(count: int) -> list[int]:
-    """`count` different ports that nobody listens on now."""
+    """Return `count` distinct ports that are currently unused."""
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
         for item in sockets:
@@ -40,51 +40,51 @@ def free_ports(count: int) -> list[int]:
 
 
 class Servers:
-    """See the module. `names` are those of the servers; `processes` has those that run."""
+    """A cluster that runs for the duration of a `with` block. `processes` holds the servers that are running."""
 
     label = ""
-    """What the system is called in results and on the page."""
+    """The name of the system in the results."""
     write = "set"
-    """The command of benchmarks.load whose answer says that a write is at two servers."""
+    """The load generator command whose reply means that a write has reached two servers."""
     names: Sequence[str] = ("A", "B", "C")
 
     def __init__(self, home: Path, tools: Path) -> None:
-        """`home`: a directory that is not there yet, for data and output; `tools`: where programs are built."""
+        """`home` is created for data and server logs. `tools` is the build directory of the load generator."""
         self.home = home
         self.tools = tools
         self.processes: dict[str, subprocess.Popen[Any]] = {}
         self.ports: dict[str, int] = {}
         self.acknowledged: dict[str, Collection[int]] = {}
-        """By run of the load generator, the numbers of the writes that were acknowledged to it."""
+        """The numbers of the acknowledged writes, by run ID."""
 
-    # What each system says of itself.
+    # Implemented by each system.
 
     def start(self) -> None:
         """Start the processes and wait until they serve."""
         raise NotImplementedError
 
     def command(self, name: str) -> list[str]:
-        """What starts one server."""
+        """Return the command line that starts one server."""
         raise NotImplementedError
 
     def leader(self) -> str:
-        """The server where writes are fastest."""
+        """Return the name of the leader or master."""
         raise NotImplementedError
 
     def settle(self) -> None:
-        """Wait until all servers have all that was written, and nothing goes on in the background."""
+        """Wait until every server has all writes and has finished its background work."""
 
-    # What is the same for all.
+    # Shared by all systems.
 
     def launch(self, name: str) -> None:
-        """Start one process; what it says goes to a file beside its data."""
+        """Start one server. Its output goes to NAME.out in `home`."""
         with (self.home / f"{name}.out").open("ab") as output:
             self.processes[name] = subprocess.Popen(
                 self.command(name), cwd=self.home, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT
             )
 
     def end(self, *names: str, number: int = signal.SIGTERM) -> None:
-        """Send a signal to servers and wait until they have ended; the hard way where they do not listen."""
+        """Signal the named servers and wait for them to exit. Kill any that exceed STOP_SECONDS_MAX."""
         ending = {name: self.processes.pop(name) for name in names if name in self.processes}
         for process in ending.values():
             process.send_signal(number)
@@ -103,43 +103,43 @@ class Servers:
         poll_seconds: float = POLL_SECONDS,
         seconds_max: float = START_SECONDS_MAX,
     ) -> float:
-        """Ask until the answer is true; the seconds that took. Raises NotReady when it takes too long or one ends."""
+        """Poll until `is_ready` and return the seconds waited. Raises NotReady on timeout or if a server exits."""
         begin = time.monotonic()
         while not is_ready():
             ended = [name for name, process in self.processes.items() if process.poll() is not None]
             if ended:
-                raise NotReady(f"{self.label}: {', '.join(ended)} has ended: {self.said(ended[0])}")
+                raise NotReady(f"{self.label}: {', '.join(ended)} exited: {self.output_tail(ended[0])}")
             if time.monotonic() > begin + seconds_max:
-                raise NotReady(f"{self.label}: no {what} within {seconds_max:.0f} s")
+                raise NotReady(f"{self.label}: timed out after {seconds_max:.0f} s waiting for {what}")
             time.sleep(poll_seconds)
         return time.monotonic() - begin
 
-    def said(self, name: str) -> str:
-        """The end of what a server has printed."""
+    def output_tail(self, name: str) -> str:
+        """Return the end of a server's output."""
         return (self.home / f"{name}.out").read_text(errors="replace")[-500:].strip()
 
     def run(self, load: Load, *names: str) -> Answer:
-        """A load at these servers, or at the leader. Raises LoadError where a command is refused."""
+        """Run a load against the named servers, or the leader. Raises LoadError if a command fails."""
         return self.note(self.begin(load, *names).wait())
 
     def begin(self, load: Load, *names: str) -> Running:
-        """The same without waiting for it: `note` its answer."""
+        """Start a load in the background. Pass its result to `note` so that its writes are checked."""
         return Running(build(self.tools), load, [self.ports[name] for name in names or (self.leader(),)])
 
     def note(self, answer: Answer) -> Answer:
-        """Remember what was acknowledged."""
+        """Record the acknowledged writes for the durability check."""
         if answer.acknowledged:
             self.acknowledged[answer.run] = range(answer.acknowledged)
         return answer
 
     def fill(self, count: int, first: int = 0) -> None:
-        """SET of `count` keys, once each, in large pipelines; at the end all servers have them."""
+        """Write `count` keys once each in large pipelines, and wait until every server has them."""
         self.run(Load("set", count=count, first=first, **FILL))
         self.settle()
 
     def rest(self) -> None:
-        """Wait until the servers do next to nothing: what they put off while there is work is done as well."""
-        self.wait_for("rest", self._is_at_rest, seconds_max=REST_SECONDS_MAX)
+        """Wait until the servers are idle, which means that they have also finished any deferred work."""
+        self.wait_for("the servers to become idle", self._is_at_rest, seconds_max=REST_SECONDS_MAX)
 
     def _is_at_rest(self) -> bool:
         begin, before = time.monotonic(), self._cpu_seconds()
@@ -147,7 +147,7 @@ class Servers:
         return self._cpu_seconds() - before < AT_REST_CORES_MAX * (time.monotonic() - begin)
 
     def _cpu_seconds(self) -> float:
-        """What the servers' processes have taken so far, in user mode and in the kernel."""
+        """Return the user and system CPU time that the servers have used so far."""
         ticks = 0
         for process in self.processes.values():
             fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
@@ -155,7 +155,7 @@ class Servers:
         return ticks / os.sysconf("SC_CLK_TCK")
 
     def memory_bytes(self, name: str) -> int:
-        """What a server's process holds of memory: its share of what it shares (PSS), or RSS where that is not told."""
+        """Return a server's proportional set size (PSS), or its RSS if the PSS is unavailable."""
         process = Path(f"/proc/{self.processes[name].pid}")
         for file, field in (("smaps_rollup", "Pss:"), ("status", "VmRSS:")):
             try:
@@ -163,7 +163,7 @@ class Servers:
             except OSError:
                 continue
             return 1024 * int(next(line for line in lines if line.startswith(field)).split()[1])
-        raise NotReady(f"{self.label}: {name} does not tell its memory")
+        raise NotReady(f"{self.label}: cannot read the memory usage of {name}")
 
     def __enter__(self) -> Self:
         self.home.mkdir(parents=True)
@@ -180,7 +180,7 @@ class Servers:
         self.stop()
 
     def stop(self) -> None:
-        """End all processes."""
+        """Stop all servers."""
         self.end(*list(self.processes))
 
 
@@ -190,7 +190,7 @@ def parse_fields(text: str) -> Mapping[str, str]:
 
 
 def ask_line(port: int, command: str, timeout_s: float = 5.0) -> bytes:
-    """The first line of the reply to an inline command, b"" where there is none: for one who waits for a server."""
+    """Send an inline command and return the first line of the reply, or b"" if the server is unreachable."""
     try:
         with socket.create_connection((HOST, port), timeout_s) as link:
             link.sendall(command.encode() + b"\r\n")

@@ -1,7 +1,7 @@
-"""Three nodes of PySyncObj with their journals and its defaults.
+"""Runs PySyncObj with a journal and otherwise default settings.
 
-Its journal is a file in memory (mmap) that nothing ever syncs: what was acknowledged survives the death of a process,
-not that of the machine. So it promises less than the others, and is measured as it comes.
+The journal is a memory-mapped file that is never synced. An acknowledged write survives a process crash but not a
+power failure, which is a weaker guarantee than the other systems give.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ PROGRAM = Path(__file__).with_name("pysyncobj_node.py")
 
 
 class PySyncObj(Servers):
-    """See the module. `python`: of the environment in which it is installed."""
+    """A three-node PySyncObj cluster. `python` is the interpreter of the environment that has the library."""
 
     label = "pysyncobj"
 
@@ -28,7 +28,7 @@ class PySyncObj(Servers):
         self.ports = dict(zip(self.names, free_ports(3), strict=True))
 
     def command(self, name: str) -> list[str]:
-        # -P: beside the program there is a module of the same name as the library.
+        # -P keeps the script's directory off sys.path, because this module would shadow the library.
         addresses = [f"{HOST}:{self.ports[other]}" for other in sorted(self.names, key=lambda other: other != name)]
         return [str(self._python), "-P", str(PROGRAM), *addresses, str(self.home / f"{name}.journal")]
 
@@ -42,7 +42,7 @@ class PySyncObj(Servers):
     def start(self) -> None:
         for name in self.names:
             self.launch(name)
-        self.wait_for("ready nodes", lambda: all(self._ask(name, "status")["ready"] for name in self.names))
+        self.wait_for("all nodes to start", lambda: all(self._ask(name, "status")["ready"] for name in self.names))
 
     def leader(self) -> str:
         found: list[str] = []
@@ -51,7 +51,7 @@ class PySyncObj(Servers):
             found[:] = [name for name in self.names if self._ask(name, "status")["leads"]]
             return bool(found)
 
-        self.wait_for("leader", is_found)
+        self.wait_for("a leader", is_found)
         return found[0]
 
     def _ask(self, name: str, line: str) -> dict[str, Any]:
@@ -66,8 +66,8 @@ class PySyncObj(Servers):
         return answer
 
     def run(self, load: Load, *names: str) -> Answer:
-        told = self._ask(self.leader(), f"load {load.clients * load.pipeline} {load.seconds} {load.value_bytes}")
-        return Answer.parse(json.dumps(told))
+        result = self._ask(self.leader(), f"load {load.clients * load.pipeline} {load.seconds} {load.value_bytes}")
+        return Answer.parse(json.dumps(result))
 
     def begin(self, load: Load, *names: str) -> Running:
         raise NotImplementedError

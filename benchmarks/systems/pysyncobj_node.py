@@ -1,11 +1,10 @@
-"""One node of PySyncObj, with its journal, and the load on it: a program for an environment in which that is installed.
+"""Runs one PySyncObj node and its load. This script needs a virtual environment that has PySyncObj.
 
     python pysyncobj_node.py SELF OTHER OTHER JOURNAL
 
-Reads lines from standard input and answers each with one JSON object: `status`, `load CLIENTS SECONDS VALUE_BYTES`.
-PySyncObj has no clients: who writes is a node itself. So the load is made inside of the leader's process, CLIENTS calls
-under way at a time, each followed by the next from the callback of the one before: nothing is sent over a connection
-for it, and nothing parsed.
+It reads the commands `status` and `load CLIENTS SECONDS VALUE_BYTES` from standard input, and answers each with one
+JSON object. PySyncObj has no client protocol, so the load runs inside the leader's process. CLIENTS calls are in flight
+at a time, and each call's callback starts the next. The load therefore has no client networking or parsing cost.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ KEYS = 100_000
 
 
 class Store(SyncObj):  # type: ignore[misc]
-    """A dict that is replicated."""
+    """A replicated dict."""
 
     def __init__(self, self_address: str, others: list[str], journal: str) -> None:
         self.values: dict[str, str] = {}
@@ -35,7 +34,7 @@ class Store(SyncObj):  # type: ignore[misc]
 
 
 class Load:
-    """A closed loop of sets. A first tenth of the time is not counted."""
+    """A closed loop of writes. A warm-up of 10% of `seconds` comes first and is not counted."""
 
     def __init__(self, store: Store, clients: int, seconds: float, value_bytes: int) -> None:
         self.store = store
@@ -71,7 +70,7 @@ class Load:
         self.done.wait()
         times = sorted(self.times_ms)
         if self.failed or not times:
-            return {"error": f"{self.failed} of the sets failed, {len(times)} were done"}
+            return {"error": f"{self.failed} writes failed, {len(times)} completed"}
         at = [times[min(int(len(times) * percent / 100), len(times) - 1)] for percent in [*range(100), 99.5, 99.9, 100]]
         figures = {"p50_ms": at[50], "p95_ms": at[95], "p99_ms": at[99], "max_ms": at[-1]}
         about = {"run": "", "acknowledged": 0, "seconds": self.seconds, "per_second": len(times) / self.seconds}

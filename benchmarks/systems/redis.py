@@ -1,7 +1,7 @@
-"""A Redis master and replicas, all with an AOF that is fsynced at every write and is not rewritten by itself.
+"""Runs Redis with an AOF that is fsynced on every write and never rewritten automatically.
 
-A write is answered when the master alone has fsynced it: less than what kvnode promises. With `WAIT 1` after it, it is
-at one replica too (which has received it, and may not have fsynced it).
+Redis replies once the master has fsynced a write, which is a weaker guarantee than kvnode's. After `WAIT 1`, one
+replica has also received the write, but may not have fsynced it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from benchmarks.systems.processes import HOST, Servers, ask_line, free_ports, pa
 
 
 class Redis(Servers):
-    """See the module."""
+    """A Redis master and its replicas."""
 
     label = "redis"
     write = "set-wait"
@@ -35,35 +35,35 @@ class Redis(Servers):
     def start(self) -> None:
         for name in self.names:
             self.launch(name)
-        self.wait_for("master", lambda: ask_line(self.ports["master"], "PING") == b"+PONG\r\n")
+        self.wait_for("the master", lambda: ask_line(self.ports["master"], "PING") == b"+PONG\r\n")
         self.settle()
 
     def settle(self) -> None:
-        """All running replicas have what the master has, and no AOF is rewritten, as is done after a transfer."""
-        self.wait_for("settled replicas", lambda: all(self._is_settled(name) for name in self.processes))
+        """Wait until the running replicas have caught up and finished the AOF rewrite that follows a full resync."""
+        self.wait_for("the replicas to catch up", lambda: all(self._is_settled(name) for name in self.processes))
 
     def _is_settled(self, name: str) -> bool:
-        told = self.info(name, "persistence")
-        is_idle = told.get("aof_rewrite_in_progress") == told.get("aof_rewrite_scheduled") == "0"
+        fields = self.info(name, "persistence")
+        is_idle = fields.get("aof_rewrite_in_progress") == fields.get("aof_rewrite_scheduled") == "0"
         return is_idle and (name == "master" or self.is_current(name))
 
     def leader(self) -> str:
         return "master"
 
     def info(self, name: str, section: str = "replication") -> Mapping[str, str]:
-        """A section of INFO; nothing of a server that does not answer."""
+        """Return a section of INFO. The result is empty if the server is unreachable."""
         try:
             return parse_fields(ask(self.ports[name], f"INFO {section}"))
         except KVError:
             return {}
 
     def is_current(self, replica: str) -> bool:
-        """Whether a replica has all that the master has."""
-        told, master = self.info(replica), self.info("master")
-        is_linked = told.get("master_link_status") == "up" and told.get("loading", "0") == "0"
-        return is_linked and told.get("slave_repl_offset") == master.get("master_repl_offset")
+        """Return whether a replica has caught up with the master."""
+        fields, master = self.info(replica), self.info("master")
+        is_linked = fields.get("master_link_status") == "up" and fields.get("loading", "0") == "0"
+        return is_linked and fields.get("slave_repl_offset") == master.get("master_repl_offset")
 
     def rewrite(self) -> None:
-        """Rewrite the AOF of the master: its base is then an RDB file, which loads faster than commands."""
+        """Rewrite the master's AOF. Its base becomes an RDB file, which loads faster than commands."""
         ask(self.ports["master"], "BGREWRITEAOF")
         self.settle()

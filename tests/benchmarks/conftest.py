@@ -1,4 +1,4 @@
-"""Real clusters, and the load generator."""
+"""Fixtures for real clusters and the load generator."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["_for_all", "cluster", "pytest_runtest_makereport"]
 
 @pytest.fixture(scope="session")
 def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The load generator, compiled."""
+    """The path of the compiled load generator."""
     try:
         return build(tmp_path_factory.mktemp("load"))
     except LoadError as error:

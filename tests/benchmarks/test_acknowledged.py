@@ -1,6 +1,4 @@
-"""Every write that is acknowledged to the load generator of the benchmarks is in the logs of a majority: with the code
-that `make bench` runs after each part, at nodes that are killed.
-"""
+"""Runs the load generator against real clusters, kills the nodes and applies the durability check of `make bench`."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ LOADS = (
 
 
 def begin(cluster: Cluster, program: Path, load: Load, *nodes: str) -> Running:
-    """At these nodes, or at the leader."""
+    """Start a load against the given nodes, or the leader."""
     return Running(program, load, [cluster.client_ports[id] for id in nodes or (cluster.wait_for_leader(),)])
 
 
@@ -33,14 +31,14 @@ def kill_and_prove(cluster: Cluster, answers: Sequence[Answer]) -> Proof:
     return prove([cluster.data(id) for id in cluster.ids], acknowledged)
 
 
-def test_all_kinds_of_load(cluster: Cluster, program: Path) -> None:
+def test_writes_of_every_load_reach_a_quorum(cluster: Cluster, program: Path) -> None:
     answers = [begin(cluster, program, load).wait() for load in LOADS]
     answers.append(begin(cluster, program, LOADS[1], *cluster.ids).wait())
     proof = kill_and_prove(cluster, answers)
     assert proof.acknowledged == sum(answer.acknowledged for answer in answers) > 1000
 
 
-def test_while_a_follower_is_away_and_comes_back(cluster: Cluster, program: Path) -> None:
+def test_writes_survive_a_follower_restart(cluster: Cluster, program: Path) -> None:
     follower = cluster.followers()[0]
     load = begin(cluster, program, Load("set", clients=20, seconds=60))
     cluster.stop(follower, signal.SIGKILL)
@@ -50,7 +48,7 @@ def test_while_a_follower_is_away_and_comes_back(cluster: Cluster, program: Path
 
 
 def test_all_nodes_are_killed_under_load(cluster: Cluster, program: Path) -> None:
-    """What was acknowledged before is there; the load generator itself tells of no write of a run that broke."""
+    """Earlier acknowledged writes survive, and the interrupted run fails instead of reporting its writes."""
     leader = cluster.wait_for_leader()
     before = begin(cluster, program, LOADS[0], leader).wait()
     last_seq = cluster.info(leader)["last_seq"]
@@ -68,7 +66,7 @@ def test_a_load_that_is_refused_fails(cluster: Cluster, program: Path) -> None:
         begin(cluster, program, Load("set", clients=1, seconds=60), leader).wait()
 
 
-def test_each_key_once_and_the_last_pipeline_is_shorter(cluster: Cluster, program: Path) -> None:
+def test_a_counted_load_writes_each_key_once(cluster: Cluster, program: Path) -> None:
     answer = begin(cluster, program, Load("set", clients=7, pipeline=16, count=1001, first=5)).wait()
     assert answer.acknowledged == 1001
     assert cluster.client(cluster.wait_for_leader()).dbsize() == 1001

@@ -1,4 +1,4 @@
-"""From samples to figures, tables and pictures: without a measurement."""
+"""Tests the statistics, tables and charts of the benchmark page. No benchmark is run."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from benchmarks import page, results
+from benchmarks.cases import CASES
 from benchmarks.chart import Axis, Line, Panel, number, svg
-from benchmarks.goals import GOALS, Found, Goal, percentile
-from benchmarks.results import Part, Sample
+from benchmarks.plots import PLOTS
+from benchmarks.results import Part, Sample, percentile
 
 ROUNDS = {"kvnode": [10.0, 30.0, 20.0], "redis": [10.0, 10.0, 40.0], "etcd": [5.0]}
 
@@ -28,13 +29,13 @@ def part(work: str = "set/50", figure: str = "per_second") -> Part:
 def test_a_ratio_is_the_median_of_the_ratios_of_rounds() -> None:
     found = part()
     assert found.median("set/50", "kvnode", "per_second") == 20
-    assert found.ratio("per_second", ("set/50", "kvnode"), ("set/50", "redis")) == 1  # of 1, 3 and 0.5
+    assert found.ratio("per_second", ("set/50", "kvnode"), ("set/50", "redis")) == 1  # median of 1, 3 and 0.5
     assert found.ratio("per_second", ("set/50", "kvnode"), ("set/50", "etcd")) == 2  # the one round that both have
     assert found.ratio("per_second", ("set/50", "kvnode"), ("set/50", "pysyncobj")) is None
     assert found.median("set/1", "kvnode", "per_second") is None
 
 
-def test_results_are_kept_part_by_part(tmp_path: Path) -> None:
+def test_saving_a_benchmark_keeps_the_others(tmp_path: Path) -> None:
     path = tmp_path / "out" / "results.json"
     assert results.load(path) == {}
     results.save(path, "throughput", part())
@@ -44,54 +45,65 @@ def test_results_are_kept_part_by_part(tmp_path: Path) -> None:
     assert results.load(path)["start"].sizes("start") == [1000]
 
 
-@pytest.mark.parametrize(
-    ("goal", "value", "is_met"),
-    [
-        (Goal("", 1.5, True, "×", lambda parts: None), 1.5, True),
-        (Goal("", 1.5, True, "×", lambda parts: None), 1.49, False),
-        (Goal("", 1.5, False, "×", lambda parts: None), 1.5, True),
-        (Goal("", 0, False, "", lambda parts: None), 1, False),
-    ],
-)
-def test_a_goal_is_met(goal: Goal, value: float, is_met: bool) -> None:
-    assert goal.is_met(Found(value, "")) is is_met
-
-
-def test_no_goal_fails_where_nothing_or_little_was_measured() -> None:
-    empty = Part({})
-    for parts in ({}, dict.fromkeys(("throughput", "start", "missed", "catch_up", "growth", "failover"), empty)):
-        assert [goal.find(parts) for goal in GOALS] == [None] * len(GOALS)
-        assert all(list(make(parts)) is not None for make in page.TABLES.values())
-
-
 def test_percentiles_are_values_that_were_measured() -> None:
     assert [percentile([3, 1, 2], percent) for percent in (0, 50, 95, 100)] == [1, 2, 3, 3]
 
 
-def test_the_page_keeps_its_prose(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", sorted(page.BLOCKS))
+def test_a_block_without_results_is_empty(name: str) -> None:
+    assert list(page.BLOCKS[name]({})) == []
+
+
+def test_rendering_fills_in_the_blocks_and_keeps_the_prose(tmp_path: Path) -> None:
     template = (page.DOCS / page.PAGE).read_text(encoding="utf-8")
     written = page.write({"throughput": part()}, tmp_path).read_text(encoding="utf-8")
     assert prose(written) == prose(template)
-    assert "| SET, 50 clients | ≥ 1.5 × Redis + WAIT 1 | 1 | 20/s : 10/s |" in written
-    assert "| throughput | 7 | 7 | 6 |" in written
+    assert "| 50 | 20 | 10 (1.00) | 5 (2.00) |  |" in written
+    assert "All 7 acknowledged SETs" in written
+    assert f"<!-- failover -->\n{page.NOT_MEASURED}\n" in written
 
 
-def test_the_page_shows_what_was_measured_and_everything_was(tmp_path: Path) -> None:
+def test_benchmarks_are_listed_under_the_commit_they_measured() -> None:
+    def measured(revision: str, fsync: str) -> Part:
+        return Part({"revision": revision, "kvnode": "0.3.0", "fsync": fsync}, part().samples)
+
+    parts = {"a": measured("old", "0.30 ms"), "b": measured("new+", "0.25 ms"), "c": measured("old", "0.20 ms")}
+    assert list(page.environment(parts))[-2:] == [
+        "| `old` | 0.3.0 | `a` (3), `c` (3) | 0.20–0.30 |",
+        "| `new+` | 0.3.0 | `b` (3) | 0.25 |",
+    ]
+
+
+def test_background_work_is_compared_with_its_own_baseline() -> None:
+    samples = [
+        Sample("without", "kvnode", 0, {"per_second": 100, "p99_ms": 2}),
+        Sample("meanwhile", "kvnode", 0, {"per_second": 75, "p99_ms": 3, "seconds": 12}),
+    ]
+    rows = list(page.background({"checkpoints": Part({}, samples)}))[2:]
+    assert rows == ["| Checkpoint | 12.0 s total | 0.75 | 1.50 |"]
+
+
+def test_the_committed_page_and_charts_match_the_stored_results(tmp_path: Path) -> None:
     parts = results.load(page.RESULTS)
-    assert [goal.text() for goal in GOALS if goal.find(parts) is None] == []
+    assert sorted(parts) == sorted(CASES)
     written = page.write(parts, tmp_path).read_text(encoding="utf-8")
     assert written == (page.DOCS / page.PAGE).read_text(encoding="utf-8")
     assert page.NOT_MEASURED not in written
+    assert [label for label, _, _ in page.WORKLOADS if f"| {label} |" not in written] == []
+    for name in PLOTS:
+        chart = f"{page.PLOTS_DIRECTORY}/{name}.svg"
+        assert f"({chart})" in written
+        assert (tmp_path / chart).read_bytes() == (page.DOCS / chart).read_bytes()
 
 
 def prose(text: str) -> str:
-    """What is not generated."""
-    return page.PLACE.sub(lambda found: found["name"], text)
+    """Return the page without its generated blocks."""
+    return page.BLOCK.sub(lambda found: found["name"], text)
 
 
-def test_every_place_of_the_page_has_a_table_and_every_table_a_place() -> None:
-    names = [found["name"] for found in page.PLACE.finditer((page.DOCS / page.PAGE).read_text(encoding="utf-8"))]
-    assert sorted(names) == sorted(page.TABLES)
+def test_the_page_has_each_block_exactly_once() -> None:
+    names = [found["name"] for found in page.BLOCK.finditer((page.DOCS / page.PAGE).read_text(encoding="utf-8"))]
+    assert sorted(names) == sorted(page.BLOCKS)
 
 
 @pytest.mark.parametrize("is_log", [False, True])

@@ -1,4 +1,4 @@
-"""The proof notices a write that is not in the logs of a majority."""
+"""The durability check detects writes that are missing from a quorum of logs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OTHER = "00000000000000bb"
 
 
 def write_logs(directory: Path, *held: Collection[int]) -> list[Path]:
-    """A log for each member, with these writes of RUN, one a record."""
+    """Create one log per node with the given writes of RUN, one write per record."""
     paths = []
     for node, numbers in zip("ABCDE", held, strict=False):
         path = directory / node
@@ -33,12 +33,12 @@ def write_logs(directory: Path, *held: Collection[int]) -> list[Path]:
     [
         pytest.param([[0, 1], [0, 1], [0, 1]], [0, 1], Proof(2, 2), id="everywhere"),
         pytest.param([[0, 1], [0], [1]], [0, 1], Proof(2, 0), id="at two of three"),
-        pytest.param([[0, 1, 2], [0, 1, 2], [0]], [0, 2], Proof(2, 1), id="not each was acknowledged"),
+        pytest.param([[0, 1, 2], [0, 1, 2], [0]], [0, 2], Proof(2, 1), id="some unacknowledged"),
         pytest.param([[0, 0, 1], [1, 0], [0]], [0, 1], Proof(2, 1), id="twice, and in another order"),
         pytest.param([[0], [0], []], [], Proof(0, 0), id="none was acknowledged"),
     ],
 )
-def test_writes_at_a_majority(tmp_path: Path, held: list[list[int]], acknowledged: list[int], proof: Proof) -> None:
+def test_writes_on_a_quorum_pass(tmp_path: Path, held: list[list[int]], acknowledged: list[int], proof: Proof) -> None:
     assert prove(write_logs(tmp_path, *held), {RUN: set(acknowledged)}) == proof
 
 
@@ -51,15 +51,15 @@ def test_writes_at_a_majority(tmp_path: Path, held: list[list[int]], acknowledge
         pytest.param([[0], [0], [], [], []], {RUN: range(1)}, f"1 of run {RUN}", id="at two of five"),
     ],
 )
-def test_writes_at_a_minority(
+def test_writes_on_a_minority_fail(
     tmp_path: Path, held: list[list[int]], acknowledged: dict[str, Collection[int]], lost: str
 ) -> None:
     with pytest.raises(LostWrites, match=lost):
         prove(write_logs(tmp_path, *held), acknowledged)
 
 
-def test_a_damaged_log_proves_nothing(tmp_path: Path) -> None:
+def test_a_corrupt_log_fails_the_check(tmp_path: Path) -> None:
     logs = write_logs(tmp_path, range(5), range(5), range(5))
     flip(next(logs[2].glob("*.log")), 300)
-    with pytest.raises(LostWrites, match="a log is damaged"):
+    with pytest.raises(LostWrites, match="a log is corrupt"):
         prove(logs, {RUN: range(5)})
