@@ -1,1 +1,1 @@
-"""The node: the one place where consensus, log, key space and protocols meet. It runs in turns and does no I/O."""
+"""The node, which connects Raft, the log, the keyspace and the protocols. It runs in turns and does no I/O."""

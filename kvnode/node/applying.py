@@ -1,4 +1,4 @@
-"""From committed to applied: records wait here until consensus has committed them, then change the key space."""
+"""Holds records until Raft commits them, then applies them to the keyspace."""
 
 from __future__ import annotations
 
@@ -20,22 +20,25 @@ from kvnode.store.script_sources import LoadedScripts
 ENTRIES_PER_TURN = 20_000
 """About 10 ms of work."""
 WIDE_RECORD_BYTES: Final = 4 * 1024
-"""A smaller record is applied in one go: it has some hundred effects at most. So is one of many short entries."""
+"""Records below this size (a few hundred effects at most) and records of many short entries are applied in one step."""
 WIDE_ENTRY_SHIFT: Final = 9
 
 
 def is_checkpoint(record: Record) -> bool:
-    """Whether its only entry is a CHECKPOINT."""
+    """Whether the record's only entry is a CHECKPOINT."""
     return len(record.entries) == 1 and record.entries[0][0] == "CHECKPOINT"
 
 
 class Applier:
-    """`applied_seq` is the end of a record. Records above it are kept decoded.
+    """Applies committed records to the keyspace, within a budget per turn.
 
-    `evaluation`: by which a leader changes the key space. `led_term`: the term that it leads, else 0. Safety: Records
-    of that term are made of what it has evaluated, so the key space has them already; and what is not committed of it
-    is taken back before anything else is applied.
-    `budget`: how many entries may still be applied now, or what costs as much; whoever calls `apply` sets it."""
+    `applied_seq` is always the last seq of a record. Later records are kept in decoded form. `budget` is the number of
+    entries, or equivalent work, that may still be applied. The caller of `apply` sets it.
+
+    A leader changes the keyspace through `evaluation`. `led_term` is the term in which this node is the leader, or 0.
+
+    Safety: records of `led_term` are not applied again, because the leader changed the keyspace when it evaluated their
+    commands. Its uncommitted changes are rolled back before any other record is applied."""
 
     def __init__(self, keyspace: KeySpace, applied_seq: int = 0) -> None:
         self.keyspace = keyspace
@@ -43,42 +46,46 @@ class Applier:
         self.led_term = 0
         self.applied_seq = applied_seq
         self.checkpoint_seq = 0
-        """Of the newest entry CHECKPOINT that is applied."""
+        """The seq of the newest applied CHECKPOINT entry."""
         self.budget = 0
         self._records: deque[Record] = deque()
-        self._rest: Sequence[Entry] = ()  # of the first of these, where it has begun
+        self._rest: Sequence[Entry] = ()  # the remaining effects of `_records[0]`, if it is partly applied
 
     @property
     def is_halfway(self) -> bool:
-        """Some effects of a record are in the key space, others not. Safety: Then nothing reads it."""
+        """Whether a record is partly applied or a rollback is in progress.
+
+        Safety: nothing may read the keyspace while this is true, or it would see an inconsistent state."""
         return len(self._rest) > 0 or self.evaluation.is_rolling_back
 
     def append(self, record: Record) -> None:
         self._records.append(record)
 
     def begin_state(self, seq: int) -> Callable[[Sequence[Entry]], None]:
-        """With nothing, at the seq of a checkpoint; what is returned takes its entries."""
+        """Reset the state to load the checkpoint at `seq`. Return the function that applies its entries."""
         self.applied_seq = seq
         self.keyspace.apply((("FLUSHALL",), ("LEVEL", versions.CHECKPOINTS)))
         self.keyspace.scripts = LoadedScripts()
         return self.keyspace.apply
 
     def recover(self, record: Record) -> None:
-        """A record of the log as it is read at start: Safety: what the records say is committed is applied, now or with
-        the next ones, and the rest waits for a leader."""
+        """Replay one record of the log at startup.
+
+        Safety: only entries up to a commit seq stored in the log are applied, in this call or a later one. The rest may
+        be uncommitted and must wait for a leader."""
         if record.last_seq <= self.applied_seq:
-            return  # the checkpoint has it
+            return  # The checkpoint already covers this record.
         self.append(record)
         self.budget = ENTRIES_PER_TURN
         self.apply(record.commit_seq)
 
     def truncate_suffix(self, after_seq: int) -> None:
-        invariant(after_seq >= self.applied_seq, f"a cut after seq {after_seq}, but {self.applied_seq} is applied")
+        invariant(after_seq >= self.applied_seq, f"cannot truncate to seq {after_seq}: {self.applied_seq} is applied")
         while self._records and self._records[-1].last_seq > after_seq:
             self._records.pop()
 
     def follow(self, commit_seq: int) -> None:
-        """Leadership is lost: all that this node has evaluated and that is not committed is taken back."""
+        """Roll back all evaluated but uncommitted changes after losing leadership."""
         records = self._records
         while records and records[0].term == self.led_term and records[0].last_seq <= commit_seq:
             self._has_applied(records.popleft())
@@ -87,7 +94,7 @@ class Applier:
         self.led_term = 0
 
     def apply(self, commit_seq: int) -> bool:
-        """Apply what is committed, as far as the budget goes. True: more is left for the next turn."""
+        """Apply committed records until the budget is spent. Return whether work remains for the next turn."""
         if self.evaluation.is_rolling_back and self.evaluation.go_back_some(ENTRIES_PER_TURN):
             return True
         records, keyspace = self._records, self.keyspace
@@ -119,13 +126,13 @@ class Applier:
             self.keyspace.take(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
 
     def _next_effects(self, record: Record) -> Sequence[Entry]:
-        """As many as the budget allows; an entry on many keys is taken apart."""
+        """Return as many of the record's remaining effects as the budget allows, splitting TX entries."""
         effects = self._rest or [
             effect for entry in record.entries for effect in (entry[1] if entry[0] == "TX" else (entry,))
         ]
         count = 0
         while count < len(effects) and count < self.budget:
-            self.budget -= max(0, len(effects[count]) - 3)  # the fields of a hash cost more than as many keys
+            self.budget -= max(0, len(effects[count]) - 3)  # Hash fields cost more than the same number of keys.
             count += 1
         self._rest = effects[count:]
         return effects[:count]
@@ -133,34 +140,35 @@ class Applier:
 
 PUT_OFF_MS_MAX: Final = 2.0
 PUT_OFF_ENTRIES_MIN: Final = 32
-"""Fewer are applied in less time than another turn takes. With many it counts: measured with 50 clients and pipelines
-of 16, a batch came to the disks of the followers 0.5 ms later when the batch before it was applied first, and a quarter
-more was done when not."""
+"""Batches below this size are never deferred, because applying them is cheaper than an extra turn. Applying a large
+batch immediately would delay the follower's next disk write, which lowers throughput."""
 
 
 class LateApplier:
-    """What others wait for leaves first: much that is committed is applied when answers and records for the disk have
-    left, and the disk is done. Commands do not notice: reads that must see it wait for it, local ones ask for it."""
+    """Defers applying large batches until replies have been sent and pending records have been written to disk.
+
+    Clients cannot see stale data as a result. Linearizable reads wait for the entries, and local reads apply them
+    first."""
 
     def __init__(self, turn: Turn, raft: Raft, applier: Applier) -> None:
         self.applier = applier
         self._turn = turn
         self._raft = raft
-        self._put_off_ms = inf  # since when what is committed waits
+        self._put_off_ms = inf  # when applying was first deferred, or inf
 
     def apply(self) -> None:
-        """Put it off no longer."""
+        """Apply committed records now."""
         self._put_off_ms = inf
         if self.applier.apply(self._raft.commit_seq):
             self._turn.outputs.wants_turn = True
 
     def apply_now_or_soon(self, *, is_waited_for: bool) -> None:
-        """`is_waited_for`: a read needs it."""
+        """Apply committed records, or defer that if possible. `is_waited_for` means that a read needs them now."""
         if is_waited_for or not self._is_put_off():
             self.apply()
 
     def _is_put_off(self) -> bool:
-        """Whether others may be waiting for something that this would hold up. A leader has next to nothing to do."""
+        """Whether to defer, because applying would delay pending I/O. A leader has almost nothing to apply."""
         turn, raft, applied_seq = self._turn, self._raft, self.applier.applied_seq
         if raft.commit_seq - applied_seq < PUT_OFF_ENTRIES_MIN or raft.leading is not None:
             return False
@@ -171,10 +179,10 @@ class LateApplier:
             outputs = turn.outputs
             if not (outputs.disk or outputs.client_writes or outputs.link_writes):
                 return False
-            outputs.wants_turn = True  # when these have left
+            outputs.wants_turn = True  # Apply once these outputs have been sent.
         self._put_off_ms = since_ms
         return True
 
     def deadline_ms(self) -> float:
-        """When it is put off no longer."""
+        """Return the time by which deferred records must be applied."""
         return self._put_off_ms + PUT_OFF_MS_MAX

@@ -1,4 +1,4 @@
-"""Counting what this node had missed, and telling the operator when it is back."""
+"""Tracks a follower's progress in catching up with the leader, and logs when it has caught up."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kvnode.node.turn import Turn
 
 
 class CatchUp:
-    """`entries_received` and `bytes_received` count since the start of the process."""
+    """Counts missed entries as they arrive. `entries_received` and `bytes_received` are totals since startup."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
@@ -26,7 +26,7 @@ class CatchUp:
         return term == self._lag_term and applied_seq < self._lag_seq
 
     def expect(self, to_seq: int) -> None:
-        """The leader says that entries up to `to_seq` are ones that were missed."""
+        """Record that, according to the leader, this node missed the entries up to `to_seq`."""
         if to_seq > self._to:
             if not self._to:
                 self._started_ms = self._turn.now_ms
@@ -34,7 +34,7 @@ class CatchUp:
             self._to = to_seq
 
     def received(self, record: Record) -> bool:
-        """A record was appended that a leader sent: whether it is one that was missed."""
+        """Count a record appended from the leader. Return whether it contains missed entries."""
         if record.first_seq > self._to:
             return False
         self.entries_received += min(record.last_seq, self._to) - record.first_seq + 1

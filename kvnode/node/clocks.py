@@ -27,7 +27,7 @@ def quorum_bounds(readings: list[Reading], quorum: int) -> Reading:
 
 
 class Clocks:
-    """The latest one-way reading of each peer, from its handshake or a ClockReading. A delayed one looks behind."""
+    """Each peer's latest one-way reading, from its handshake or a ClockReading. A delay makes the clock look behind."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn

@@ -21,7 +21,7 @@ from kvnode.store.keyspace import KeySpace
 
 ROUND_INTERVAL_MS: Final = 250.0
 FRESH_MS: Final = 1000.0
-"""How long a reading counts. A longer election timeout extends this, so a slow network still yields readings."""
+"""How long a reading stays valid. A longer election timeout extends this, so a slow network still yields readings."""
 CLOCK_STEP_MS: Final = 50.0
 """A step of the local wall clock by more than this starts a round at once."""
 TOLERANCE_MS: Final = 20.0
@@ -34,7 +34,10 @@ DRIFT_MAX: Final = 0.1
 
 
 class Round:
-    """Safety: only replies to one round are combined. Clocks that were wrong at different times form no quorum."""
+    """One round of clock requests and the readings that it has collected.
+
+    Safety: only replies to one round are combined, so clocks that were wrong at different times cannot form a quorum.
+    """
 
     def __init__(self, number: int, started_ms: float) -> None:
         self.number = number
@@ -43,7 +46,9 @@ class Round:
 
 
 class ClusterTime:
-    """Keeps `keyspace.now_ms` current. `is_confirmed`: a quorum or the leader has vouched for the time in this term."""
+    """Keeps `keyspace.now_ms` current.
+
+    `is_confirmed` means that a quorum or the leader has confirmed the time in this term."""
 
     def __init__(
         self,
@@ -64,7 +69,7 @@ class ClusterTime:
         self._on_confirmed = on_confirmed
         self._fresh_ms = max(FRESH_MS, float(self._raft.options.election_timeout_max_ms))
         self._offset_ms = last_record_ms - turn.now_ms  # cluster time minus the monotonic clock
-        self._is_set = False  # Until it is, the offset comes from the log and misses the downtime.
+        self._is_set = False  # While false, the offset comes from the log and does not include the downtime.
         self._tracks_leader = False
         self._last_record_ms = last_record_ms
         self._wall_offset_ms = turn.wall_ms - turn.now_ms
@@ -84,7 +89,9 @@ class ClusterTime:
 
     @property
     def may_decrease(self) -> bool:
-        """Safety: an older member keeps the highest time that it has seen, and would expire keys early if elected."""
+        """Whether the cluster version allows the time to move backward.
+
+        Safety: an older member keeps the highest time that it has seen, and would expire keys early if elected."""
         return self._keyspace.level >= versions.TIME_CORRECTIONS
 
     def begin_turn(self) -> None:
@@ -106,7 +113,7 @@ class ClusterTime:
         return self.now_ms if self.may_decrease else max(self.now_ms, self._last_record_ms)
 
     def on_record(self, time_ms: int) -> None:
-        """Take note of an appended record. Its age is unknown, so it can only move the time forward."""
+        """Account for an appended record. Its age is unknown, so it can only move the time forward."""
         self._last_record_ms = time_ms
         if self._unshared_ms and self._raft.leading is not None:
             self._unshared_ms = 0.0
@@ -140,7 +147,7 @@ class ClusterTime:
         return self.may_decrease or self._peers.links.levels.get(peer, 0) >= versions.TIME_CORRECTIONS
 
     def _is_fresh(self, since_ms: float) -> bool:
-        """Safety: an old reading does not count, because that clock may have been set since."""
+        """Safety: an old reading is ignored, because that clock may have been adjusted since."""
         return self._turn.now_ms - since_ms <= self._fresh_ms
 
     def _fresh_rounds(self) -> list[Round]:
@@ -175,7 +182,9 @@ class ClusterTime:
         self._correct(answered)
 
     def _reading(self, answered: Round, clock_ms: int) -> Reading:
-        """Safety: the peer read its clock between the request and now. A delay must not make the clock look behind."""
+        """Return the bounds on a peer's clock offset.
+
+        Safety: the peer read its clock between the request and now. A delay must not make the clock look behind."""
         return Reading(clock_ms - self._turn.now_ms, clock_ms - answered.started_ms)
 
     # Corrections

@@ -25,7 +25,10 @@ RAISE_DELAY_MS: Final = 60_000.0
 
 
 def _entry(version: int) -> Entry:
-    """Release 0.2.0 accepts LEVEL with any number. It must not start on a log whose version it does not support."""
+    """Return the entry that raises the cluster version.
+
+    Versions above 1 use VERSION, because release 0.2.0 accepts LEVEL with any number and must not start on a log whose
+    version it does not support."""
     return ("LEVEL" if version == 1 else "VERSION", version)
 
 
@@ -65,7 +68,7 @@ class ClusterVersion:
         if self._config.cluster_version_max < needed:
             return f"this needs cluster version {needed}, but cluster_version_max holds it at 0 on {self._config.id}"
         names = ", ".join(member for member, version in self._advertised().items() if version < needed)
-        return names and f"not all members are known to understand it yet: {names} may be of an earlier version"
+        return names and f"this needs cluster version {needed}, but {names} may be down or limited to an older version"
 
     def first_entry(self) -> Entry:
         """Return the entry that opens a leader's term. A new cluster starts at the highest common version.

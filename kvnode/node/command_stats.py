@@ -1,8 +1,8 @@
-"""How often each command was run at this node, and how long that took: INFO commandstats.
+"""Per-command call counts and CPU time, for INFO commandstats.
 
-Every call is counted, equal ones together. The clock is read for one run in many (a run is what a session has sent, or
-the reads that wait for the same): what its commands took stands for all of their kind since such a run. What may take
-long is timed each time.
+Every call is counted, but timing is sampled. A run is the commands that one session has sent, or a group of reads that
+wait for the same event. One run in RUNS_PER_SAMPLE is timed, and its average time per command is used for all calls of
+those commands since their last sample. Potentially slow commands are timed on every call.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.table import find, resolve
 
 RUNS_PER_SAMPLE: Final = 256
-"""Timing a run takes some thousand instructions, a GET alone twelve thousand."""
+"""Timing a run costs a few thousand instructions, compared with about 12,000 for a single GET."""
 
 
 class Calls:
-    """Of one command. `seconds` is the time of the first `timed` of its `calls`. `failed` ones are calls, too, those
-    that were `rejected` are not: they were refused before."""
+    """Counters for one command. `seconds` is the time spent in the first `timed` of its `calls`.
+
+    `calls` includes `failed` commands, but not `rejected` ones, which were refused before they ran."""
 
     def __init__(self) -> None:
         self.calls = self.timed = self.failed = self.rejected = 0
@@ -28,7 +29,7 @@ class Calls:
 
 
 class CommandStats:
-    """`clock`: processor time of this thread, in seconds."""
+    """Collects the statistics of all commands. `clock` returns this thread's CPU time in seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.clock = clock
@@ -41,28 +42,27 @@ class CommandStats:
         self._runs_to_sample = 0
 
     def reset(self) -> None:
-        """Begin anew."""
-        for calls in self._calls.values():  # others hold on to these
+        for calls in self._calls.values():  # Reset in place, because other components hold references.
             calls.calls = calls.timed = calls.failed = calls.rejected = 0
             calls.seconds = 0.0
         self.misses = self._mget_keys = 0
 
     def of(self, name: str) -> Calls:
-        """`name` as in the command table."""
+        """Return the counters of a command, given its name in the command table."""
         return self._calls[name]
 
     @property
     def hits(self) -> int:
-        """Keys that GET and MGET found."""
+        """The number of keys that GET and MGET found."""
         return self.of("GET").calls + self._mget_keys - self.misses
 
     def looked_up(self, values: list[Reply]) -> None:
-        """The reply to an MGET."""
+        """Count the hits and misses in an MGET reply."""
         self._mget_keys += len(values)
         self.misses += values.count(None)
 
     def refused(self, command: list[bytes]) -> bool:
-        """The command is answered with an error. Whether that came before it was run, so that it is no call."""
+        """Count an error reply. Return whether the command was rejected before it ran, and so is not a call."""
         try:
             self.of(resolve(command).name).failed += 1
         except CommandError:
@@ -73,7 +73,7 @@ class CommandStats:
         return False
 
     def took(self, name: str, seconds: float) -> None:
-        """One more call, which was timed."""
+        """Count one individually timed call."""
         calls = self.of(name)
         calls.calls += 1
         calls.timed += 1
@@ -81,13 +81,13 @@ class CommandStats:
         self._exact_seconds += seconds
 
     def is_due(self) -> bool:
-        """Whether the run that comes now is to be timed."""
+        """Whether the next run should be timed."""
         self._runs_to_sample -= 1
         return self._runs_to_sample < 0
 
     def sample(self, run: Callable[[Any], None], subject: Any) -> None:
-        """Time a run."""
-        self._runs_to_sample = RUNS_PER_SAMPLE  # not while this one is timed
+        """Time `run(subject)` and attribute the time to the commands that it executed."""
+        self._runs_to_sample = RUNS_PER_SAMPLE  # Prevents nested sampling.
         before = {name: calls.calls - calls.timed for name, calls in self._calls.items()}
         exact_before, began = self._exact_seconds, self.clock()
         run(subject)
@@ -103,11 +103,13 @@ class CommandStats:
             self._sampled_seconds += seconds
             self._sampled += count
         else:
-            self._runs_to_sample = 0  # there was nothing to time
+            self._runs_to_sample = 0  # Nothing was timed, so sample the next run.
 
     def fields(self) -> Iterator[tuple[str, object]]:
-        """As Redis has them. Calls since the last one that was timed count as the earlier ones of their kind; where
-        there is none, as any."""
+        """Yield the INFO fields in Redis's format.
+
+        Calls since the last sample are charged the command's average time, or the overall average if the command has
+        never been timed."""
         any_seconds = self._sampled_seconds / max(1, self._sampled)
         for name, calls in sorted(self._calls.items()):
             each = calls.seconds / calls.timed if calls.timed else any_seconds

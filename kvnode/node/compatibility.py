@@ -36,7 +36,7 @@ class PeerInfo:
 
 
 class Compatibility:
-    """`conflicts` maps each refused member to the reason, until that member connects again."""
+    """Checks peers' handshakes. `conflicts` maps each refused member to the reason, until it connects again."""
 
     def __init__(self, turn: Turn, node_id: str, origin: str, cluster_version: Callable[[], int]) -> None:
         self.origin = origin

@@ -1,21 +1,22 @@
-"""Whether this node's disk has room and keeps up, and what a leader does where it does not.
+"""Tracks whether this node's disk is full or stalled, and decides how a leader reacts.
 
-    on_full     an append could not be written for want of room: it waits, and hard states overtake it
-    on_room     all that waited is written, and the reserve for hard states is back
+    on_full     an append failed for lack of space; it stays queued, and hard state writes may overtake it
+    on_room     all queued writes have completed, and the space reserved for the hard state is restored
 
-A node without room votes, confirms reads and answers them, and acknowledges nothing. A leader without room hands over
-to a member that says it has room. While none can take it, or no majority has room, a leader leads for reads alone:
-writes are refused, and reads are made at the commit seq, as at a follower, so that none of them waits for a record that
-cannot be written. (A successor without a majority could not even commit its no-op, and so confirm no read.) Nothing
-of this needs anybody to end it.
+A node with a full disk still votes, and confirms and serves reads, but acknowledges no new entries. A leader with a
+full disk transfers leadership to a member that reports free space. If there is no such member, or no quorum has free
+space, the leader stays but becomes read-only. (Without a quorum that can write, a successor could not commit its no-op
+entry and so could not confirm reads.) A read-only leader refuses writes and, like a follower, serves reads at the
+commit seq, so that they never wait for a record that cannot be written. Writes resume automatically once there is
+space.
 
-Safety: What is refused is in no record: the open batch is taken back first. A record that was proposed keeps its (seq,
-term), and its commands are answered when it is committed, or -UNKNOWN at their deadline.
+Safety: a refused write is never in a record, because the open batch is rolled back first. A record that was already
+proposed keeps its (seq, term). Its commands get their replies when it commits, or -UNKNOWN when they time out.
 
-The disk is stalled when it has had something to append for an election timeout and has finished nothing. A leader
-hands over, or steps down if that fails, when the others have committed what its disk has not: they do not need it. As
-long as they have not it goes on, since its vote and its disk are needed: in a cluster of slow disks somebody has to
-lead. Its heartbeats do not wait for the disk.
+The disk is stalled if it has had a pending append for an election timeout without completing any operation. If the
+other members have committed entries that the leader has not written yet, they do not need its disk. The leader then
+transfers leadership, or steps down if the transfer fails. Otherwise it stays, because its vote and its disk are needed
+and a cluster of slow disks still needs a leader. Heartbeats do not wait for the disk.
 """
 
 from __future__ import annotations
@@ -29,11 +30,12 @@ from kvnode.raft import Raft
 from kvnode.raft.leader import Leader
 
 ROOM_STEADY_MS: Final = 500.0
-"""Room counts when it has lasted this long: else a disk that fills up time and again would move leadership each time,
-and members would change their word as often."""
+"""How long free space must last before the disk stops counting as full. Without this delay, a disk that fills up
+repeatedly would change the node's reported state and move leadership each time."""
 HAND_OVER_PAUSE_MS: Final = 5000.0
-"""After handing over has failed, writes are refused for this long before it is tried again: meanwhile they wait."""
+"""How long to refuse writes after a failed leadership transfer before retrying it. Writes wait during a transfer."""
 
+# Server log events: the disk has filled up (FULL), or has free space again (ROOM).
 FULL: Final = (
     "the disk is full: this node votes and reads go on, but it logs nothing more. Writes go on if a member with room "
     "can lead, else they are refused. Free some space: the rest follows by itself"
@@ -51,16 +53,16 @@ class DiskHealth:
         """How much more disk space this node needs, or 0 if it needs none or the amount is unknown."""
         self._takes_back = False
         self._full_since_ms = turn.now_ms
-        self._room_since_ms = inf  # of room that does not count yet
+        self._room_since_ms = inf  # when space became free, until `ROOM_STEADY_MS` has passed
         self._at_work_since_ms: float | None = None
-        self.changed_ms = turn.now_ms  # the term, or the leader
+        self.changed_ms = turn.now_ms  # when the term or the leader last changed
         self._refusal: str | None = None
         self._successor: str | None = None
         self._pause_until_ms = -inf
         self._committed_seq = 0
         self._committed_ms = turn.now_ms
 
-    # What the disk says
+    # Disk events
 
     def on_full(self, text: str) -> None:
         self._room_since_ms = inf
@@ -74,18 +76,18 @@ class DiskHealth:
             self._room_since_ms = self.turn.now_ms
 
     def given(self) -> None:
-        """Records are on their way to the disk."""
+        """Start the stall timer if records are waiting to be written."""
         if self._at_work_since_ms is None and self.raft.durable_seq < self.raft.index.last_seq:
             self._at_work_since_ms = self.turn.now_ms
 
     def finished(self) -> None:
-        """The disk has finished something."""
+        """Reset the stall timer after a disk operation has completed."""
         is_done = self.raft.durable_seq == self.raft.index.last_seq
         self._at_work_since_ms = None if is_done else self.turn.now_ms
 
     @property
     def stalled_ms(self) -> float:
-        """For how long the disk has finished nothing, though there is something to append and room for it."""
+        """How long an append has been pending without any disk progress. This is 0 while the disk is full."""
         raft = self.raft
         if self._at_work_since_ms is None or not raft.has_disk_space or raft.durable_seq == raft.index.last_seq:
             return 0.0
@@ -93,26 +95,28 @@ class DiskHealth:
 
     @property
     def uncommitted_ms(self) -> float:
-        """For how long nothing has been committed, though there is something to commit."""
+        """How long the commit seq has not advanced although there are uncommitted entries."""
         return self.turn.now_ms - self._committed_ms
 
-    # What follows from it
+    # The leader's reaction
 
     @property
     def refusal(self) -> str | None:
-        """What this leader answers to writes, if it takes none. While it hands over they wait instead."""
+        """The error reply for writes if this leader is read-only, or None. During a transfer, writes wait instead."""
         return None if self.raft.leading is None or self.raft.leading.is_handing_over else self._refusal
 
     def on_change(self) -> None:
-        """Another term or leader."""
+        """Reset the leader's state after a change of term or leader."""
         self.changed_ms = self.turn.now_ms
         self._refusal = None
         self._successor = None
         self._pause_until_ms = -inf
 
     def check(self) -> bool:
-        """To be called with every sweep, when the disk is full, and when a member's room has changed. True: the open
-        batch is to be taken back, for a successor can have it at once, or for it is refused."""
+        """Reevaluate the disk state, and return whether the open batch must be rolled back.
+
+        That is the case when writes start being refused, or when a leadership transfer begins, so that the successor
+        can run the commands at once. Call this on every sweep and whenever any member's disk space state changes."""
         self._takes_back = False
         self._check()
         return self._takes_back
@@ -148,11 +152,11 @@ class DiskHealth:
             return
         is_new = now_ms - self.changed_ms < raft.options.election_timeout_ms
         if is_new and any(p.has_disk_space is None and p.peer in raft.links for p in leader.progress.values()):
-            return  # it will say in a moment
-        self._refuse(self._error_text(f"the disk of node {raft.id} is full and no member with room can lead"))
+            return  # A connected follower is about to report whether it has free space.
+        self._refuse(self._error_text(f"the disk of node {raft.id} is full and no member with free space can lead"))
 
     def _lead_with_a_stalled_disk(self, *, has_failed: bool) -> None:
-        because = "the disk is slow: it has not finished an append for longer than the election timeout"
+        because = "the disk is slow: no append has completed within the election timeout"
         if has_failed:
             self.turn.log_event("warning", "stepping down", {"because": because, "ms": round(self.stalled_ms)})
             self.raft.step_down()
@@ -184,10 +188,10 @@ class DiskHealth:
 def _disks_are_full(full: list[str], *, has_others: bool) -> str:
     is_one = len(full) == 1
     disks = f"the disk of node {full[0]} is full" if is_one else f"the disks of nodes {', '.join(full)} are full"
-    without = f", and without {'it' if is_one else 'them'} there is no majority" if has_others else ""
+    without = f", and without {'it' if is_one else 'them'} there is no quorum" if has_others else ""
     return disks + without
 
 
 def reason_of(refusal: str) -> str:
-    """Why writes are refused, for who has sent none."""
+    """Extract the reason from a write refusal, for use outside a reply to a write."""
     return refusal.removeprefix(REFUSED).removesuffix(NOT_APPLIED)

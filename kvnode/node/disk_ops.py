@@ -1,7 +1,7 @@
-"""What a turn asks the world to do, and the events with which the world answers.
+"""The outputs of a turn, including the disk operations that it requests.
 
-A disk operation of the log is performed by the writer thread, or by the simulator, in order; `perform` returns the
-event that goes back into the node when it is done: the name of one of the node's handlers, and its arguments.
+The writer thread, or the simulator, performs log operations in order. Each `perform` method returns the event that
+reports the result to the node. An event is the name of one of the node's handlers and its arguments.
 """
 
 from __future__ import annotations
@@ -23,19 +23,22 @@ from kvnode.node.checkpoints.job import run_job
 
 Event = tuple[str, tuple[Any, ...]]
 ENDS, DIFFERS, DAMAGED, BEHIND = "ends", "differs", "damaged", "behind"
-"""Why a log does not give records after a place: it ends there; has another record there; one that cannot be read; it
-begins later. Safety: The last says nothing of what was committed."""
+"""Why a log has no records to return after a given seq: it ends there, has a different record there, has an unreadable
+record there, or starts later.
+
+Safety: BEHIND says nothing about which entries were committed.
+"""
 
 
 class AppendRecords:
-    """`is_missed`: all of them are ones that this node had missed, so that nobody waits for them."""
+    """Append records to the log. `is_missed` means that all of them are catch-up records, which no client waits for."""
 
     def __init__(self, records: list[Record], *, is_missed: bool = False) -> None:
         self.records = records
         self.is_missed = is_missed
 
     def add(self, records: list[Record], *, is_missed: bool) -> None:
-        """Make these durable with the others."""
+        """Add records to the same write."""
         self.records += records
         self.is_missed = self.is_missed and is_missed
 
@@ -82,7 +85,7 @@ class GrantRightToVote:
 
 @dataclass(frozen=True, slots=True)
 class SetAsideLog:
-    """Give up the right to vote, then cut after `after_seq`: from there on this log is not the cluster's."""
+    """Become a non-voter, then truncate the log after `after_seq`, where it diverges from the cluster's."""
 
     after_seq: int
     reason: str
@@ -94,9 +97,10 @@ class SetAsideLog:
 
 @dataclass(frozen=True, slots=True)
 class ReadRecords:
-    """Read `size` bytes of whole records, (after_seq, last_seq], for the channel of `peer`. `token` names the question:
-    the same seqs may be other records by the time of the answer. It is empty if they were cut off, or cannot be read.
-    """
+    """Read the records in (after_seq, last_seq], `size` bytes in total, to replicate them to `peer`.
+
+    `token` identifies the request, because the same seqs may hold different records by the time it completes. The
+    result is empty if the records were truncated or cannot be read."""
 
     peer: str
     token: int
@@ -107,10 +111,10 @@ class ReadRecords:
     def perform(self, log: WriteAheadLog) -> Event:
         parts: list[bytes] = []
         at, left = self.after_seq, self.size
-        while at < self.last_seq:  # a piece may end early, where a segment ends
+        while at < self.last_seq:  # A read stops early at the end of a segment.
             try:
                 data, at_next = log.read(at, left)
-            except DiskError:  # one place of the disk: it is looked at, and healed
+            except DiskError:  # The scrubber will check this range and repair it.
                 at_next = at
             if at_next == at:
                 return "on_read", (self.peer, self.token, b"")
@@ -121,7 +125,7 @@ class ReadRecords:
 
 @dataclass(frozen=True, slots=True)
 class HealRecords:
-    """Write the records (before.seq, to_seq] anew: `data` is what they were."""
+    """Overwrite the corrupt records in (before.seq, to_seq] with `data`, an intact copy."""
 
     before: RecordEnd
     to_seq: int
@@ -130,14 +134,14 @@ class HealRecords:
     def perform(self, log: WriteAheadLog) -> Event:
         try:
             log.heal(self.before, self.to_seq, self.data)
-        except (DoesNotFit, NoSpaceError) as error:  # for want of room, mostly: nothing else has to wait for that
+        except (DoesNotFit, NoSpaceError) as error:  # Usually a full disk. Other operations need not wait for this.
             return "on_not_healed", (self.before.seq, self.to_seq, str(error))
         return "on_healed", (self.before.seq, self.to_seq)
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubRecords:
-    """Read again what should be there after the record that ends at `after_seq`: (last_seq, checksum) of each one."""
+    """Verify the records after `after_seq` on disk. `expected` has the (last_seq, checksum) of each one."""
 
     after_seq: int
     after_checksum: int
@@ -146,14 +150,14 @@ class ScrubRecords:
     def perform(self, log: WriteAheadLog) -> Event:
         try:
             bad, size = log.scrub(self.after_seq, self.after_checksum, self.expected)
-        except DiskError as error:  # too many open files, for instance: what is there is not known
+        except DiskError as error:  # For example, too many open files. The records may still be intact.
             return "on_not_scrubbed", (self.after_seq, str(error))
         return "on_scrubbed", (self.after_seq, self.expected, bad, size)
 
 
 @dataclass(frozen=True, slots=True)
 class FetchRecords:
-    """Read records for a member that has lost them: what does not verify is not given to anybody."""
+    """Read records for a peer that is repairing its log. Records that fail verification are never sent."""
 
     link_id: int
     token: int
@@ -171,7 +175,7 @@ class FetchRecords:
 
 @dataclass(frozen=True, slots=True)
 class HealHole:
-    """The next records for the first hole of a log."""
+    """Write the next records into the first gap of a corrupt log."""
 
     records: list[Record]
     is_first: bool
@@ -186,7 +190,7 @@ class HealHole:
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """Cut the log off at its first hole; only a leader can bring this node up to date then."""
+    """Truncate the log at its first gap. After that, only a leader can bring this node up to date."""
 
     reason: str
 
@@ -196,7 +200,7 @@ class GiveUp:
 
 @dataclass(frozen=True, slots=True)
 class FetchFromDamaged:
-    """The same question as FetchRecords to a log with holes."""
+    """Like FetchRecords, but for a log that has gaps."""
 
     link_id: int
     token: int
@@ -253,7 +257,7 @@ class CompactLog:
 
 @dataclass(frozen=True, slots=True)
 class ReadFirstRestorePoint:
-    """For a log that has no checkpoint yet, once its first record is committed."""
+    """Read the restore point of a log that has no checkpoint yet, once its first record is committed."""
 
     def perform(self, log: WriteAheadLog) -> Event:
         points = []
@@ -264,7 +268,7 @@ class ReadFirstRestorePoint:
 
 @dataclass(frozen=True, slots=True)
 class ReadHistory:
-    """Some more of the segments before the log as it is known."""
+    """Read the next part of the retained log, working backward from the oldest indexed record."""
 
     def perform(self, log: WriteAheadLog) -> Event:
         try:
@@ -276,7 +280,7 @@ class ReadHistory:
 
 @dataclass(frozen=True, slots=True)
 class ReadCheckpoint:
-    """For a member that is behind."""
+    """Read part of a checkpoint for a peer that is fetching it."""
 
     link_id: int
     token: int
@@ -297,7 +301,7 @@ class FindPart:
 
 @dataclass(frozen=True, slots=True)
 class SavePiece:
-    """Of a checkpoint of `size` bytes; the last one completes it."""
+    """Save one chunk of an incoming checkpoint of `size` bytes. After the last chunk, verify the whole file."""
 
     seq: int
     offset: int
@@ -306,7 +310,7 @@ class SavePiece:
 
     def perform(self, log: WriteAheadLog | DamagedLog) -> Event:
         end = self.offset + len(self.data)
-        with log.operations("save a checkpoint that comes"):
+        with log.operations("save an incoming checkpoint"):
             save_piece(log.files, log.directory, self.seq, self.offset, self.data)
             if end < self.size:
                 return "on_piece_saved", (self.seq, end, "")
@@ -318,7 +322,7 @@ class SavePiece:
 
 
 def add_append(ops: list[Any], record: Record, *, is_missed: bool) -> None:
-    """Records in a row are one append."""
+    """Queue a record for appending. Consecutive records share one operation."""
     last = ops[-1] if ops else None
     if isinstance(last, AppendRecords):
         last.add([record], is_missed=is_missed)
@@ -345,17 +349,18 @@ Read = (
 
 
 class Outputs:
-    """Everything that one turn wants done. Writes to one connection are in order. What is rare is a tuple: an empty one
-    costs nothing."""
+    """The actions that one turn requests from the runtime. Writes to the same connection are in order.
+
+    Rarely used fields are tuples, because an empty tuple needs no allocation."""
 
     def __init__(self) -> None:
         self.client_writes: list[tuple[int, bytes]] = []
         self.client_aborts: tuple[int, ...] = ()
-        """Close these connections at once: they do not read what is written to them."""
+        """Connections to close immediately, because their clients are not reading replies."""
         self.client_closes: list[int] = []
-        """Close these connections once what is written to them has left."""
+        """Connections to close once their output has been sent."""
         self.client_ends: tuple[int, ...] = ()
-        """The same, but those on which more has arrived stay open: this node stops, and has nothing more for them."""
+        """Idle connections to close during shutdown. Unlike `client_closes`, those with unread input stay open."""
         self.client_pauses: tuple[int, ...] = ()
         self.client_resumes: tuple[int, ...] = ()
         self.link_writes: list[tuple[int, bytes]] = []
@@ -364,10 +369,10 @@ class Outputs:
         self.folds: tuple[MakeCheckpoint, ...] = ()
         self.reads: list[Read] = []
         self.log_events: list[tuple[str, str, dict[str, object]]] = []
-        """(level, event, fields) for the operator's log."""
+        """(level, event, fields) for the server log."""
         self.restart = False
-        """This incarnation of the node is over: close everything, open the log again, and begin anew."""
+        """Whether to close everything, reopen the log and start a new node."""
         self.wants_turn = False
-        """There is more work than one turn may take: come back at once."""
+        """Whether work remains, so that the next turn should start immediately."""
         self.deadline_ms = 0.0
-        """Come back then at the latest."""
+        """The latest time at which the next turn must start."""

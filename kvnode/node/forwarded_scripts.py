@@ -1,8 +1,8 @@
-"""Gets the source of each script in a forwarded request to the leader, which may never have seen it.
+"""Delivers the source of each script in a forwarded request to the leader, which may never have seen it.
 
 From cluster version 2 on, a request lists its scripts as [SHA1, source], and a follower sends each source to a leader
-once. After that it sends SENT in its place, and UNKNOWN for a script that it does not have. Below version 2, EVALSHA
-is rewritten as EVAL, but only once per script within a transaction.
+once. After that it sends SENT in its place, and UNKNOWN for a script that it does not have. Below version 2, EVALSHA is
+rewritten as EVAL, but only once per script within a transaction.
 
 Safety: the leader resolves every listed script before it runs any command of the request. If it no longer has a source
 that was sent, it refuses the whole request with a ForwardScripts message. The text of a reply never causes a resend.

@@ -1,5 +1,7 @@
-"""How a process answers INFO, ROLE and CONFIG GET, in every incarnation. INFO is made of sections, each a title and its
-fields; those of a node are in status.py."""
+"""Builds the replies to INFO, ROLE and CONFIG GET, including while no node is running in the process.
+
+INFO consists of sections, each with a title and fields. The sections that need a running node are in status.py.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +19,13 @@ from kvnode.reply import Reply
 
 Fields = Iterable[tuple[str, object]]
 REDIS_VERSION: Final = "7.0.15"
-"""What clients take this server for when they choose features by version."""
+"""The Redis version reported to clients, which use it to select features."""
 
 
 def text(sections: Mapping[str, Fields], wanted: set[str]) -> str:
-    """As Redis: `# Title`, then `name:value` lines. `wanted`: titles in lower case, or words for several."""
+    """Format INFO as Redis does: `# Title`, then `name:value` lines.
+
+    `wanted` holds lowercase section titles, or "all", "everything" or "default"."""
     takes_all, takes_default = wanted & {"all", "everything"}, not wanted or "default" in wanted
     parts = []
     for title, its_fields in sections.items():
@@ -46,7 +50,7 @@ def server(config: Config, up_ms: float) -> Fields:
 
 
 def clients(config: Config, connected: int, waiting: int) -> Fields:
-    """`waiting`: clients whose next command cannot go on now, for want of a leader or of room."""
+    """`waiting` is the number of clients whose next command is blocked, for example because there is no leader."""
     yield "connected_clients", connected
     yield "maxclients", config.clients_max
     yield "waiting_clients", waiting
@@ -64,7 +68,7 @@ def memory() -> Fields:
 
 
 def resident_bytes() -> int:
-    """The memory that this process holds; 0 where the system does not tell."""
+    """Return the resident set size of this process, or 0 if it is unavailable."""
     try:
         with open("/proc/self/statm", "rb") as statm:  # noqa: PTH123 - a Path would only be longer
             return int(statm.read().split()[1]) * resource.getpagesize()
@@ -79,24 +83,24 @@ def cpu() -> Fields:
 
 
 def members(config: Config) -> str:
-    """As --cluster takes them: who knows one node finds the others."""
+    """Return the members in the format of --cluster, so that a client can discover all nodes from one."""
     return ",".join(map(str, config.members))
 
 
-# What it is to Redis clients
+# The replication role, in Redis's terms
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicationInfo:
-    """A master or a slave: INFO replication, ROLE and HELLO say the same, and load balancers go by it.
+    """The node's role as Redis clients and load balancers see it. INFO replication, ROLE and HELLO all report this.
 
-    is_master      it leads, and answers what it is asked
-    slaves         of a master: members that it reaches, up to which seq each has the log, for how many ms it was silent
-    master         of a slave: the leader, where one is known
-    is_linked      of a slave: commands can be passed on to that leader, and both have the same history
-    is_syncing     of a slave: it is catching up with the leader, so reads would have to wait
-    is_leaving     the process is about to end
-    seq            up to which the log is applied here
+    is_master      the node is the leader and is ready to serve requests
+    slaves         on a master: (member, match seq, ms since its last message) for each reachable follower
+    master         on a slave: the leader, if known
+    is_linked      on a slave: commands can be forwarded to the leader, and the logs have not diverged
+    is_syncing     on a slave: it is catching up with the leader, so reads would have to wait
+    is_leaving     the process is shutting down
+    seq            the applied seq
     """
 
     is_master: bool = False
@@ -109,7 +113,7 @@ class ReplicationInfo:
 
 
 def replication(here: ReplicationInfo) -> Fields:
-    """`serving`, which Redis does not have: whether a client that is sent here is served, reads and writes alike."""
+    """Yield the Replication section. `serving` is a kvnode addition: whether clients should be sent to this node."""
     if here.is_master:
         yield "role", "master"
     else:
@@ -117,7 +121,7 @@ def replication(here: ReplicationInfo) -> Fields:
         yield "master_host", here.master.host if here.master else ""
         yield "master_port", here.master.client_port if here.master else 0
         yield "master_link_status", "up" if here.is_linked else "down"
-        # Who has not heard from its leader for an election timeout has none.
+        # A follower forgets its leader after an election timeout of silence, so a linked one has had recent contact.
         yield "master_last_io_seconds_ago", 0 if here.is_linked else -1
         yield "master_sync_in_progress", int(here.is_syncing)
         yield "slave_repl_offset", here.seq
@@ -131,7 +135,7 @@ def replication(here: ReplicationInfo) -> Fields:
 
 
 def role(here: ReplicationInfo) -> Reply:
-    """ROLE."""
+    """Return the reply to ROLE."""
     if here.is_master:
         return ["master", here.seq, [[slave.host, str(slave.client_port), str(seq)] for slave, seq, _ in here.slaves]]
     host, port = (here.master.host, here.master.client_port) if here.master else ("", 0)
@@ -142,7 +146,7 @@ def role(here: ReplicationInfo) -> Reply:
 
 
 def settings(config: Config) -> dict[bytes, bytes]:
-    """What Redis clients and redis-benchmark ask for, and every key of the configuration by its name."""
+    """Return all kvnode settings, plus the Redis settings that clients and redis-benchmark ask for."""
     known = {
         "save": "",
         "appendonly": "yes",
@@ -163,5 +167,5 @@ def settings(config: Config) -> dict[bytes, bytes]:
 
 
 def _as_given(value: object) -> bytes:
-    """A path or a text may hold bytes that are no UTF-8: they go out as they came in."""
+    """Encode a value. Paths and strings that are not valid UTF-8 keep their original bytes."""
     return os.fsencode(value) if isinstance(value, os.PathLike) else str(value).encode("utf-8", "surrogateescape")

@@ -1,26 +1,26 @@
-"""Connections with other members: handshake, frames, and which channel of which member is open.
+"""Peer connections: the handshake, framing, and which channels are open to which member.
 
-Every node dials every other, once per channel. On the channels for sending alone (control and data) what comes in
-arrives on the connections that others dialed; on the records channel questions go out on what one has dialed, and their
-answers come back there.
+Every node dials every other node once per channel. The control and data channels are one-way, so a node sends on the
+connections that it dialed and receives on those that it accepted. On the records channel, the dialing side sends
+requests and receives the replies on the same connection.
 
-    dialing side    ["kvnode peer", version, cluster id, my id, your id, channel, [id of each member], cluster name,
+    dialing side    ["kvnode peer", version, cluster id, sender id, receiver id, channel, [member ids], cluster name,
                      highest allowed cluster version, wall clock, highest supported cluster version, origin]
     accepting side  ["welcome", version, highest supported cluster version, origin]  or  ["refused", reason] and close
 
 Both sides check the last two fields (compatibility.py). A welcome has them only if the dialing side sent them.
 
-On the records channel "your id" may be empty: `kvnode repair` knows an address alone. So may "my id":
-`kvnode backup` is no member.
+On the records channel, the receiver id may be empty, because `kvnode repair` knows only an address. The sender id may
+be empty too, because `kvnode backup` is not a member.
 
-Safety: The cluster id is made of the member ids and the cluster's name: another set of members is another cluster,
-refused. Whoever does not know the id is told no more than that: anybody can dial. The dialing side says more, for it
-speaks to an address that it was given as a member's: the ids of the members, which are no secret to one, but not the
-name, of which there is only the hash. Since all dial each other, each operator reads in words what differs, once in
-DIFFERENCE_REPEAT_MS. (Earlier versions say nothing of their members, and `kvnode repair` neither.)
+Safety: the cluster id is derived from the member ids and the cluster name, so a node with a different member list is
+refused. The refusal reveals nothing about this cluster, because anyone can connect to the peer port. The dialing side
+does send its member ids and cluster name, because it connects only to configured member addresses. All nodes dial each
+other, so each one can log how the configurations differ, at most once per DIFFERENCE_REPEAT_MS. Older releases and
+`kvnode repair` do not send their member list.
 
-Lines for the operator are limited in rate, for whoever can reach the port can have any number written: the same one
-about the same member or host comes once in REPEAT_MS, and then with the number of times.
+Server log lines are rate-limited, because anyone who can reach the port can trigger them. The same line about the same
+member or host is logged at most once per REPEAT_MS, with a count of its repetitions.
 """
 
 from __future__ import annotations
@@ -41,14 +41,17 @@ HANDSHAKE_TIMEOUT_MS: Final = 5000.0
 REPEAT_MS: Final = 5000.0
 TOLD_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
 DIFFERENCE_REPEAT_MS: Final = 3_600_000.0
-"""Nodes that differ in what they were told dial again and again, until somebody has changed it."""
+"""How often a configuration mismatch is logged. Mismatched nodes keep reconnecting until an operator fixes it."""
 LINES_MAX: Final = 50
-"""Different ones within REPEAT_MS; what goes beyond that shares one."""
+"""Limit on distinct server log lines per REPEAT_MS. Any further lines are combined into one."""
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
+"""Peers compare this text, including those that run older releases. Do not change it."""
 
 
 class Link:
-    """One connection. `is_open`: the handshake is done. A dialed one knows `peer` and `channel` from the beginning."""
+    """One peer connection. `is_open` is set once the handshake is complete.
+
+    A dialed link knows its `peer` and `channel` from the start. An accepted link learns them from the handshake."""
 
     def __init__(self, link_id: int, address: str, peer: str, channel: str, *, is_dialed: bool, now_ms: float) -> None:
         self.id = link_id
@@ -58,15 +61,17 @@ class Link:
         self.is_dialed = is_dialed
         self.is_open = False
         self.since_ms = self.heard_ms = now_ms
-        self.was_heard = False  # since `heard_ms`, which is brought up to date with every sweep
-        self.is_owed = False  # an answer
+        self.was_heard = False  # whether data has arrived since the last sweep, which updates `heard_ms`
+        self.is_owed = False  # whether a request on this link is waiting for its reply
         self.info = PeerInfo()
         self.sent_origin = ""
         self.frames = Frames(wire.HELLO_BYTES_MAX)
 
 
 class _Line:
-    """Told to the operator at `told_ms`; `times` times more since then, lately with these `fields`."""
+    """A rate-limited server log line, last written at `told_ms`.
+
+    `times` counts the repetitions suppressed since then, and `fields` comes from the latest one."""
 
     def __init__(self, level: str, event: str, fields: dict[str, object], told_ms: float) -> None:
         self.level = level
@@ -80,9 +85,11 @@ Message = wire.PeerMessage | wire.RecordsMessage
 
 
 class Links:
-    """`dialed` and `accepted` hold the open ones by (member, channel). `refuses` says why a channel is not served:
-    channel -> reason. `on_open`, `on_message`, `on_gone` are called when one opens, brings a message, or is gone (from
-    its table already)."""
+    """Manages all peer connections of a node.
+
+    `dialed` and `accepted` hold the open links by (member, channel). `refuses` maps each channel that this node does
+    not serve to the reason. `on_open`, `on_message` and `on_gone` are called when a link opens, delivers a message or
+    closes. A link is removed from its table before `on_gone` is called."""
 
     def __init__(
         self,
@@ -105,36 +112,36 @@ class Links:
         self._cluster_id = cluster_id
         self._cluster_name = config.cluster_name
         self._members = list(config.member_ids)
-        name = config.cluster_name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")  # it may be any bytes
+        name = config.cluster_name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")  # may be invalid UTF-8
         told = sum(len(text.encode()) + 5 for text in [name, *self._members])
         self._told = [self._members, name] if told <= TOLD_BYTES_MAX else [None, None]
         self.levels: dict[str, int] = {}
         """The highest cluster version that each member allowed in its last handshake."""
         self._level = config.cluster_version_max
-        self._differences: dict[tuple[str, str], tuple[str, float]] = {}  # who -> what was told of it, and when
+        self._differences: dict[tuple[str, str], tuple[str, float]] = {}  # (host, id) -> (logged mismatch, when)
         self._node_id = config.id
         self._peers = [peer.id for peer in config.peers]
         self._frame_bytes_max = config.record_bytes_max + wire.ENVELOPE_BYTES_MAX
         self._links: dict[int, Link] = {}
         self._lines: dict[tuple[str, str, str], _Line] = {}
-        self._refusals: dict[str, dict[str, str]] = {peer: {} for peer in self._peers}  # member -> channel -> why
+        self._refusals: dict[str, dict[str, str]] = {peer: {} for peer in self._peers}  # member -> channel -> reason
 
     def send(self, link: Link, message: Message) -> None:
         self._turn.outputs.link_writes.append((link.id, wire.encode(message)))
 
     def answer(self, link_id: int, answer: wire.Fetched | wire.CheckpointPiece) -> None:
-        """Give the member what it has asked for, if the link is still there."""
+        """Send the reply to a fetch request, if the link is still open."""
         link = self._links.get(link_id)
         if link is not None:
             link.is_owed = False
             self.send(link, answer)
 
     def heard_ms(self, peer: str) -> float:
-        """When the member has last said something on a connection that it dialed."""
+        """Return when data last arrived on a connection that the peer dialed."""
         return max((link.heard_ms for (member, _), link in self.accepted.items() if member == peer), default=-inf)
 
     def differs(self, peer: str) -> bool:
-        """Whether the member has refused this node as one of another cluster."""
+        """Whether the peer has refused this node because their cluster ids differ."""
         return ANOTHER_CLUSTER in self._refusals[peer].values()
 
     def adopt_origin(self, origin: str) -> None:
@@ -158,7 +165,7 @@ class Links:
             for each in [each for each in self._links.values() if each.peer == link.peer]:
                 self.close(each, reason, "debug")
 
-    # Links come and go
+    # Opening and closing
 
     def on_dialed(self, link_id: int, peer: str, channel: str, address: str) -> None:
         self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
@@ -175,7 +182,7 @@ class Links:
         if link is None or not link.is_open:
             return
         table = self.dialed if link.is_dialed else self.accepted
-        if table.get((link.peer, link.channel)) is link:  # else it has been replaced
+        if table.get((link.peer, link.channel)) is link:  # Otherwise a newer link has replaced it.
             del table[link.peer, link.channel]
             self._on_gone(link)
 
@@ -185,11 +192,11 @@ class Links:
         self.on_closed(link.id)
 
     def _tell(self, level: str, event: str, link: Link, reason: str, details: str = "") -> None:
-        """A line for the operator: now, or counted with those that say the same but for their `details`."""
+        """Write a server log line, or count it if a recent line differed only in its `details`."""
         now_ms = self._turn.now_ms
         name = (event, link.peer or link.address.rpartition(":")[0], reason)
         if name not in self._lines and len(self._lines) >= LINES_MAX:
-            name, reason, details = ("", "", ""), "several others", ""
+            name, reason, details = ("", "", ""), "various other reasons", ""
         fields: dict[str, object] = {"member": link.peer or "?", "address": link.address, "reason": reason + details}
         line = self._lines.get(name)
         if line is None:
@@ -200,13 +207,13 @@ class Links:
             line.times += 1
 
     def expire(self) -> None:
-        """Close what has not shaken hands in time, and tell what was counted."""
+        """Close links whose handshake has timed out, and log the counts of suppressed lines."""
         now_ms = self._turn.now_ms
         for link in list(self._links.values()):
             if link.was_heard:
                 link.heard_ms, link.was_heard = now_ms, False
             if not link.is_open and now_ms - link.since_ms > HANDSHAKE_TIMEOUT_MS:
-                self.close(link, "no handshake in time")
+                self.close(link, "handshake timed out")
         for name, line in list(self._lines.items()):
             if now_ms - line.told_ms < REPEAT_MS:
                 continue
@@ -216,7 +223,7 @@ class Links:
             else:
                 del self._lines[name]
 
-    # Bytes
+    # Incoming data
 
     def on_bytes(self, link_id: int, data: bytes) -> None:
         link = self._links.get(link_id)
@@ -240,17 +247,17 @@ class Links:
 
     def _take(self, link: Link, body: bytes) -> None:
         if link.is_dialed and link.channel != wire.RECORDS:
-            raise FrameError("a message on a connection that is for sending alone")
+            raise FrameError("unexpected message on a send-only connection")
         message = wire.decode(body)
         if type(message) is wire.OriginAdopted and link.peer in self._peers:
             link.info = PeerInfo.parse([link.info.supported, message.origin])
             self._close_if_incompatible(link)
             return
         if wire.channel_of(message) != link.channel or isinstance(message, wire.ANSWERS) != link.is_dialed:
-            raise FrameError(f"a {type(message).__name__} on the {link.channel} channel, where it does not belong")
+            raise FrameError(f"unexpected {type(message).__name__} on the {link.channel} channel")
         if isinstance(message, wire.QUESTIONS):
             if link.is_owed:
-                return  # answers are large: who asks again before it has one is not heard, and asks once more
+                return  # Replies are large, so only one request may be in flight. The peer will retry.
             link.is_owed = True
         self._on_message(link, message)
 
@@ -287,7 +294,7 @@ class Links:
         self._open(link)
 
     def _close_other(self, link: Link, hello: list[Any]) -> None:
-        """One of another cluster, or a node of this one that was told otherwise."""
+        """Close a link from another cluster or from a misconfigured member, and log the mismatch."""
         now_ms = self._turn.now_ms
         who, details = (link.address.rpartition(":")[0], f"{hello[3]!r:.80}"), self._difference(hello)
         told, told_ms = self._differences.get(who, ("", 0.0))
@@ -301,33 +308,33 @@ class Links:
         self.on_closed(link.id)
 
     def _difference(self, hello: list[Any]) -> str:
-        """Between what the other side was told and what this node was."""
+        """Describe how the peer's members and cluster name differ from this node's."""
         ours = f"this node has {_in_words(self._members, self._cluster_name)}"
         theirs, name = hello[6:8] if len(hello) > 7 else (None, None)
         if type(theirs) is not list or type(name) is not str or not all(type(member) is str for member in theirs):
-            return f"does not say what it has; {ours}"
+            return f"did not send its configuration; {ours}"
         return f"has {_in_words(theirs, name)}; {ours}"
 
     def _why_refuse(self, hello: list[Any]) -> str | None:
         if len(hello) < 6 or hello[0] != wire.MAGIC:
-            return "this is not a member of a kvnode cluster"
+            return "not a kvnode peer handshake"
         _, version, its_cluster, sender, receiver, channel = hello[:6]
         if type(version) is not int or version != wire.VERSION:
-            return f"protocol version {version!r:.20}, this node speaks {wire.VERSION}"
+            return f"unsupported protocol version {version!r:.20}: this node uses {wire.VERSION}"
         if its_cluster != self._cluster_id:
             return ANOTHER_CLUSTER
         if receiver != self._node_id and (receiver != "" or channel != wire.RECORDS):
-            return f"meant for member {receiver!r:.80}, this is {self._node_id}"
+            return f"the connection is meant for member {receiver!r:.80}, but reached {self._node_id}"
         if channel == wire.RECORDS and sender == "":
             return self.refuses.get(channel)
         if sender not in self._peers or channel not in wire.CHANNELS:
-            return f"{sender!r:.80} is not another member, or {channel!r:.20} is not a channel"
+            return f"{sender!r:.80} is not a known peer, or {channel!r:.20} is not a known channel"
         return self.refuses.get(channel)
 
     def _on_answer(self, link: Link, answer: list[Any]) -> None:
         if answer[:1] != ["welcome"]:
             reason = str(answer[1]) if len(answer) > 1 else "refused"
-            if reason not in self._refusals[link.peer].values():  # it is dialed again and again: say it once
+            if reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
                 ours = f": this node has {_in_words(self._members, self._cluster_name)}"
                 self._tell(
                     "warning", "refused by member", link, f"{reason:.500}", ours if reason == ANOTHER_CLUSTER else ""

@@ -1,8 +1,9 @@
-"""A node as turns: `turn(now, events) -> outputs`.
+"""The node as a state machine: `turn(now, events) -> outputs`.
 
-A turn takes events into queues and consensus, then settles: follow a change of leader, answer what is committed, apply
-it, run commands, log the batch, let consensus send. It reads no disk, no network and no clock of its own, so the
-simulator drives the same node that the runtime does.
+A turn is one iteration of the event loop. It first passes the events to queues and to Raft. It then handles any leader
+change, replies to and applies committed writes, runs commands, proposes the open batch and flushes Raft's messages.
+
+The node has no direct access to disk, network or clocks, so the simulator can drive the same code as the runtime.
 """
 
 from __future__ import annotations
@@ -52,13 +53,13 @@ from kvnode.raft import LogIndex, Options, Raft
 from kvnode.raft import messages as m
 
 SWEEP_INTERVAL_MS: Final = 50.0
-"""How exact deadlines are, and how soon a session that could not go on tries again."""
+"""The resolution of timeouts, and the interval at which blocked sessions are retried."""
 INPUT_BYTES_PER_TURN = 512 * 1024
-"""Of what clients have sent so much is read: with the shortest words that takes 20 ms."""
+"""Limit on the client input parsed in one turn. With the shortest arguments, parsing this much takes 20 ms."""
 
 
 class Node:
-    """`present` is the turn that all parts look at."""
+    """Builds the components of a node and routes events to them. `present` is the current turn, which they share."""
 
     channels = wire.CHANNELS
 
@@ -76,9 +77,10 @@ class Node:
         now_ms: float,
         wall_ms: float,
     ) -> None:
-        """`applier` has been given every record of the recovered log, and has applied what is known committed. `clock`
-        tells the processor time of this thread in seconds, for statistics and scripts; `stopwatch` real ones, at less
-        cost: by it long work pauses."""
+        """`applier` must already have received the recovered log and applied the records known to be committed.
+
+        `clock` returns this thread's CPU time in seconds, for statistics and scripts. `stopwatch` returns real time in
+        seconds. It is cheaper to read, and decides when long-running work yields."""
         self.config = config
         self.present = turn = Turn(now_ms, wall_ms, stopwatch)
         applier.evaluation.stopwatch = stopwatch
@@ -102,7 +104,7 @@ class Node:
             random=random,
             now_ms=now_ms,
         )
-        # What an earlier incarnation has asked is never taken for a question of this one.
+        # Counters start at random values, so that a late reply from before a restart cannot match a new request.
         nonces = (random.getrandbits(n) for n in (50, 62, 48, 62, 48))
         first_request, admission_nonce, first_fetch, first_comparison, first_part = nonces
 
@@ -159,10 +161,10 @@ class Node:
         waiting = self.batches.expire, self.leader_service.expire, self.follower_service.expire, self.reads.expire
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
         self._sweeps = self.time.sweep, self.status.sweep, *waiting, self.peers.sweep, self.clients.sweep, *healing
-        self._late_events: list[Event] = []  # of clients, in order: the turn before had enough
+        self._late_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
-        self._told_seq = raft.commit_seq  # what is committed, as far as `leading` has been told
+        self._told_seq = raft.commit_seq  # the commit seq last reported to `batches`
         self._sweep_due_ms = now_ms
         self._progress_at_sweep = (0, 0)
         links = self.peers.links
@@ -198,7 +200,7 @@ class Node:
             "on_set_aside": self.restart.on_set_aside,
             "on_shutdown": self.sessions.drain,
         }
-        self._message_handlers: dict[type, Callable[..., object]] = {  # all others are for consensus
+        self._message_handlers: dict[type, Callable[..., object]] = {  # All other messages go to Raft.
             wire.Forward: self._on_forward,
             wire.ForwardReplies: self.follower_service.on_replies,
             wire.ForwardScripts: self.follower_service.on_scripts,
@@ -222,7 +224,7 @@ class Node:
     # The turn
 
     def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
-        """Take the events in order; the outputs are to be carried out in full. An exception ends the node."""
+        """Process the events in order. The caller must carry out all outputs. Any exception is fatal to the node."""
         turn = self.present
         turn.begin(now_ms, wall_ms)
         self.applier.budget = applying.ENTRIES_PER_TURN
@@ -237,9 +239,9 @@ class Node:
             if self.restart.is_over and handler != "on_set_aside":
                 continue
             if input_left <= 0 and handler.startswith("on_client"):
-                self._late_events.append(event)  # what members and the disk say does not wait for it
+                self._late_events.append(event)  # Defer it, so that peer and disk events are not delayed.
                 continue
-            if handler == "on_client_bytes":  # most events: a third of the time of the other way
+            if handler == "on_client_bytes":  # The most common event. A direct call is 3 times as fast.
                 input_left -= len(arguments[1])
                 self.clients.on_bytes(arguments[0], arguments[1])
             elif handler == "on_link_bytes":
@@ -265,7 +267,7 @@ class Node:
             self._sweep()
 
     def _settle(self) -> None:
-        """Until nothing more follows from what is known: in a cluster of one, an answer can follow in the same turn."""
+        """Run all stages until none has work left. A single-node cluster may reply within the same turn."""
         while True:
             self._follow_change()
             self._take_raft_output()
@@ -285,7 +287,7 @@ class Node:
         self.scheduler.send_outcomes()
 
     def _follow_change(self) -> None:
-        """Another term or leader: nothing that was promised under the old one holds."""
+        """Handle a change of term or leader by invalidating all work that depended on the previous one."""
         if self._has_followed():
             return
         self._followed_term, self._followed_leader = self.raft.term, self.raft.leader
@@ -309,7 +311,7 @@ class Node:
         return self.raft.term == self._followed_term and self.raft.leader == self._followed_leader
 
     def _take_raft_output(self) -> bool:
-        """Whether there was anything that more can follow from."""
+        """Dispatch Raft's output. Return whether it confirmed or canceled reads, which may unblock more work."""
         if self.raft.output.is_empty and not self.admission.is_earned:
             return False
         output, present = self.raft.take_output(), self.present
@@ -326,7 +328,7 @@ class Node:
         if output.has_heard_of_room:
             self._check_disk()
         if output.reads_void and self._has_followed():
-            self.reads.void()  # asked and lost within the same term and leader
+            self.reads.void()  # The reads were canceled without a change of term or leader.
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:
@@ -340,7 +342,7 @@ class Node:
         return bool(output.reads_ready or output.reads_void)
 
     def _apply(self) -> None:
-        """What is committed is answered, and applied now or soon."""
+        """Reply to committed writes, and apply committed records now or after a short delay."""
         applied_before, commit_seq = self.applier.applied_seq, self.raft.commit_seq
         if self._told_seq != commit_seq:
             self._told_seq = commit_seq
@@ -356,10 +358,10 @@ class Node:
             self.time.correct()  # The entries just applied may have raised the version, so that time may decrease.
             self.sessions.retry_waiting()
 
-    # Time
+    # Periodic work
 
     def _sweep(self) -> None:
-        """Deadlines, and sessions that may be able to go on."""
+        """Check timeouts, run background tasks and retry blocked sessions."""
         self._sweep_due_ms = self.present.now_ms + SWEEP_INTERVAL_MS
         self._check_disk()
         for sweep in self._sweeps:
@@ -381,7 +383,7 @@ class Node:
         if self.disk.check():
             self.leader_service.roll_back()
 
-    # Events: members
+    # Peer events
 
     def _on_message(self, link: Link, message: Message) -> None:
         if isinstance(message, wire.RECORDS_MESSAGES):
@@ -393,7 +395,7 @@ class Node:
 
     def on_peer_message(self, peer: str, message: wire.PeerMessage) -> None:
         if self.restart.is_over:
-            return  # it came together with what has set this node aside
+            return  # An earlier event in this turn has stopped the node.
         handler = self._message_handlers.get(type(message))
         if handler is not None:
             handler(peer, message)
@@ -413,13 +415,13 @@ class Node:
         if link.channel == wire.RECORDS:
             self.records.on_gone(link)
         elif link.channel == wire.DATA:
-            # Without it nothing more can be forwarded either. (A killed leader's connections end one after the other: a
-            # client that was told on the first would send its next command into the others.)
+            # Forwarding stops when either data connection is lost. A killed leader's connections close one by one,
+            # and a client's next command must not be forwarded over one that still looks open.
             self.follower_service.on_link_down(link.peer)
             if not link.is_dialed:
                 self.sessions.drop_remote(link.peer)
 
-    # Events: the disk
+    # Disk events
 
     def _on_disk_full(self, text: str) -> None:
         self.disk.on_full(text)

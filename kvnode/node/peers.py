@@ -1,7 +1,7 @@
-"""The other members: which can be reached, and what is sent to them, records in order.
+"""Tracks which peers are reachable and sends messages to them, keeping Appends in order.
 
-A member can be reached when both channels for sending to it are open, whatever works in the other direction. Its
-channel of records is served and used by node/repair/record_fetcher.py and node/repair/scrubber.py.
+A peer is reachable when the outgoing control and data connections are both open, regardless of the incoming ones. The
+records channel is handled by repair/record_server.py and repair/record_fetcher.py.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from kvnode.raft import messages as m
 
 SENDING: Final = (CONTROL, DATA)
 REPLIES_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Of several ForwardReplies together."""
+"""A larger ForwardReplies message is split, unless it holds a single result."""
 
 
 class Peers:
-    """`on_message` is called with each that comes, `on_gone` with each link that is lost."""
+    """Connects Raft to the links. It calls `on_message` for each incoming message and `on_gone` for each lost link."""
 
     def __init__(
         self,
@@ -51,14 +51,14 @@ class Peers:
         self._on_gone = on_gone
         self._queues: dict[str, deque[_Waiting]] = {}
         self._last_token = 0
-        self._reading: dict[str, int] = {}  # member -> token of what is being read for it
+        self._reading: dict[str, int] = {}  # member -> token of the disk read in flight for it
 
     def is_up(self, peer: str) -> bool:
-        """Whether both channels to the member are open."""
+        """Whether the outgoing control and data connections to the peer are open."""
         return all((peer, channel) in self.links.dialed for channel in SENDING)
 
     def can_forward_to(self, leader: str) -> bool:
-        """Whether it can be reached, and can answer: replies come on the channel that it dialed."""
+        """Whether the leader is reachable and can reply. Replies arrive on the data connection that it dialed."""
         return self.is_up(leader) and (leader, DATA) in self.links.accepted
 
     def _link_opened(self, link: Link) -> None:
@@ -78,7 +78,7 @@ class Peers:
         self.links.expire()
 
     def drop(self, peer: str, reason: str) -> None:
-        """What came from the member cannot be trusted: close what it dialed. It will dial again."""
+        """Close the peer's incoming connections because it sent invalid data. The peer will reconnect."""
         for channel in SENDING:
             link = self.links.accepted.get((peer, channel))
             if link is not None:
@@ -87,7 +87,7 @@ class Peers:
     # Sending
 
     def send(self, peer: str, message: wire.PeerMessage) -> None:
-        """Send, or drop where the channel is down: nobody relies on a message that was not answered."""
+        """Send a message, or drop it if the channel is down. Senders never assume delivery without a reply."""
         link = self.links.dialed.get((peer, wire.channel_of(message)))
         if link is None:
             return
@@ -99,7 +99,7 @@ class Peers:
             self._turn.outputs.link_writes.append((link.id, wire.encode(message)))
 
     def _send_replies(self, link: Link, replies: wire.ForwardReplies) -> None:
-        """In several messages where there is much: together they may be longer than the longest that is taken."""
+        """Send the replies, in several messages if necessary to stay below the receiver's frame size limit."""
         data = wire.encode(replies)
         half = len(replies.outcomes) // 2
         if half and len(data) > REPLIES_BYTES_MAX:
@@ -109,7 +109,7 @@ class Peers:
             self._turn.outputs.link_writes.append((link.id, data))
 
     def _send_append(self, peer: str, link: Link, append: m.Append) -> None:
-        """At once if the records are in memory; else their beginning is read from the disk. Nothing overtakes it."""
+        """Send an Append, first reading from disk any records that are not cached. Later Appends queue behind it."""
         queue = self._queues.get(peer)
         if queue is None:
             return
@@ -118,7 +118,7 @@ class Peers:
             self._turn.outputs.link_writes.append((link.id, wire.encode_append(append, raw)))
             return
         if queue and queue[-1].append.last_seq != append.prev_seq:
-            queue.clear()  # the leader has begun anew elsewhere
+            queue.clear()  # The leader has restarted replication from a different seq.
         waiting = _Waiting(append, raw)
         queue.append(waiting)
         if raw is None:
@@ -129,8 +129,10 @@ class Peers:
             self._maybe_read(peer)
 
     def _maybe_read(self, peer: str) -> None:
-        """Have the next records read from the disk; one piece at a time for each member, so that what a leader that
-        begins anew elsewhere no longer wants does not pile up before what it wants."""
+        """Start the disk read for the peer's next queued Append.
+
+        Only one read per peer is in flight, so obsolete reads cannot pile up when replication restarts from a different
+        seq."""
         waiting = next((each for each in self._queues.get(peer, ()) if each.raw is None), None)
         if waiting is None or peer in self._reading:
             return
@@ -141,8 +143,9 @@ class Peers:
         )
 
     def on_read(self, peer: str, token: int, data: bytes) -> int | None:
-        """Records came from the disk, as they stand in the file: send what waited for them, in order. Returns the seq
-        after which they cannot be read, if so."""
+        """Handle a completed disk read by sending the Appends that waited for it, in order.
+
+        If the read failed, return the seq after which the records are unreadable."""
         self._reading.pop(peer, None)
         suspect = self._send_read(peer, token, data)
         self._maybe_read(peer)
@@ -152,7 +155,7 @@ class Peers:
         queue, link = self._queues.get(peer), self.links.dialed.get((peer, DATA))
         waiting = next((each for each in queue or () if each.token == token), None)
         if queue is None or link is None or waiting is None:
-            return None  # asked before the link broke, or before another term began
+            return None  # The read was started before a disconnect or in an earlier term.
         if len(data) != waiting.size:
             self._turn.log_event(
                 "error", "records could not be read for a member", {"member": peer, "bytes": len(data)}
@@ -166,14 +169,18 @@ class Peers:
         return None
 
     def on_change(self) -> None:
-        """Safety: Another term or leader: what waits for the disk was asked for by a leader that is no more."""
+        """Drop all queued Appends after a change of term or leader.
+
+        Safety: they belong to a leadership that has ended, and those seqs may now hold different records.
+        """
         for queue in self._queues.values():
             queue.clear()
 
 
 class _Waiting:
-    """An Append on its way, in order. `raw` is None while its beginning is read from the disk: `size` bytes, up to
-    `middle_seq`; `rest` follows that."""
+    """A queued Append. `raw` is None until the first part of its records has been read from disk.
+
+    That part has `size` bytes and ends at `middle_seq`. `rest` holds the remaining records, from the cache."""
 
     def __init__(self, append: m.Append, raw: bytes | None) -> None:
         self.append = append

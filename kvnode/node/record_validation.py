@@ -1,7 +1,7 @@
-"""Records that another member sends, gone through as they stand, before they are unpacked.
+"""Validates records from a peer in their encoded form, before they are decoded.
 
-Safety: None may come in that verifies and holds what this version cannot apply: once committed it would end every node,
-at each start anew. This also bounds the memory that unpacking takes.
+Safety: a record with a valid checksum is rejected if this release cannot apply its contents. Once committed, it would
+crash every node on every start. The checks also bound the memory needed for decoding.
 """
 
 from __future__ import annotations
@@ -15,21 +15,24 @@ from kvnode.net.frames import WHOLE_SIZES, FrameError, read_array_head, skip_bin
 from kvnode.store.keyspace import EFFECTS, MARKERS
 
 RUN_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of several records in one message; one alone may be longer."""
+"""Limit on the total size of the records in one message. A single record may be larger."""
 ENTRIES_MAX: Final = 4 * 1024 * 1024
-"""In one message, effects of a TX included: a batch and a request, each as large as can be configured, have fewer."""
+"""Limit on the entries in one message, including the effects of each TX. A batch plus a request, both of the maximum
+configurable size, have fewer."""
 _TX: Final = b"\xa2TX"
 _ALONE: Final = frozenset(map(packb, MARKERS))
 _FORMS: Final[dict[bytes, str]] = {packb(verb): effect.form for verb, effect in EFFECTS.items() if verb != "TX"}
-"""By the verb as msgpack writes it. A TX has effects instead."""
+"""The field types of each entry, by its msgpack-encoded verb. TX is omitted because it contains nested effects."""
 _REPEATED: Final[dict[bytes, int]] = {packb(verb): each.repeated for verb, each in EFFECTS.items() if each.repeated}
 _NUMBERS: Final = frozenset([*range(0x80), 0xCC, 0xCD, 0xCE, 0xCF])
-"""How msgpack begins one that is not negative."""
+"""The possible first bytes of a non-negative msgpack integer."""
 
 
 def find_damage(run: bytes) -> str | None:
-    """What is wrong with records that do not verify, if it shows here. Raises FrameError for one that does verify, and
-    holds what this version cannot apply."""
+    """Return a description of the corruption if a record is malformed and fails verification, or else None.
+
+    Checksums are verified only for malformed records. Raises FrameError if a record has a valid checksum but contents
+    that this release cannot apply."""
     walk = _Walk(run)
     try:
         walk.pass_records()
@@ -38,14 +41,16 @@ def find_damage(run: bytes) -> str | None:
             unframe(run, walk.record_at)
         except BadRecord as damage:
             return str(damage)
-        text = f"a record that this version can not apply ({error}): does the sender run a newer one?"
+        text = f"cannot apply a record ({error}): the sender may be running a newer release"
         raise FrameError(text) from None
     return None
 
 
 class _Walk:
-    """Goes through a run of records. Raises FrameError for what does not belong there, IndexError where it ends too
-    early; `record_at` then says where that record begins."""
+    """Scans consecutive encoded records.
+
+    Raises FrameError for unexpected content and IndexError if the data ends early. `record_at` is then the offset of
+    the offending record."""
 
     def __init__(self, run: bytes) -> None:
         self._run = run
@@ -56,10 +61,10 @@ class _Walk:
         run = self._run
         size = len(run)
         while self.record_at < size:
-            self._at = self.record_at + HEADER_BYTES  # its length is verified with the record
+            self._at = self.record_at + HEADER_BYTES  # The length in the header is verified later, with the checksum.
             self._pass_fields()
             if size > RUN_BYTES_MAX and self._at != size:
-                raise FrameError("more records than members send at once")
+                raise FrameError("too many records in one message")
             self.record_at = self._at
 
     def _pass_fields(self) -> None:
@@ -69,18 +74,18 @@ class _Walk:
             at += WHOLE_SIZES[run[at]]
         entries, self._at = read_array_head(run, at)
         self._pass_entries(entries, is_within=False)
-        for _ in range(fields - 6):  # origins, of which no version writes any yet, and what a later one may add
+        for _ in range(fields - 6):  # Skip the optional `origins` field (never written yet) and any future fields.
             whole_size = WHOLE_SIZES[run[self._at]]
             self._at = self._at + whole_size if whole_size else skip_binary(run, self._at)
 
     def _pass_entries(self, count: int, *, is_within: bool) -> None:
-        """`is_within`: these are the effects of a TX."""
+        """Skip `count` entries. `is_within` means that they are the effects of a TX."""
         self._entries += count
         if self._entries > ENTRIES_MAX:
-            raise FrameError("more entries than members send at once")
+            raise FrameError("too many entries in one message")
         run, at = self._run, self._at
-        for _number in range(count):  # of a mere `_` compiled code makes an object each time
-            # Nearly all are a SET, a UPD or a DEL of a short key, and a short value.
+        for _number in range(count):  # With a bare `_`, compiled code would allocate an object per iteration.
+            # Fast path: nearly all entries are a SET, UPD or DEL with a short key and value.
             if run[at + 1] == 0xA3 and run[at + 5] == 0xC4:
                 head, verb = run[at], run[at + 2]
                 is_set = verb == 0x53 and run[at + 3] == 0x45 and run[at + 4] == 0x54
@@ -107,13 +112,13 @@ class _Walk:
             self._pass_entries(effects, is_within=True)
             return
         form = _FORMS.get(verb)
-        more = fields - 1 - len(form or "")  # they come in groups, or there are none
+        more = fields - 1 - len(form or "")  # Extra fields are valid only as complete repeated groups.
         if form is None or (is_within and verb in _ALONE) or more < 0 or more % _REPEATED.get(verb, fields):
-            raise FrameError(f"an entry {verb[1:]!r:.20} of {fields} fields")
+            raise FrameError(f"unsupported entry {verb[1:]!r:.20} with {fields} fields")
         for number in range(fields - 1):
             if number < len(form) and form[number] == "n":
                 if run[self._at] not in _NUMBERS:
-                    raise FrameError(f"an entry {verb[1:]!r:.20} without its number")
+                    raise FrameError(f"expected an integer in entry {verb[1:]!r:.20}")
                 self._at += WHOLE_SIZES[run[self._at]]
             else:
                 self._at = skip_binary(run, self._at)

@@ -1,8 +1,8 @@
-"""How an incarnation of a node ends before its process does: it is set aside, or has a checkpoint to install. The log
-is then opened anew.
+"""Restarts a node within the same process, to resync a diverged log or to install a received checkpoint.
 
-Safety: From now on this node takes part in nothing. What is on its way to the disk stays in front of a cut; what was to
-leave for other members does not leave; what clients have asked is not left open, nor what other members have forwarded.
+Safety: once a restart begins, the node takes no further part in the cluster. Disk writes that are already queued stay
+ahead of the truncation, and unsent peer messages are dropped. Every pending client request and forwarded request gets a
+reply.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.wire import Behind
 
 INTERVAL_MS: Final = 1000.0
-"""A node that has set itself aside waits for its disk alone."""
-INSTALLS: Final = "LOADING this node installs a checkpoint of another member; the command was not applied"
-SET_ASIDE: Final = "CLUSTERDOWN this node sets itself aside: its log is not the cluster's; the command was not applied"
+"""The turn interval of a stopped node, which only waits for its disk."""
+INSTALLS: Final = "LOADING this node is installing a checkpoint from a peer; the command was not applied"
+SET_ASIDE: Final = "CLUSTERDOWN this node's log has diverged and it is resyncing; the command was not applied"
 
 
 class Restart:
-    """`is_over`: this incarnation is, but for its disk."""
+    """Stops the node so that its log can be reopened. Once `is_over` is set, only disk work remains."""
 
     def __init__(
         self, sessions: Sessions, receiving: CheckpointReceiver, scheduler: Scheduler, follow: Callable[[], object]
     ) -> None:
-        """`follow`: let the node see that it does not lead any more."""
+        """`follow` makes the node process its loss of leadership."""
         self.is_over = False
         self._turn = sessions.turn
         self._raft = sessions.raft
@@ -38,7 +38,7 @@ class Restart:
         self._follow = follow
 
     def set_aside(self, after_seq: int, reason: str) -> None:
-        """See divergence.py."""
+        """Stop, give up voting and truncate the diverged log after `after_seq` (see repair/divergence.py)."""
         fields: dict[str, object] = {"after_seq": after_seq, "reason": reason}
         self._turn.log_event("error", "set aside: this log is not the cluster's", fields)
         self._leave(SET_ASIDE)
@@ -49,19 +49,22 @@ class Restart:
         self._turn.outputs.restart = True
 
     def on_behind(self, peer: str, behind: Behind) -> None:
-        """Safety: What is committed here is in that leader's log, or in its checkpoint; else the two logs differ."""
+        """Fetch a checkpoint, because the leader has compacted the entries that this node needs.
+
+        Safety: only a checkpoint beyond this node's commit seq is fetched. Entries committed here must be in the
+        leader's log or checkpoint, and otherwise the logs have diverged."""
         raft = self._raft
         if peer == raft.leader and behind.term == raft.term and raft.commit_seq < behind.seq:
             self._receiving.begin(behind.seq, "the logs of others begin later")
 
     def on_received(self, seq: int) -> None:
-        """The next start installs it."""
+        """Restart the node. Startup installs the received checkpoint."""
         self._leave(INSTALLS)
         self._turn.outputs.restart = True
 
     def _leave(self, answer: str) -> None:
         turn = self._turn
-        turn.budget = 1 << 30  # this is its last turn
+        turn.budget = 1 << 30  # This is the last turn, so no work can be deferred.
         self._raft.set_aside()
         self._follow()
         for session in self._sessions.all():

@@ -1,8 +1,8 @@
-"""What took long at this node: SLOWLOG and LATENCY.
+"""Implements SLOWLOG and LATENCY for this node.
 
-Commands on single keys take microseconds, and are not timed one by one (command_stats.py). Here are those that may take
-long: on the whole key space, on very many keys, about all connections. Their time is that of the processor, without the
-turns of others between their slices.
+Single-key commands take microseconds and are not timed individually (command_stats.py). This module times the commands
+that can be slow, such as those that touch the whole keyspace, many keys or all connections. It measures CPU time, and
+excludes other work that runs between the steps of an incremental command.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvnode.store.commands.table import resolve
 T = TypeVar("T")
 
 SLOW_US: Final = 10_000
-"""As by default in Redis."""
+"""The threshold for a SLOWLOG entry, which is the same as Redis's default."""
 ENTRIES_MAX: Final = 128
 SHOWN: Final = 10
 WORDS_MAX: Final = 32
@@ -31,7 +31,7 @@ EVENTS_MAX: Final = 160
 
 ADVICE: Final = {
     "command": "SLOWLOG GET shows the commands",
-    "fsync": "every write waits for one: see what else keeps this disk busy",
+    "fsync": "every write waits for an fsync, so check what else is using this disk",
 }
 
 
@@ -41,11 +41,11 @@ class SlowLog:
         self._stats = stats
         self._entries: deque[list[Reply]] = deque(maxlen=ENTRIES_MAX)
         self._last_id = -1
-        self._events: dict[str, deque[tuple[int, int]]] = {}  # (time in seconds, milliseconds) of each
+        self._events: dict[str, deque[tuple[int, int]]] = {}  # event name -> samples of (Unix time, latency in ms)
         self._max_ms: dict[str, int] = {}
 
     def timed(self, session: Session, command: Command, work: Generator[Any, None, T]) -> Generator[Any, None, T]:
-        """The same work, in as many slices, and noted when it is done."""
+        """Wrap an incremental command, yielding whenever it does, and record its total time when it ends."""
         clock = self._stats.clock
         seconds = 0.0
         with closing(work):
@@ -63,7 +63,7 @@ class SlowLog:
                 yield pause
 
     def took(self, session: Session, command: Command, seconds: float) -> None:
-        """A command was run that may take long, and took so much time of the processor."""
+        """Record the CPU time of a potentially slow command."""
         self._stats.took(resolve(command).name, seconds)
         if seconds * 1e6 >= SLOW_US:
             self._note(session, command, round(seconds * 1e6))
@@ -82,7 +82,7 @@ class SlowLog:
     # SLOWLOG
 
     def get(self, args: Command) -> Reply:
-        """SLOWLOG GET [count]; -1: all."""
+        """SLOWLOG GET [count]. A count of -1 returns all entries."""
         count = parse_int64(args[2]) if len(args) > 2 else SHOWN
         if count < -1 or len(args) > 3:
             raise CommandError("ERR count should be greater than or equal to -1")
@@ -99,7 +99,7 @@ class SlowLog:
     # LATENCY
 
     def latest(self) -> Reply:
-        """Of each event: its name, when it was last, how long that took, and the longest ever."""
+        """LATENCY LATEST. Return the name, latest timestamp, latest latency and maximum latency of each event."""
         return [[name, *events[-1], self._max_ms[name]] for name, events in self._events.items()]
 
     def history(self, args: Command) -> Reply:
@@ -107,7 +107,7 @@ class SlowLog:
         return [list(event) for event in events]
 
     def forget(self, args: Command) -> Reply:
-        """LATENCY RESET [event …]: how many there were."""
+        """LATENCY RESET [event …]. Return the number of events that were reset."""
         wanted = {name.decode("utf-8", "replace") for name in args[2:]} or set(self._events)
         gone = [name for name in wanted if self._events.pop(name, None)]
         for name in gone:
@@ -116,15 +116,15 @@ class SlowLog:
 
     def doctor(self) -> Reply:
         lines = [
-            f"{name}: {len(events)} noted, the last took {events[-1][1]:,} ms, the longest {self._max_ms[name]:,}; "
+            f"{name}: {len(events)} recorded, latest {events[-1][1]:,} ms, maximum {self._max_ms[name]:,} ms; "
             f"{ADVICE[name]}.\n"
             for name, events in self._events.items()
         ]
-        return Verbatim("".join(lines) or "Nothing took long since this node serves, or since LATENCY RESET.\n")
+        return Verbatim("".join(lines) or "No latency spikes since startup or the last LATENCY RESET.\n")
 
 
 def _shown(command: Command) -> Command:
-    """As Redis keeps them: no more than so many words, none longer than so much."""
+    """Truncate the number and length of the arguments, as Redis's SLOWLOG does."""
     words = command if len(command) <= WORDS_MAX else command[: WORDS_MAX - 1]
     shown = [
         word

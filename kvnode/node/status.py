@@ -1,5 +1,7 @@
-"""What a node says about itself: its sections of INFO, what it is to Redis clients, and what keeps it, and through it
-the cluster, from serving. Both `status` commands read it there; what an operator wonders about is also in the log."""
+"""Reports the state of a node: its INFO sections, its Redis role, and why it or the cluster cannot serve requests.
+
+`kvnode status` and `kvclient status` read all this from INFO. Lasting problems are also written to the server log.
+"""
 
 from __future__ import annotations
 
@@ -27,16 +29,17 @@ from kvnode.node.voter_admission import VoterAdmission
 
 ALIVE_WITHIN_HEARTBEATS: Final = 5
 SILENCES: Final = 2
-"""So many of the longest election timeouts without a word are a silence."""
+"""A peer counts as unreachable after this many maximum election timeouts without a message."""
 
+# Server log event: cluster time is far ahead of the local clock. Only cluster version 2 or later can move it back.
 AHEAD: Final = (
     "the times in the log are ahead of this machine's clock: it is wrong, or that of a member that led was. They never "
     "go back, so new entries have such times too, and keys go by them"
 )
 LEADERLESS_MS: Final = 5000.0
-"""Without a leader for so long, it is worth a line."""
+"""A warning is logged after this long without a leader."""
 AHEAD_MS: Final = 86_400_000.0
-"""Clocks that differ by less are no news."""
+"""AHEAD is logged only if cluster time is ahead by more than this."""
 SKEW_MS: Final = 1000.0
 SKEW_DURATION_MS: Final = 5000.0
 """A wall clock that differs from cluster time by SKEW_MS for this long is logged once."""
@@ -75,7 +78,10 @@ class NodeStatus:
     # INFO
 
     def sections(self) -> dict[str, Fields]:
-        """Replication comes after Raft: who reads all fields into one table has Redis's `role` in the end."""
+        """Return the INFO sections.
+
+        Raft and Replication both have a `role` field. Replication comes later, so that a client that merges all
+        sections ends up with the Redis value."""
         return {
             "Server": info.server(self.config, self.turn.now_ms - self._started_ms),
             "Clients": info.clients(self.config, len(self._sessions.clients), len(self._sessions.waiting)),
@@ -164,8 +170,10 @@ class NodeStatus:
             yield f"member_{member}", ",".join(f"{name}={value}" for name, value in self._member(member))
 
     def _member(self, member: str) -> Fields:
-        """`lag`: entries of this leader's log that the member has not acknowledged. `room`: whether its disk has any.
-        Followers do not know either of others."""
+        """Yield the fields of one member. Only the leader knows `lag` and `room` for other members.
+
+        `lag` is the number of entries that the member has not acknowledged. `room` is whether it has free disk space.
+        """
         raft = self._raft
         leader = raft.leading
         if member == raft.id:
@@ -178,7 +186,7 @@ class NodeStatus:
             silence_ms = self.turn.now_ms - progress.heard_ms
             is_alive = silence_ms < max(ALIVE_WITHIN_HEARTBEATS * self.config.heartbeat_ms, 1) and member in raft.links
             yield "alive", int(is_alive)
-            if is_alive or progress.match_seq:  # else it has not been heard of in this term
+            if is_alive or progress.match_seq:  # Otherwise it has not replied in this term.
                 yield "lag", raft.index.last_seq - progress.match_seq
             if progress.has_disk_space is not None:
                 yield "room", int(progress.has_disk_space)
@@ -191,8 +199,10 @@ class NodeStatus:
             yield "db0", f"keys={len(keyspace)},expires={keyspace.deadlines.count},avg_ttl=0"
 
     def standing(self) -> ReplicationInfo:
-        """A leader is no master before it can answer, nor while it hands over. With a full disk it still is: it answers
-        reads, and tells writes why it takes none."""
+        """Return the node's role in Redis's terms.
+
+        A leader is not a master until it is ready to serve, or during a leadership transfer. It remains one with a full
+        disk, because it still serves reads and replies to writes with an error."""
         raft, seq = self._raft, self._applier.applied_seq
         members = {member.id: member for member in self.config.members}
         leader = raft.leading
@@ -215,10 +225,10 @@ class NodeStatus:
         is_lagging = self._catch_up.is_lagging(raft.term, self._applier.applied_seq)
         return is_lagging or self._receiving.is_active or not raft.acknowledged_seq
 
-    # What is wrong
+    # Diagnostics
 
     def sweep(self) -> None:
-        """What an operator wonders about who sees nothing happen: one line each."""
+        """Log one warning for each lasting problem: no leader, clock skew or an overdue checkpoint."""
         turn = self.turn
         if self._raft.leader is not None:
             self._leader_ms, self._has_told_leaderless = turn.now_ms, False
@@ -251,7 +261,7 @@ class NodeStatus:
         return int(self.turn.wall_ms) - self._time.now_ms
 
     def state(self) -> str:
-        """What is wrong with this node, in two words each; "" where nothing is."""
+        """Return a comma-separated list of this node's problems, or "" if it is healthy."""
         raft = self._raft
         troubles = {
             "cut off": len(self._away()) > len(raft.members) - raft.quorum,
@@ -269,7 +279,7 @@ class NodeStatus:
         return state
 
     def why_no_leader(self) -> str:
-        """And what to do; "" where this node knows a leader."""
+        """Explain why there is no leader and what to do about it. Return "" if this node knows a leader."""
         raft = self._raft
         if raft.leader is not None:
             return ""
@@ -277,29 +287,26 @@ class NodeStatus:
             return conflicts
         away = self._away()
         if len(away) > len(raft.members) - raft.quorum:
-            majority = f"a majority is {raft.quorum} of {len(raft.members)}"
-            text = f"{raft.id} hears nothing of {', '.join(away)}, and {majority}: "
+            majority = f"a quorum is {raft.quorum} of {len(raft.members)}"
+            text = f"{raft.id} cannot reach {', '.join(away)}, and {majority}: "
             if differing := ", ".join(peer for peer in away if self._peers.links.differs(peer)):
-                others = f"another cluster name, or other members, were given to {differing}"
-                return f"{text}{others}; the nodes' logs say which"
-            return (
-                f"{text}start them, let them finish reading their logs, or see what is wrong with the network between "
-                "them"
-            )
+                others = f"the cluster name or member list is different on {differing}"
+                return f"{text}{others}; see the server logs for details"
+            return f"{text}start the missing nodes, wait for them to finish loading, or check the network"
         if raft.may_vote:
             is_restored = self._peers.links.compatibility.origin not in ("", EMPTY_ORIGIN)
             hint = "; after a restore, check that a quorum of the members was restored" if is_restored else ""
-            return f"{raft.id} waits for an election, which takes about a second where a majority may vote{hint}"
+            return f"{raft.id} is waiting for an election, which takes about a second with a quorum of voters{hint}"
         missing = ", ".join(self._admission.missing())
         if missing:
-            return f"{raft.id} may not vote before it has heard of {missing}: start what does not run"
+            return f"{raft.id} is a non-voter until it gets a reply from {missing}: start any nodes that are down"
         return (
-            f"{raft.id} may not vote before a leader has brought it up to date, and the others have elected none; if "
-            "too few may vote, as where all are copies, `kvnode restore` makes a new cluster of their directories"
+            f"{raft.id} is a non-voter until it catches up with a leader, and none has been elected; if too few "
+            "voters remain (for example, all data directories are copies), create a new cluster with `kvnode restore`"
         )
 
     def why_no_writes(self) -> str:
-        """What is known here; "" where they are taken, or passed on to a leader."""
+        """Explain why writes cannot succeed. Return "" if this node accepts them or can forward them to a leader."""
         raft, leader, disk, now_ms = self._raft, self._raft.leading, self._disk, self.turn.now_ms
         if leader is None:
             if raft.leader is None:
@@ -308,13 +315,13 @@ class NodeStatus:
                 return str(raft.divergence)
             if self._peers.can_forward_to(raft.leader):
                 return ""
-            return f"{raft.id} can not reach {raft.leader}, which leads"
+            return f"{raft.id} cannot reach the leader {raft.leader}"
         if disk.refusal is not None:
             return reason_of(disk.refusal)
         if leader.is_handing_over:
-            return f"{raft.id} hands over leadership"
+            return f"{raft.id} is transferring leadership"
         if not leader.has_committed:
-            return f"{raft.id} leads, and a majority has not written its first entry yet"
+            return f"the leader {raft.id} has not committed its first entry yet"
         if not self._time.is_confirmed:
             return f"the leader {raft.id} is waiting for clock readings from a quorum"
         oldest_ms = now_ms - raft.options.election_timeout_max_ms
@@ -324,17 +331,19 @@ class NodeStatus:
             if not each.voting or each.heard_ms < oldest_ms or each.match_seq < leader.noop_seq
         ]
         if len(lacking) > len(raft.members) - raft.quorum:
-            return f"{', '.join(lacking)} do not take what {raft.id} writes, and without them there is no majority"
+            return f"the leader {raft.id} has no quorum: {', '.join(lacking)} may be unreachable, behind or non-voting"
         if disk.uncommitted_ms > raft.options.election_timeout_ms:
-            return f"no majority has written anything for {disk.uncommitted_ms / 1000:.1f} s: see whose disk is slow"
+            return f"nothing has been committed for {disk.uncommitted_ms / 1000:.1f} s: check the nodes for slow disks"
         return ""
 
     def _conflicts(self) -> str:
         return " ".join(reason for _, reason in sorted(self._peers.links.compatibility.conflicts.items()))
 
     def _away(self) -> list[str]:
-        """The members that are out of reach. Those that are silent count while there is no leader: they would have been
-        asked for their votes meanwhile, or have asked."""
+        """Return the unreachable peers.
+
+        While there is no leader, this includes peers that are connected but silent, because a working peer would have
+        sent or answered a vote request."""
         raft, links = self._raft, self._peers.links
         since_ms = -inf if raft.leader else self.turn.now_ms - SILENCES * raft.options.election_timeout_max_ms
         is_long = self._disk.changed_ms < since_ms

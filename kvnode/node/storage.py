@@ -1,5 +1,8 @@
-"""Between consensus and the disk: what is to become durable goes to the disk, and to all that follow the log in memory;
-what has become so goes back."""
+"""Connects Raft to the disk.
+
+Each write that Raft requests becomes a disk operation and is also passed to the components that track the log in
+memory. Completed operations are reported back to Raft.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The newest records in memory: what is sent to members that keep up, and what is not durable yet."""
+"""An in-memory cache of the newest records, used to replicate them without reading the disk."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ TAIL_BYTES_MAX = 8 * 1024 * 1024
 
 
 class Tail:
-    """Records that follow each other. Those above `durable_seq` are always kept: they cannot be read from the disk.
+    """A contiguous suffix of the log. Records above `durable_seq` are never evicted, because they are not on disk yet.
 
-    Kept are their bytes, not what is in them: eight megabytes of records are a hundred thousand objects."""
+    Records are stored as raw bytes, because 8 MiB of decoded records would be about 100,000 objects."""
 
     def __init__(self, durable_seq: int) -> None:
         self.durable_seq = durable_seq
@@ -35,11 +35,11 @@ class Tail:
         self._bytes -= len(raw)
 
     def begins_after(self) -> int:
-        """The seq after which the records kept here begin; all before are durable."""
+        """Return the seq just before the first cached record. All entries up to that seq are durable."""
         return next(iter(self._records), self.durable_seq)
 
     def read(self, after_seq: int, last_seq: int) -> bytes | None:
-        """The bytes of (after_seq, last_seq], or None where they begin before what is kept."""
+        """Return the bytes of the records in (after_seq, last_seq], or None if the range starts before the cache."""
         if after_seq == last_seq:
             return b""
         kept = self._records.get(after_seq)

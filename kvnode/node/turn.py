@@ -1,4 +1,4 @@
-"""The present turn, as all parts of a node see it."""
+"""State of the current turn (event-loop iteration), shared by all components of a node."""
 
 from __future__ import annotations
 
@@ -8,14 +8,16 @@ from typing import Final
 from kvnode.node.disk_ops import Outputs
 
 COMMANDS_PER_TURN = 5_000
-"""About 20 ms of work: the clients of this turn that come after it have theirs in the next. What costs more than a
-command on one key counts for several (session.py)."""
+"""The work budget of a turn, about 20 ms. Once it is spent, the remaining clients are served in the next turn.
+Expensive work counts as several single-key commands (see sessions/session.py)."""
 TURN_S: Final = 0.02
 
 
 class Turn:
-    """`now_ms` is monotonic, `wall_ms` the wall clock; `number` counts turns. `budget`: how much may still be done in
-    this one, in commands on one key (session.py says what costs as much). `outputs`: what it wants done."""
+    """The current turn's time, work budget and outputs.
+
+    `now_ms` is the monotonic clock, `wall_ms` is the wall clock, and `number` counts turns. `budget` is the work that
+    may still be done in this turn, measured in single-key commands."""
 
     def __init__(self, now_ms: float, wall_ms: float = 0.0, stopwatch: Callable[[], float] = float) -> None:
         self._stopwatch = stopwatch
@@ -33,8 +35,9 @@ class Turn:
         self.now_ms, self.wall_ms = now_ms, wall_ms
 
     def has_time(self) -> bool:
-        """To be asked before work whose cost cannot be counted, as a script's: after TURN_S of it the budget is
-        spent."""
+        """Whether any budget is left. Call this before work of unknown cost, such as a script.
+
+        The budget drops to 0 once TURN_S has passed since the first call in this turn."""
         now_s = self._stopwatch()
         if self._timed_number != self.number:
             self._timed_number, self._timed_since_s = self.number, now_s
@@ -43,5 +46,5 @@ class Turn:
         return self.budget > 0
 
     def log_event(self, level: str, event: str, fields: dict[str, object]) -> None:
-        """A line for the operator."""
+        """Queue a line for the server log."""
         self.outputs.log_events.append((level, event, fields))

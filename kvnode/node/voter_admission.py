@@ -1,29 +1,33 @@
-"""The right to vote: how a directory without a past comes to take part.
+"""Decides when a node that started with an empty data directory, or lost data, may become a voter.
 
-A directory that has no identity may be new, or may belong to a member whose disk was lost. The second one has
-promised things that it no longer knows: votes, and acknowledgements that commits rest on. Safety: So it neither votes
-nor counts until
+A directory without an `identity` file may be new, or may belong to a member that lost its disk. Such a member has
+forgotten the votes that it cast and the acknowledgments that commits depend on.
 
-  * every other member has answered that it is empty too (no record and no hard state): a new cluster; or
-  * a leader that has committed in its own term, and whose leadership a majority *without this node* has confirmed since
-    this start, has named its commit seq, this node holds the leader's log durably up to there, and every other member
-    has told its term. From then on it votes in later terms only: in any of those it may have voted already.
+Safety: the node neither votes nor counts toward a quorum until one of these conditions holds:
 
-Why every member's term: a member that campaigned with this node's forgotten vote has that term durably, and tells it.
-Were one left out, this node could vote a second time in its term. (Recovery by a majority alone is known to be
-unsafe: Michael et al., "Recovering Shared Objects Without Stable Storage", DISC 2017.)
+  * Every other member has replied that it is also empty (no records and no hard state), so the cluster is new.
+  * The node has durably stored the leader's log up to a commit seq named by that leader, and every other member has
+    reported its term. The leader must have committed an entry in its own term, and a quorum *without this node* must
+    have confirmed its leadership since this node started. The node then votes only in terms after the reported ones,
+    because it may already have voted in any of those.
 
-One vote is known to nobody: that of this node for itself, in a term of which its requests were lost with its disk. A
-cluster that was about to be founded may still be empty then, to all others. But who campaigns has been let to, by a
-majority that granted a pre-vote or by the leader that made way, and they tell that term, too (Raft.term_for). Safety:
-If they have forgotten it, because they were started anew in the same moment, there are two votes of one member in a
-term, and only one can count: the first was for a candidate that is no more, and that nobody else will vote for, since
-what it sent is not heard any more once this incarnation has shaken hands (links.py). Whoever has voted for it before
-has that term, and tells it.
+Every member must report its term, because a candidate that received this node's forgotten vote has stored that term
+durably. If it were left out, this node could vote twice in that term. Recovery from a majority alone is known to be
+unsafe (Michael et al., "Recovering Shared Objects Without Stable Storage", DISC 2017).
 
-A node that was set aside for damage takes the second way, never the first: whatever it holds, it is not empty.
+One vote may leave no trace on other members: this node's vote for itself, if its vote requests were never delivered. In
+a cluster's first election, all other members may even still be empty. However, a node campaigns only after a quorum has
+granted its pre-vote or a leader has transferred leadership to it, and those members report that term too
+(`Raft.term_for`).
 
-The nonce is new with each start, so that no answer to an earlier incarnation of this node counts.
+Safety: if those members restarted at the same time and forgot that term, this node may vote twice in it, but only the
+second vote can count. The first went to a candidate that no longer exists. No member will vote for that candidate
+later, because its connections are closed when the restarted node completes its handshake (links.py). Any member that
+voted for it earlier has the term and reports it.
+
+A node that became a non-voter because of corruption never counts as empty, so it must meet the second condition.
+
+The nonce is new at every start, so replies to requests from before a restart are ignored.
 """
 
 from __future__ import annotations
@@ -41,7 +45,9 @@ ASK_INTERVAL_MS: Final = 200.0
 
 
 class VoterAdmission:
-    """`is_earned`: the right is to be made durable, after the hard state that consensus has asked for."""
+    """Runs both sides of the admission protocol.
+
+    `is_earned` tells the node to persist its voter status, after the hard state that Raft has queued."""
 
     def __init__(self, turn: Turn, peers: Peers, identity: Identity, nonce: int) -> None:
         self.raft = peers.raft
@@ -51,7 +57,7 @@ class VoterAdmission:
         self._peers = peers
         self._is_saving = False
         self._nonce = nonce
-        # Then the right to vote was taken away, for something may be missing here.
+        # Whether this node lost its voter status because it may be missing data.
         self._was_set_aside = identity.set_aside != ""
         self._empty: dict[str, bool] = {}
         self._terms: dict[str, int] = {}
@@ -60,14 +66,14 @@ class VoterAdmission:
         self._ask_due_ms = turn.now_ms
         self._asked_by: list[tuple[int, str, int, int]] = []  # (ticket, member, nonce, commit seq)
 
-    # The member without the right
+    # The non-voter
 
     def missing(self) -> list[str]:
-        """The members that have not answered yet."""
+        """Return the peers that have not replied yet."""
         return [peer for peer in self.raft.peers if peer not in self._terms]
 
     def tick(self) -> None:
-        """To be called until it is done."""
+        """Poll the peers and check the admission conditions. Call this until `is_done` is set."""
         if self._is_saving:
             return
         if self._turn.now_ms >= self._ask_due_ms:
@@ -99,7 +105,7 @@ class VoterAdmission:
             links.adopt_origin(origin)
 
     def _is_empty(self) -> bool:
-        """Whether this node never took part in anything. What it holds does not tell where something was lost."""
+        """Whether this node has never taken part in a cluster. An empty log does not prove that after data loss."""
         return self.raft.index.last_seq == 0 and self.raft.term == 0 and not self._was_set_aside
 
     def _maybe_admit(self) -> None:
@@ -107,7 +113,7 @@ class VoterAdmission:
             return
         is_new_cluster = self._is_empty() and all(self._empty.values())
         target = self._target_seq
-        # A leader of that term or a later one, which has all that was committed then.
+        # Any leader of the target's term or a later one has all entries that were committed at that time.
         is_up_to_date = (
             target is not None and self.raft.term >= self._target_term and self.raft.acknowledged_seq >= target
         )
@@ -115,22 +121,24 @@ class VoterAdmission:
             self.adopt_origin(EMPTY_ORIGIN)
         if is_new_cluster or is_up_to_date:
             self._is_saving = True
-            # The hard state that forbids votes in old terms must be durable before the right is.
+            # The hard state that forbids votes in old terms must be durable before the voter status is.
             term = max(self._terms.values(), default=0)
             self.raft.refuse_votes_through(max(term, self.raft.term))
             self.is_earned = True
-            how = "a new cluster" if is_new_cluster else "brought up to date by the leader"
+            how = "the cluster is new" if is_new_cluster else "caught up with the leader"
             self._turn.log_event("info", "may vote from now on", {"reason": how, "term": self.raft.term})
 
     def on_saved(self) -> None:
         self.is_done = True
         self.raft.grant_right_to_vote()
 
-    # The member that is asked
+    # The responding peer
 
     def on_question(self, peer: str, question: AdmissionQuestion) -> None:
-        """Safety: What the asking member acknowledged before it lost its memory counts for no commit from now on: the
-        target covers what was committed by it until now, and nothing later would."""
+        """Reply with this node's term. A leader also starts confirming its leadership, to send an AdmissionTarget.
+
+        Safety: the leader stops counting the acknowledgments that the peer sent before it lost its data. The target
+        covers only the entries committed so far, so a later commit that relied on them could be lost."""
         self._peers.send(peer, AdmissionAnswer(question.nonce, self._is_empty(), self.raft.term_for(peer)))
         if self.raft.leading:
             self.raft.leading.note_without_right(peer)
@@ -139,7 +147,7 @@ class VoterAdmission:
             self._asked_by.append((ticket, peer, question.nonce, self.raft.commit_seq))
 
     def on_read_ready(self, ticket: int) -> None:
-        """A majority has confirmed this leader since the question; a member without the right does not count in it."""
+        """Send the targets for which a quorum has now confirmed this leader. Non-voters do not count toward it."""
         if not self._asked_by:
             return
         for number, peer, nonce, seq in self._asked_by:

@@ -1,8 +1,8 @@
-"""Messages between members as frames: [code, field, …], fields in the order of the message's class.
+"""Peer messages and their encoding. A frame is [code, field, …], with the fields in the order of the message class.
 
-An Append carries its records as one binary field, byte for byte as they stand in the log. What comes in is checked
-field by field, in type and range, and what no member says is refused: a bad message is the sender's fault and drops the
-link. Records that do not verify are for consensus to judge, since a mismatch before them comes first.
+An Append carries its records in one binary field, exactly as they are stored in the log. The type and range of every
+incoming field is checked, and an invalid message closes the connection. Records that fail verification are reported to
+Raft instead, because a log mismatch before them takes precedence.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from operator import call
 from typing import Any, Final, get_type_hints
 
 from kvnode.log.record import BadRecord, Record, split
-from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # for those who shake hands
+from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
 from kvnode.net.frames import FrameError, frame, unpack
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.record_validation import find_damage
@@ -23,28 +23,28 @@ CONTROL: Final = "control"
 DATA: Final = "data"
 RECORDS: Final = "records"
 CHANNELS: Final = (CONTROL, DATA, RECORDS)
-"""Connections to each member: what must not wait goes on the control channel, records and forwarded commands on the
-data channel, so that bulk never holds up a heartbeat. On the records channel a member asks for some that it has
-lost."""
+"""A node has one connection to each peer per channel. The control channel carries urgent messages. The data channel
+carries records and forwarded requests, so that bulk traffic never delays a heartbeat. The records channel is for
+fetching lost records and checkpoints."""
 
 MAGIC: Final = "kvnode peer"
 VERSION: Final = 1
 CONTROL_BYTES_MAX: Final = 4096
-"""A frame on the control channel, and a question on the records channel."""
+"""Size limit for a frame on the control channel and for a request on the records channel."""
 ENVELOPE_BYTES_MAX: Final = 1024 * 1024
-"""What a frame may hold besides one record or one request of the largest size."""
+"""The overhead allowed in a frame on top of one record or request of the maximum size."""
 
 
 @dataclass(frozen=True, slots=True)
 class AdmissionQuestion:
-    """I may not vote yet; `nonce` is new with this start of mine. Are you empty? What is your term?"""
+    """A non-voter asks whether a peer is empty and what its term is. `nonce` is new at every start of the sender."""
 
     nonce: int
 
 
 @dataclass(frozen=True, slots=True)
 class AdmissionAnswer:
-    """At your question I was `empty` (no record and no hard state) or not, and no term that I know was above `term`."""
+    """Whether the sender was `empty` (no records and no hard state) when asked, and the highest term that it knew."""
 
     nonce: int
     empty: bool
@@ -53,7 +53,9 @@ class AdmissionAnswer:
 
 @dataclass(frozen=True, slots=True)
 class AdmissionTarget:
-    """I led `term` after your question, had committed in it, and `seq` was committed then."""
+    """Tells a non-voter to catch up to `seq`, the leader's commit seq when it received the AdmissionQuestion.
+
+    The sender has committed an entry in `term`, and a quorum has confirmed its leadership since that request."""
 
     nonce: int
     term: int
@@ -62,10 +64,11 @@ class AdmissionTarget:
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """For the leader of `term` and nobody else: requests as [request id, protocol, tells seq, last write seq,
-    milliseconds left, commands]. I send nothing later of their sessions before they are resolved.
+    """Client requests that a follower forwards. Only the leader of `term` may run them.
 
-    From cluster version 2 on, a request may end with the list of its scripts (forwarded_scripts.py)."""
+    Each request is [request id, protocol, `tells_seq`, last write seq, milliseconds left, commands]. From cluster
+    version 2 on, it may end with the list of its scripts (forwarded_scripts.py). The follower sends no later request of
+    the same session until this one is resolved."""
 
     term: int
     requests: list[list[Any]]
@@ -73,7 +76,9 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class ForwardReplies:
-    """Outcomes as [request id, commands done, replies, last write seq]. What is not done never will be, by me."""
+    """The results of forwarded requests, each as [request id, commands done, replies, last write seq].
+
+    The sender will never run the remaining commands of these requests."""
 
     outcomes: list[list[Any]]
 
@@ -93,7 +98,7 @@ class ForwardScripts:
 
 @dataclass(frozen=True, slots=True)
 class CompareQuestion:
-    """I lead `term`. Which checksums do the records of your log have that end at `seqs`?"""
+    """The leader of `term` asks for the checksums of the receiver's records that end at `seqs`."""
 
     nonce: int
     term: int
@@ -102,7 +107,7 @@ class CompareQuestion:
 
 @dataclass(frozen=True, slots=True)
 class CompareAnswer:
-    """These, when your question came; None where no record ends. `voting`: I had the right to vote."""
+    """The requested checksums, with None if no record ends at that seq. `voting` is whether the sender was a voter."""
 
     nonce: int
     checksums: list[int | None]
@@ -111,8 +116,10 @@ class CompareAnswer:
 
 @dataclass(frozen=True, slots=True)
 class StandAside:
-    """I lead `term`. Your log is mine up to `after_seq`, where both have `after_checksum`. At `seq` mine has `checksum`
-    and yours another one, and a majority of all members has my record where they part."""
+    """The leader of `term` tells a follower with a diverged log to truncate it and resync.
+
+    The logs match up to `after_seq`, where both have `after_checksum`. At `seq` the leader has `checksum` and the
+    follower does not. A quorum has the leader's record at the point of divergence."""
 
     term: int
     after_seq: int
@@ -124,7 +131,7 @@ class StandAside:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """I lack records: those after `after_seq`, where my log has `after_checksum`; some `bytes_max` bytes of them."""
+    """Requests about `bytes_max` bytes of records after `after_seq`, where the sender's log has `after_checksum`."""
 
     token: int
     after_seq: int
@@ -134,9 +141,10 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """These `records` follow there in my log, durably; or none do, and `why` says what is there instead (disk
-    operations.py). With `leads` I lead a term in which I have committed, so that what I do not have is not
-    committed."""
+    """The reply to a Fetch: either durable `records`, or `why` there are none (see disk_ops.py).
+
+    `leads` means that the sender is the leader and has committed an entry in its term, so any entry that it lacks is
+    uncommitted."""
 
     token: int
     records: bytes
@@ -146,7 +154,9 @@ class Fetched:
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """I lead `term`. Your log ends before mine begins, after `seq`: fetch a checkpoint from there or later on."""
+    """The leader of `term` tells a follower to fetch a checkpoint at `seq` or later.
+
+    The leader's log starts after `seq`, and the follower's log ends before that."""
 
     term: int
     seq: int
@@ -154,14 +164,14 @@ class Behind:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointWanted:
-    """Somebody has asked me for a checkpoint. Log one, if you lead `term`."""
+    """Asks the leader of `term` to append a CHECKPOINT entry."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class CheckpointMade:
-    """My checkpoint at `seq`, where my log has this checksum, has this digest."""
+    """Announces the digest of the sender's checkpoint at `seq`, and its log checksum at that seq."""
 
     seq: int
     checksum: int
@@ -201,8 +211,9 @@ class OriginAdopted:
 
 @dataclass(frozen=True, slots=True)
 class FetchCheckpoint:
-    """Give me some `bytes_max` bytes of your checkpoint at `seq`, from `offset` on; with `seq` 0 of your newest, with
-    1 of your oldest."""
+    """Requests about `bytes_max` bytes of the checkpoint at `seq`, starting at `offset`.
+
+    A `seq` of 0 selects the newest checkpoint, and 1 selects the oldest."""
 
     token: int
     seq: int
@@ -212,7 +223,7 @@ class FetchCheckpoint:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointPiece:
-    """These bytes stand there; my checkpoint at `seq` has `size` in all. Or I have none, and `why` says so."""
+    """A chunk of the checkpoint at `seq`, which has `size` bytes in total. If `records` is empty, `why` is set."""
 
     token: int
     records: bytes
@@ -222,7 +233,7 @@ class CheckpointPiece:
     size: int
 
 
-# isinstance asks for the classes of a union one by one: compiled, it has Python look for the union itself.
+# Do not pass these unions to isinstance: compiled code handles a tuple of classes much faster.
 ComparingMessage = CompareQuestion | CompareAnswer | StandAside
 PeerMessage = (
     m.Message
@@ -246,7 +257,7 @@ RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
 QUESTIONS: Final = (Fetch, FetchCheckpoint)
 ANSWERS: Final = (Fetched, CheckpointPiece)
 
-# The position is the code on the wire: append only.
+# A type's position is its code on the wire, so only append to this list.
 _TYPES: Final[tuple[type[Any], ...]] = (
     m.Append,
     m.AppendReply,
@@ -290,23 +301,23 @@ _CODES: Final = {kind: code for code, kind in enumerate(_TYPES)}
 _FIELDS: Final = {kind: [field.name for field in fields(kind)] for kind in _TYPES}
 
 TERM_BITS: Final = 53
-"""Neither terms nor log times, in ms, grow so large in any life of a cluster. Were one believed that is close to the
-largest number, there would be no next one, and nobody could be elected, or write, ever again."""
+"""Limit on terms and on cluster times in ms, which no real cluster reaches. Accepting a value near the integer maximum
+would leave no room for a next one, and would block elections or writes permanently."""
 _BITS: Final = dict.fromkeys(("term", "last_term", "term_there", "wall_ms", "cluster_ms"), TERM_BITS) | dict.fromkeys(
     ("checksum", "last_checksum", "after_checksum"), 32
 )
-"""Of fields that are numbers; others have 63."""
+"""The width of integer fields in bits. The default is 63."""
 _TERM_0: Final = (m.PreVoteReply, AdmissionAnswer, Forward)
-"""What may name a term before there was any. Nobody leads term 0, and nobody stands for election in it."""
+"""Messages that may carry term 0. All others need a real term, because term 0 has no leader and no candidates."""
 REQUESTS_MAX: Final = 16 * 1024
-"""In one Forward: more than the commands that a node runs in a turn."""
+"""Limit on the requests in one Forward. It exceeds the number of commands that a node runs in a turn."""
 COMPARED_SEQS_MAX: Final = 64
-"""Seqs in one CompareQuestion."""
+"""Limit on the seqs in one CompareQuestion."""
 REASON_CHARS_MAX: Final = 500
 
 
 Rule = Callable[[Any], bool]
-"""Whether a value fits where it stands."""
+"""A predicate that validates one field."""
 
 
 def _number(least: int = 0, bits: int = 63) -> Rule:
@@ -314,7 +325,7 @@ def _number(least: int = 0, bits: int = 63) -> Rule:
         if type(value) is not int:
             return False
         number: int = value
-        return number >> bits == 0 and number >= least  # `number < 2**bits` makes no small number in compiled code
+        return number >> bits == 0 and number >= least  # In compiled code, `2**bits` would be a slow big integer.
 
     return fits
 
@@ -352,7 +363,7 @@ _BY_NAME: Final[dict[str, Rule]] = {
     "checksums": _some(lambda value: value is None or _is_checksum(value), 1, COMPARED_SEQS_MAX),
     "reason": lambda value: type(value) is str and len(value) <= REASON_CHARS_MAX,
 }
-"""Of fields that are more than a number, a truth or some bytes."""
+"""Rules for fields that need more than a type check or an integer range."""
 
 
 def _rule(kind: type[Any], name: str, hint: Any) -> Rule:
@@ -375,29 +386,29 @@ def channel_of(message: PeerMessage | RecordsMessage) -> str:
 
 
 def encode(message: PeerMessage | RecordsMessage) -> bytes:
-    """The frame of any message but Append."""
+    """Encode any message except an Append as a frame."""
     kind = type(message)
     return frame([_CODES[kind], *[getattr(message, name) for name in _FIELDS[kind]]])
 
 
 def encode_append(append: m.Append, raw: bytes) -> bytes:
-    """The frame of an Append with the bytes of its records."""
+    """Encode an Append as a frame. `raw` is the bytes of its records."""
     a = append
     return frame([_APPEND, a.term, a.prev_seq, a.prev_term, a.commit_seq, a.round, a.catch_up_to, a.last_seq, raw])
 
 
 def decode(body: bytes) -> PeerMessage | RecordsMessage:
-    """The message of a frame's body. Raises FrameError."""
+    """Decode the body of a frame. Raises FrameError if it is invalid."""
     array = unpack(body)
     code = array[0] if array else None
     if type(code) is not int or not 0 <= code < len(_TYPES):
-        raise FrameError(f"a message of unknown type {code!r:.50}")
+        raise FrameError(f"unknown message type {code!r:.50}")
     if code == _APPEND:
         return _decode_append(array)
     kind = _TYPES[code]
     values = array[1 : 1 + len(_FIELDS[kind])]
     if not _RULES[kind](values):
-        raise FrameError(f"a {kind.__name__} with a field missing, of a wrong type or out of range")
+        raise FrameError(f"invalid {kind.__name__}: a field is missing, has the wrong type or is out of range")
     message: PeerMessage | RecordsMessage = kind(*values)
     if isinstance(message, Fetched):
         _check_fetched(message)
@@ -408,13 +419,13 @@ def _decode_append(array: list[Any]) -> m.Append:
     numbers = array[1 : 1 + _APPEND_FIELDS]
     raw = array[1 + _APPEND_FIELDS] if len(array) > 1 + _APPEND_FIELDS else None
     if type(raw) is not bytes or not all(map(_is_number, numbers)):
-        raise FrameError("an Append with a field missing, of a wrong type or out of range")
+        raise FrameError("invalid Append: a field is missing, has the wrong type or is out of range")
     term: int = numbers[0]
     prev_seq: int = numbers[1]
     prev_term: int = numbers[2]
     last_seq: int = numbers[6]
     if term == 0 or term >> TERM_BITS or prev_term > term or (prev_seq == 0) != (prev_term == 0) or last_seq < prev_seq:
-        raise FrameError("an Append with fields that contradict each other")
+        raise FrameError("invalid Append: inconsistent terms or seqs")
     records: list[Record] = []
     damage = find_damage(raw)
     if damage is None:
@@ -424,12 +435,12 @@ def _decode_append(array: list[Any]) -> m.Append:
             damage = str(error)
     for record in records:
         if record.time_ms >> TERM_BITS:
-            raise FrameError(f"a record with a time that will never be: {record.time_ms}")
+            raise FrameError(f"record timestamp out of range: {record.time_ms}")
     return m.Append(term, prev_seq, prev_term, numbers[3], numbers[4], numbers[5], last_seq, records, damage)
 
 
 def _check_fetched(fetched: Fetched) -> None:
-    """Either records, or why there are none. Whether they fit is for the asker to judge."""
+    """Check that a Fetched has either records or a reason. The requester checks that the records match its log."""
     if (fetched.why not in (ENDS, DIFFERS, DAMAGED, BEHIND)) if not fetched.records else fetched.why:
-        raise FrameError("a Fetched with neither records nor a reason, or with both")
+        raise FrameError("invalid Fetched: expected either records or a known reason")
     find_damage(fetched.records)

@@ -1,1 +1,1 @@
-"""When a checkpoint is made, how it is folded, how it comes from another member; backups."""
+"""Scheduling, building and verifying checkpoints (snapshots), and fetching them from peers."""

@@ -1,16 +1,19 @@
-"""When the log gets a checkpoint, what this node does then, and what goes at the front of the log.
+"""Schedules checkpoints and log compaction.
 
-    the leader   logs the entry CHECKPOINT when the log since the last one is as long as that checkpoint, and at least
-                 checkpoint_min_bytes; or when somebody asks for it
-    each member  seals the segment behind it, and when it is committed and durable here, folds its own (fold.py)
-    and then     applies retention (log/retention.py)
-    now and then verifies all of them; a corrupt one is rebuilt, and the newest is fetched if that is not possible
+1. The leader appends a CHECKPOINT entry on request, or when the log since the last checkpoint is at least as large as
+   that checkpoint and at least `checkpoint_min_bytes`.
+2. Each member seals its log segment after that entry. Once the entry is committed and locally durable, the member
+   builds its own checkpoint (fold.py).
+3. The member then applies retention (log/retention.py).
 
-A member that is short of disk space deletes history and asks for a checkpoint early (log/space.py).
+Each member also verifies its checkpoints periodically and rebuilds corrupt ones. If the newest cannot be rebuilt, it is
+fetched from a peer. A member that is low on disk space deletes retained log and requests a checkpoint early
+(log/space.py).
 
 Safety: retention runs only right after a job (job.py), with the checkpoints that the job has verified.
 
-Safety: The entry is logged when all members know what it is: when they have said so, or when the log has one already.
+Safety: the entry is appended only if the cluster version supports checkpoints or all members advertise such a version.
+An older release could not apply it.
 """
 
 from __future__ import annotations
@@ -43,7 +46,10 @@ CHECK_PAUSE_MS_MIN: Final = 10_000.0
 
 
 class Checkpoints:
-    """`newest`: that of this node. `is_folding`: another one is being made. `folded_wall_ms`: when the last one was."""
+    """Manages this node's checkpoints and retained log.
+
+    `newest` is the latest local checkpoint, and `folded_wall_ms` is when it was made. `is_folding` is set while a job
+    is building or verifying a checkpoint."""
 
     def __init__(
         self,
@@ -72,9 +78,9 @@ class Checkpoints:
         self._logged_ms = -inf
         self._given_up_seq = self._failed_seq = 0
         self._check_pause_ms = max(CHECK_PAUSE_MS_MIN, config.scrub_pause_ms) if config.scrub_bytes_per_second else inf
-        self._check_due_ms = turn.now_ms  # A start has verified only the checkpoint that it loaded.
+        self._check_due_ms = turn.now_ms  # Startup verifies only the checkpoint that it loads.
         self._fold_due_ms = -inf
-        self._is_at_front = self._is_forgetting = False  # one at a time reads or shortens it
+        self._is_at_front = self._is_forgetting = False  # Only one operation at a time reads or compacts the old log.
         self._verified: list[int] = []  # The result of the last job, until retention has used it.
         self._restore_points = recovered.restore_points if recovered.commit_seq else []
         self._awaits_first_record = not recovered.commit_seq
@@ -113,7 +119,7 @@ class Checkpoints:
         yield "disk_bytes_needed", self._disk.bytes_needed
 
     def fields(self) -> Iterable[tuple[str, object]]:
-        """For INFO; the last three by Redis's names."""
+        """Yield the INFO fields. The last three use Redis's names."""
         newest = self.newest
         yield "checkpoint_seq", self.seq
         yield "checkpoint_digest", newest.digest.hex() if newest else ""
@@ -133,14 +139,14 @@ class Checkpoints:
     # The leader
 
     def want(self) -> str | None:
-        """Somebody has asked for one. Why there will be none, or None."""
+        """Request a checkpoint. Return the reason if that is not possible, or else None."""
         if self._raft.leading is not None:
             self._is_wanted = True
             return self._applier.evaluation.why_not_new() or None
         if self._raft.leader is None:
-            return "there is no leader that could log it"
+            return "there is no leader"
         if self._peers.links.levels.get(self._raft.leader, 0) < versions.CHECKPOINTS:
-            return "the leader runs an earlier version without checkpoints, or has cluster_version_max at 0"
+            return "the leader runs an older release without checkpoints, or has cluster_version_max at 0"
         self._peers.send(self._raft.leader, CheckpointWanted(self._raft.term))
         return None
 
@@ -148,8 +154,9 @@ class Checkpoints:
         self._is_wanted = self._raft.leading is not None
 
     def maybe_log(self, propose: Callable[[Entry], None], has_freed: bool) -> None:
-        """`propose`: make a record of one entry. `has_freed`: something was deleted while there was no room; it goes
-        from the disk with a checkpoint."""
+        """Append a CHECKPOINT entry if one is due. `propose` appends a record with a single entry.
+
+        `has_freed` means that data was deleted while the disk was full. Only a checkpoint can reclaim that space."""
         self._has_freed |= has_freed
         if self._is_due():
             propose(("CHECKPOINT",))
@@ -165,11 +172,11 @@ class Checkpoints:
             return False
         term, logged_seq = self._logged
         if term != raft.term:
-            logged_seq = 0  # it may have been cut since
+            logged_seq = 0  # The entry may have been truncated since.
         last_seq = max(logged_seq, self._applier.checkpoint_seq, self.seq)
         if raft.index.last_seq == last_seq or self._applier.evaluation.why_not_new():
             return False
-        # Each one begins a segment, which takes room: so not one for each DEL while none can be made.
+        # Each CHECKPOINT entry starts a new segment, which uses space. Do not append one per DEL while jobs fail.
         may_help = self.seq >= last_seq or self._turn.now_ms >= self._logged_ms + FOLD_AGAIN_MS
         if self._is_wanted or (self._has_freed and may_help and not self.is_folding):
             return True
@@ -184,8 +191,10 @@ class Checkpoints:
     # Each member
 
     def sweep(self) -> None:
-        """What is dispensable goes before another checkpoint is begun: under load one is always due. Not meanwhile, for
-        who makes one looks at all files."""
+        """Run compaction, and start a job if one is due.
+
+        Compaction comes first, because under load a checkpoint is always due. The two never overlap, because a job
+        reads files that compaction may delete."""
         self._sweep_front()
         if not self._verified and not self._is_forgetting and not self.is_folding:
             self._maybe_start_job()
@@ -209,14 +218,14 @@ class Checkpoints:
             turn.outputs.reads.append(ReadFirstRestorePoint())
 
     def _maybe_start_job(self) -> None:
-        """Freeing space comes first, because the next checkpoint may need it. Then comes that one, then scrubbing."""
+        """Start the most urgent job: freeing space (which a checkpoint may need), a new checkpoint, or a scrub."""
         now_ms, seq = self._turn.now_ms, self._applier.checkpoint_seq
         has_history = self._raft.index.base_seq < self.seq or len(self._restore_points) > 1
         lacks_space = self._is_out_of_space() or self._space.history_to_delete > 0
         if has_history and lacks_space and now_ms >= self._free_space_due_ms:
             seq, self._free_space_due_ms = self.seq, inf
         elif max(self.seq, self._given_up_seq) < seq <= self._raft.durable_seq and now_ms >= self._fold_due_ms:
-            self._given_up_seq = seq  # Unless it fails for a passing reason, or its segment is sealed only now.
+            self._given_up_seq = seq  # Reset after a transient failure, or when the segment is sealed.
         elif self.seq and now_ms >= self._check_due_ms:
             seq = self.seq
         else:
@@ -230,7 +239,7 @@ class Checkpoints:
         self._given_up_seq = 0
 
     def on_made(self, made: Checkpoint, verified: list[int], repaired: list[str], lost: list[str]) -> None:
-        """A job has succeeded. `repaired` and `lost` describe the corrupt checkpoints that it found."""
+        """Handle a successful job. `repaired` and `lost` describe the corrupt checkpoints that it found."""
         self.is_folding = self.is_package_replaced = False
         self._verified = verified
         self._check_due_ms = self._turn.now_ms + self._check_pause_ms
@@ -252,7 +261,7 @@ class Checkpoints:
         self._compare(self._made)
 
     def on_not_made(self, seq: int, reason: str, cause: str, size: int) -> None:
-        """A job has failed. `cause` is defined in job.py, and `size` is that of a checkpoint that did not fit."""
+        """Handle a failed job. `cause` is defined in job.py. `size` is set if the checkpoint did not fit on disk."""
         now_ms = self._turn.now_ms
         self.is_folding = False
         fields: dict[str, object] = {"seq": seq, "reason": reason}
@@ -273,15 +282,17 @@ class Checkpoints:
             self._failed_seq, self._given_up_seq = seq, 0
             self._fold_due_ms = now_ms + FOLD_AGAIN_MS
             if cause == job.CORRUPT:
-                self._check_due_ms = now_ms  # the one that it is made from may be why
+                self._check_due_ms = now_ms  # The previous checkpoint may be the corrupt input.
 
     def on_told(self, peer: str, message: CheckpointMade) -> None:
         self._made[peer] = message
         self._compare([peer])
 
     def _compare(self, peers: Iterable[str]) -> None:
-        """Members that have applied the same log have the same bytes: else one of them has not. `peers`: whose answer
-        is new. Where the logs themselves differ, divergence.py finds it."""
+        """Compare the newest checkpoint's digest with those of the peers. Log mismatches only for `peers`.
+
+        The same log must produce the same checkpoint. If a quorum agrees on another digest, fetch that checkpoint.
+        Diverged logs are detected by repair/divergence.py instead."""
         newest = self.newest
         if newest is None:
             return
@@ -331,7 +342,7 @@ class Checkpoints:
         if reason := self.want():
             self._turn.log_event("warning", "disk space is low, but the log cannot be compacted", {"reason": reason})
 
-    # The front of the log
+    # The retained log
 
     def on_first_restore_point(self, points: list[RestorePoint]) -> None:
         self._is_at_front = False
@@ -351,12 +362,14 @@ class Checkpoints:
             self._raft.compact(base.seq)
 
     def tell_behind(self, peer: str) -> None:
-        """Its log ends before this one begins; unless it is still to be found that this one begins earlier."""
+        """Tell a follower to fetch a checkpoint, because its log ends before this node's log starts.
+
+        Nothing is sent until the retained log has been read, because it may still contain the missing entries."""
         if self._has_read_history:
             self._peers.send(peer, Behind(self._raft.term, self._raft.index.base_seq))
 
     def on_history(self, found: Run | bool, base: RecordEnd, reason: str) -> None:
-        """`base`: what stands before what is known now."""
+        """Add a segment of the retained log to the index. `base` is the end of the record before that segment."""
         self._is_at_front = False
         if isinstance(found, Run):
             columns = found.last_seqs, found.checksums, list(found.sizes()), found.terms

@@ -1,10 +1,13 @@
-"""Making a checkpoint: the one before and the log after it, folded into the shortest log of the state.
+"""Builds a checkpoint by folding (merging) the previous checkpoint with the log that follows it.
 
-Nothing that is in memory is needed, so another process does it while the node serves. Safety: Its bytes are a function
-of the log up to its seq: whichever checkpoint was before, at whichever member.
+The result is the shortest sequence of entries that recreates the state. Folding reads only files, so a separate process
+can do it while the node serves requests.
 
-What keys become is held in memory for so many bytes of log; what there is more of goes into runs beside the checkpoint,
-each in the order of the keys, and these are merged.
+Safety: the bytes of a checkpoint depend only on the log up to its seq, not on the previous checkpoint or on the member
+that built it. Members rely on this to compare digests and to resume a transfer from any peer.
+
+Memory use is bounded by an external merge sort. The changes from every RUN_BYTES of log are written to a temporary file
+(a run) in key order, and the runs are then merged.
 """
 
 from __future__ import annotations
@@ -38,26 +41,27 @@ from kvnode.store.effects import Entry
 from kvnode.store.folding import Change, Changes, fold, joined
 
 RUN_BYTES = SPILL_BYTES
-"""Of log, whose changes are held in memory at a time."""
+"""The amount of log whose changes are held in memory at one time."""
 PIECE_BYTES: Final = 256 * 1024
 
 Rest = Callable[[], None]
 
 
 class FoldError(LogError):
-    """The checkpoint cannot be made now: something that it is made of cannot be read."""
+    """The checkpoint cannot be built now, because one of its inputs is unreadable."""
 
 
 def read_from_disk(files: Files, path: Path, rest: Rest) -> Checkpoint:
-    """From the disk, not from memory."""
+    """Read a checkpoint from the disk itself, bypassing the page cache."""
     settle_file(files, path)
     return read_checkpoint(files, path, lambda _: rest())
 
 
 def make_checkpoint(files: Files, directory: Path, to_seq: int, rest: Rest = lambda: None) -> Checkpoint:
-    """Make that at `to_seq`, where a record ends that is durable and committed. `rest` is called now and then.
+    """Build the checkpoint at `to_seq`, which must be the last seq of a durable, committed record.
 
-    Raises FoldError, OSError. Whatever is raised, nothing half-written counts."""
+    `rest` is called regularly so that the caller can throttle the work. Raises FoldError or OSError. A failure never
+    leaves a partly written file that could be taken for a checkpoint."""
     return _from_newest_intact(files, directory, to_seq, rest, is_dry_run=False)
 
 
@@ -72,9 +76,9 @@ def _from_newest_intact(files: Files, directory: Path, to_seq: int, rest: Rest, 
     for seq in [*reversed([seq for seq in checkpoint_seqs(files, directory) if seq < to_seq]), 0]:
         try:
             return _Fold(files, directory, to_seq, rest).run(seq, is_dry_run=is_dry_run)
-        except BadRecord as bad:  # the checkpoint before that may do
+        except BadRecord as bad:  # An older checkpoint may still work.
             reason = reason or str(bad)
-    raise FoldError(f"The checkpoint at seq {to_seq} can not be made: {reason}.")
+    raise FoldError(f"The checkpoint at seq {to_seq} cannot be built: {reason}.")
 
 
 class _Fold:
@@ -85,7 +89,7 @@ class _Fold:
         self._rest = rest
 
     def run(self, from_seq: int, *, is_dry_run: bool) -> Checkpoint:
-        """From the checkpoint at `from_seq`, 0 for none. Raises BadRecord."""
+        """Fold from the checkpoint at `from_seq`, or from an empty state if it is 0. Raises BadRecord."""
         files, path = self._files, checkpoint_path(self._directory, self._to_seq)
         folding = Folding(files, path, self._rest)
         try:
@@ -99,9 +103,9 @@ class _Fold:
             for name in files.listdir(self._directory / DIRECTORY):
                 if name.endswith(".tmp"):
                     files.unlink(self._directory / DIRECTORY / name)
-        # The log before it will go: so it is seen that the disk has it.
+        # The log before this checkpoint will be deleted, so verify that it is intact on disk.
         if read_from_disk(files, made.path, self._rest) != made:
-            raise BadRecord("what was written is not what can be read")
+            raise BadRecord("the checkpoint read back from disk differs from what was written")
         return made
 
     def _entries(self, path: Path) -> Iterator[Entry]:
@@ -110,7 +114,7 @@ class _Fold:
             yield from block
 
     def _read_log(self, log: Listing, from_seq: int, folding: Folding) -> tuple[RecordEnd, int]:
-        """The end of the last record, and its time."""
+        """Add the records after `from_seq` to `folding`. Return the end and the timestamp of the last one."""
         reader = Reader(log, from_seq + 1, self._to_seq, files=self._files)
         time_ms = 0
         for item in reader.read(lambda _: self._rest()):
@@ -119,15 +123,15 @@ class _Fold:
             folding.add(item.record.entries, item.record.size)
             time_ms = item.record.time_ms
         if reader.end.seq != self._to_seq or log.segments[0].first_seq > from_seq + 1:
-            raise BadRecord(f"the log does not have all entries from seq {from_seq + 1} to {self._to_seq}")
+            raise BadRecord(f"the log is missing entries between seq {from_seq + 1} and {self._to_seq}")
         return reader.end, time_ms
 
 
 class Folding:
-    """Takes a log, and gives the shortest one of the state that it leads to."""
+    """Reduces a log to the shortest sequence of entries that produces the same state."""
 
     def __init__(self, files: Files, place: Path, rest: Rest = lambda: None) -> None:
-        """Runs are put beside `place`, under names that begin with its own and end with `.tmp`."""
+        """Runs are written to `<place>.<number>.run.tmp`."""
         self._files = files
         self._place = place
         self._rest = rest
@@ -137,7 +141,7 @@ class Folding:
         self._forgets_all = False
 
     def add(self, entries: Sequence[Entry], size: int) -> None:
-        """The next ones; `size`: of their record, in bytes."""
+        """Add the entries of the next record. `size` is the size of that record in bytes."""
         changes = self._changes
         changes.add(entries)
         self._size += size
@@ -149,7 +153,7 @@ class Folding:
             self._changes, self._size = Changes(changes.preamble), 0
 
     def entries(self, before: Iterator[Entry]) -> Iterator[Entry]:
-        """`before`: the shortest log of the state that was there before what was added."""
+        """Return the folded entries. `before` is the folded state that precedes the added records."""
         runs = [*map(self._read_run, self._runs), self._changes.in_order()]
         preamble, keys = self._changes.preamble.fold(before)
         return chain(preamble, fold(iter(()) if self._forgets_all else keys, joined(runs)))
@@ -179,7 +183,7 @@ class Folding:
             while data := self._files.pread(fd, PIECE_BYTES, at):
                 at += len(data)
                 unpacker.feed(data)
-                for key, change in unpacker:  # compiled code takes no list for a tuple, nor the other way round
+                for key, change in unpacker:  # Compiled code does not treat lists and tuples as interchangeable.
                     yield key, list(change) if type(change) is tuple else change
         finally:
             self._files.close(fd)

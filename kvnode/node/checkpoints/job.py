@@ -35,7 +35,7 @@ def run_job(files: Files, directory: Path, seq: int, rest: Rest = lambda: None) 
     repaired: list[str] = []
     lost: list[str] = []
     try:
-        # Safety: a start reads only the segments that begin after the checkpoint, so one has to begin right there.
+        # Safety: startup reads only the segments that begin after the checkpoint, so one must begin exactly there.
         if files.kind(directory / segment_name(seq + 1)) is None:
             return failure(seq, "the log segment was not sealed after the CHECKPOINT entry", UNSEALED)
         older = [each for each in checkpoint_seqs(files, directory) if each < seq]

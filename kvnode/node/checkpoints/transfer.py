@@ -1,10 +1,10 @@
-"""Fetching a checkpoint from other members, where their logs begin after this node's ends.
+"""Fetches a checkpoint from peers, for example when they have compacted the entries that this node needs.
 
-    what has begun to come -> ask for the rest, piece by piece -> whole, and verified -> the next start installs it
+    find any partial download -> request the rest in chunks -> verify the file -> install it at the next start
 
-Meanwhile the node goes on with the log that it has, as one that is slow: it hears its leader, and votes. Any member
-will do, also in the middle, for the bytes are the same at all. When nobody has that checkpoint any more the newest is
-begun.
+During the transfer, the node keeps its current log and acts as a slow follower: it follows the leader and can vote. A
+checkpoint is identical on all members, so any peer can serve any chunk. If no peer has the checkpoint anymore, the
+transfer starts over with the newest one.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ from kvnode.node.turn import Turn
 from kvnode.node.wire import CheckpointPiece, FetchCheckpoint
 
 PIECE_PAUSE_MS: Final = 10.0
-"""After each piece: a member that serves gives 100 MB/s at most."""
+"""The pause after each chunk, which limits the load on the sender to 100 MB/s."""
 
 
 class CheckpointReceiver:
-    """`is_active`: from the first question on until it is whole. `seq`, `size`, `offset`: of the checkpoint that comes,
-    and how much of it is here."""
+    """Downloads one checkpoint. `is_active` is set from the start of the transfer until it is complete.
+
+    `seq` and `size` describe the checkpoint, and `offset` is the number of bytes saved so far."""
 
     def __init__(self, turn: Turn, links: Links, peers: tuple[str, ...], first_token: int) -> None:
         self.fetcher = RecordFetcher(self, turn, links, peers, first_token)
@@ -35,7 +36,7 @@ class CheckpointReceiver:
         self._ask_due_ms = inf
 
     def begin(self, least_seq: int, reason: str) -> None:
-        """One at that seq, or at a later one. If one is on its way already, it goes on."""
+        """Start fetching a checkpoint at `least_seq` or later. A transfer that is already running continues."""
         self._least_seq = least_seq
         if not self.is_active:
             self.is_active = True
@@ -64,7 +65,7 @@ class CheckpointReceiver:
         self.seq = self.size = self.offset = 0
         self._ask_due_ms = self._turn.now_ms + pause_ms
 
-    # What comes
+    # Replies from peers
 
     def on_records(self, peer: str, answer: Answer) -> str | None:
         assert isinstance(answer, CheckpointPiece)
@@ -78,14 +79,14 @@ class CheckpointReceiver:
         return None
 
     def on_refused(self, peer: str, why: str, leads: bool) -> None:
-        """The next member is asked."""
+        """Do nothing, because the fetcher tries the next peer."""
 
     def on_round_over(self, answers: dict[str, str]) -> None:
         if answers and self.seq:
             self.fetcher.stop()
             self._begin_with_the_newest()
 
-    # Events: the disk
+    # Disk events
 
     def on_part_found(self, seq: int, size: int) -> None:
         if seq >= self._least_seq:
@@ -102,7 +103,7 @@ class CheckpointReceiver:
         self._ask_due_ms = self._turn.now_ms + PIECE_PAUSE_MS
 
 
-# The member that is asked
+# The sending side
 
 
 def reading_of(link_id: int, asked: FetchCheckpoint) -> ReadCheckpoint:
