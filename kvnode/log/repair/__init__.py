@@ -1,7 +1,12 @@
-"""What start and healing do about damage: it is surveyed, told from what a crash leaves behind, and written anew.
+"""Detection and repair of corruption in a data directory.
 
-survey.py    everything that is wrong with a directory: runs.py what can be read of a file, layout.py what that is
-damaged.py   a stopped log with holes, closed one by one: filling.py what belongs in, filler.py and draft.py writing
-mend.py      what a node that may have lost something gives up before it is brought up to date by a leader
-scrub.py     an open log read again, and where what was bad in it belongs
+survey.py   lists everything that is wrong with a data directory and determines what startup does about it
+origin.py   finds the checkpoint from which recovery starts
+runs.py     reads a possibly corrupt segment file as runs of valid records
+layout.py   selects the runs that form the log, and tells gaps from torn writes
+damaged.py  opens a log with gaps so that it can be repaired from peers
+filler.py   fills one gap with fetched records
+draft.py    writes and verifies a replacement segment file, then renames it into place
+mend.py     makes a node a non-voter and truncates its log so that it can resync from a leader
+scrub.py    verifies the records of an open log and locates the bytes to rewrite
 """

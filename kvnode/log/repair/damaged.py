@@ -1,11 +1,12 @@
-"""A stopped log with holes, open to be healed with the records of other members. A node with it takes no part.
+"""A log with gaps, opened for repair from peers. The node does not take part in Raft while its log is in this state.
 
-Records are taken only where they chain on both sides of the hole: to the last good record before it and, at last, to
-the first good one after it. Then they are, as far as checksums can tell, byte for byte what was there before, and the
-node has what it had: it keeps its vote. How they get into the files: filler.py. Nothing else in the directory changes,
-so the other damage that there may be is found again, and judged, when the log is opened the next time.
+Safety: Fetched records are accepted only if their checksums chain to the valid records on both sides of the gap. As far
+as checksums can tell, they are then identical to the lost records, so the node can remain a voter.
 
-`give_up` is for holes that nobody can close: it gives up the right to vote, and then everything from the hole on.
+filler.py writes the records to the segment files. A repair changes nothing else in the directory, so any other
+corruption is detected and handled the next time the log is opened.
+
+If a gap cannot be filled, `give_up` makes the node a non-voter and then truncates the log at the gap.
 """
 
 from __future__ import annotations
@@ -42,7 +43,11 @@ from kvnode.log.wal import LogOptions
 
 
 class DamagedLog:
-    """`read` and `checksum_at` from any thread, the rest from one. `identity`: as stored, or as the headers say."""
+    """A locked data directory whose log may have gaps.
+
+    `read` and `checksum_at` may be called from any thread. All other methods must be called from a single thread.
+    `identity` is the stored node metadata, or is reconstructed if the `identity` file is unreadable.
+    """
 
     def __init__(
         self,
@@ -53,7 +58,7 @@ class DamagedLog:
         options: LogOptions,
         progress: Callable[[int, int], None] | None = None,
     ) -> None:
-        """The lock is held."""
+        """The caller must hold the directory lock, `lock_fd`."""
         self.directory = directory
         self.identity = identity
         self.files = WatchedFiles(files, Counters(), options.fsync_warn_ms)
@@ -61,8 +66,8 @@ class DamagedLog:
         self._segment_bytes = options.segment_bytes
         self._filler: Filler | None = None
         self.operations = Operations(directory)
-        # Guards the picture and its generation, which counts changes: a reader in another thread looks up there, and
-        # looks again when the files may have changed while it read.
+        # Protects `_picture` and `_generation`, which is incremented on every change. A reader in another thread
+        # retries if the generation changed during its read, because the files may have been replaced.
         self._guard = threading.Lock()
         self._generation = 0
         self._picture = LogLayout(BEGINNING)
@@ -82,9 +87,9 @@ class DamagedLog:
         options: LogOptions | None = None,
         progress: Callable[[int, int], None] | None = None,
     ) -> DamagedLog:
-        """Take the lock, and read everything. Raises LogError; then nothing was changed, and the lock is free.
+        """Lock the directory and read the log. `progress` is called with (bytes read, total bytes).
 
-        progress is called with (bytes read, bytes in all).
+        Raises LogError, in which case the log is unchanged and the lock is released.
         """
         directory = Path(directory)
         wanted = Identity(cluster_id, node_id, tuple(sorted(members)), may_vote=False)
@@ -99,37 +104,38 @@ class DamagedLog:
 
     @property
     def base(self) -> RecordEnd:
-        """What stands before the first record that it should have."""
+        """The position just before the first record that the log should contain."""
         return self._picture.base
 
     @property
     def holes(self) -> list[Hole]:
-        """In order of seq; those that are closed are not in it."""
+        """The remaining gaps, in seq order."""
         return [gap.hole for gap in self._picture.breaks]
 
     @property
     def last_seq(self) -> int:
-        """Of the last good record, wherever there are holes."""
+        """The last seq of the last valid record, regardless of any gaps before it."""
         return self._picture.end.seq
 
     @property
     def commit_seq(self) -> int:
-        """The highest that a good record speaks of, at most last_seq."""
+        """The highest commit index stored in a valid record, capped at `last_seq`."""
         return self._picture.commit_seq
 
     def heal(self, records: Sequence[Record], *, is_first: bool) -> bool:
-        """Take the next records of the first hole, which take_missing has found to fit, over any number of calls. True:
-        it is closed, durably. `is_first`: they are the first ones of the hole, which is begun (again). A hole that
-        misses no entry takes none.
+        """Write the next records of the first gap. Return True once the gap is durably filled.
 
-        Raises DoesNotFit or NoSpaceError: then the hole is as it was, and has to be begun again; DiskError: then this
-        log is of no more use.
+        The records must have been validated by `take_missing`, and may be spread over any number of calls. `is_first`
+        starts or restarts the repair of the gap. A gap with no missing entries is repaired with an empty `records`.
+
+        After DoesNotFit or NoSpaceError, the repair of the gap must be restarted. After any other DiskError, this
+        object is unusable.
         """
-        with self._change("heal the log"):
+        with self._change("repair the log"):
             if is_first:
                 self._drop_filler()
             elif self._filler is None:
-                raise DoesNotFit("before", "the hole has to be begun again")
+                raise DoesNotFit("before", "the repair of this gap must be restarted")
             if self._filler is None:
                 gap = self._picture.breaks[0]
                 self._filler = Filler(self.files, self.identity, self._segments, gap, self._segment_bytes)
@@ -143,12 +149,12 @@ class DamagedLog:
             self._filler = None
             self._look({draft.path for draft in filler.drafts})
             if self._picture.breaks and self._picture.breaks[0].hole.before.seq < filler.hole.next_seq:
-                raise DoesNotFit("after", f"More damage was found there while it was healed: {self.holes[0]}")
+                raise DoesNotFit("after", f"more corruption was found during the repair: {self.holes[0]}")
         return True
 
     def give_up(self, reason: str) -> Cut:
-        """Durably give up the right to vote, and then the first hole and everything after it. `reason`: a sentence."""
-        with self._change("cut the log"):
+        """Durably make the node a non-voter, then truncate the log at the first gap. `reason` is for the operator."""
+        with self._change("truncate the log"):
             self._drop_filler()
             gap = self._picture.breaks[0]
             end, left = gap.hole.before, gap.left
@@ -166,13 +172,13 @@ class DamagedLog:
             )
             self._look()
         if cut is None:
-            raise LogError(f"{gap.hole}: there was nothing to cut.")
+            raise LogError(f"{gap.hole} There was nothing to truncate.")
         return cut
 
     def read(self, after_seq: int, after_checksum: int, bytes_max: int) -> tuple[bytes, int]:
-        """(bytes, last seq) of whole good records that continue the record that ends at `after_seq` with that checksum.
+        """Return (data, last seq) for the valid records after the one that ends at `after_seq` with `after_checksum`.
 
-        At least one record, and not more than `bytes_max` bytes if more than one. (b"", after_seq) where none follows.
+        The data exceeds `bytes_max` only if it is a single record. Return (b"", after_seq) if no valid record follows.
         """
         while True:
             with self._guard:
@@ -181,7 +187,7 @@ class DamagedLog:
                 if run is None:
                     return b"", after_seq
                 offset, size, last_seq = run.piece_after(after_seq, bytes_max)
-            data = b""  # swapped meanwhile, or no longer good
+            data = b""  # The read can fail if the file was just replaced or has become unreadable.
             with suppress(OSError):
                 data = read_piece(self.files, run.path, offset, size)
             with self._guard:
@@ -189,7 +195,7 @@ class DamagedLog:
                     return (data, last_seq) if len(data) == size else (b"", after_seq)
 
     def checksum_at(self, seq: int) -> int | None:
-        """Of the good record that ends at `seq`, None when there is none; 0 at 0."""
+        """Return the checksum of the valid record (or the log's base) that ends at `seq`, or None."""
         with self._guard:
             kept = self._picture.kept
             if seq == self._picture.base.seq:
@@ -198,7 +204,7 @@ class DamagedLog:
             return kept[position].checksum_at(seq) if position >= 0 else None
 
     def close(self) -> None:
-        """Give up the lock. A hole that is not closed is as it was. A second close does nothing."""
+        """Discard any unfinished repair and release the lock. Calling this again has no effect."""
         if self._lock_fd is not None:
             lock_fd, self._lock_fd = self._lock_fd, None
             self.operations.is_closed = True
@@ -208,7 +214,7 @@ class DamagedLog:
                 self.files.unlock(lock_fd)
 
     def _look(self, changed: Container[Path] | None = None, progress: Callable[[int, int], None] | None = None) -> None:
-        """Read the segments, or those that were `changed`."""
+        """Read all segments, or only those in `changed`, and recompute the layout."""
         whose = self.identity.cluster_id, self.identity.node_id
         known = [] if changed is None else [segment for segment in self._segments if segment.path not in changed]
         segments = read_segments(self.files, self.directory, whose, self.origin, progress, known=known)
@@ -225,7 +231,7 @@ class DamagedLog:
             return None
 
     def _run_after(self, after_seq: int, after_checksum: int) -> Run | None:
-        """The run with the record that follows the one described."""
+        """Return the run that contains the successor of the given record, or None."""
         kept = self._picture.kept
         position = bisect_right(kept, after_seq + 1, key=lambda run: run.first_seq) - 1
         if position < 0 or after_seq >= kept[position].last_seq:
@@ -241,12 +247,12 @@ class DamagedLog:
 
     @contextmanager
     def _change(self, what: str) -> Iterator[None]:
-        """Where it is given up, nothing of a begun hole stays."""
+        """Run an operation that modifies the log. Discard the unfinished repair on DoesNotFit or NoSpaceError."""
         with self.operations(what):
             try:
                 yield
             except (DoesNotFit, NoSpaceError) as error:
                 self._drop_filler()
                 if isinstance(error, NoSpaceError):
-                    self._look()  # some of the files may have been swapped before there was no more room
+                    self._look()  # Some files may have been replaced before the disk filled up.
                 raise

@@ -1,8 +1,8 @@
-"""A segment file that is written in pieces, beside the one whose name it will take.
+"""Writes a replacement for a segment file under a temporary name.
 
-    <name>.tmp written -> fsynced -> dropped from the cache, read again and compared -> renamed -> directory fsynced
+    write <name>.tmp -> fsync -> drop from the page cache -> read back and verify -> rename -> fsync the directory
 
-The steps are apart, so that several files can be ready before the first of them takes its name.
+Verifying and renaming are separate calls, so that a repair can prepare several files before it replaces any of them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PENDING_BYTES_MAX = 1024 * 1024
 
 
 class Draft:
-    """`write` and `copy` add to the end; then `finish`, then `publish`. `size`: bytes so far."""
+    """A replacement file being written. Append with `write` and `copy`, then call `finish` and `publish`."""
 
     def __init__(self, files: Files, path: Path) -> None:
         self.path = path
@@ -38,8 +38,8 @@ class Draft:
             self._flush()
 
     def copy(self, source: Path, start: int, end: int) -> None:
-        """The bytes [start, end) of another file; zeros for what its disk does not give."""
-        if self._files.kind(source) is None:  # it is about to be written anew
+        """Append bytes [start, end) of `source`, substituting zeros for any that cannot be read."""
+        if self._files.kind(source) is None:  # The file is missing and is being rebuilt.
             self.write(bytes(end - start))
             return
         fd = self._files.open_read(source)
@@ -50,7 +50,7 @@ class Draft:
             self._files.close(fd)
 
     def finish(self) -> None:
-        """Make it durable, and see that the disk has it. Raises DiskError when it has not."""
+        """Fsync the file and read it back from disk. Raises DiskError if the contents differ from what was written."""
         files, fd = self._files, self._open()
         self._flush()
         files.fsync(fd)
@@ -59,16 +59,16 @@ class Draft:
         for start in range(0, self.size, CHUNK_BYTES):
             found = google_crc32c.extend(found, files.pread(fd, min(CHUNK_BYTES, self.size - start), start))
         if found != self._checksum or files.size(fd) != self.size:
-            raise DiskError(f"What was written to {self._temporary} and fsynced is not what can be read there.")
+            raise DiskError(f"{self._temporary} was corrupt when read back after fsync. Check the disk.")
         self._close()
 
     def publish(self) -> None:
-        """Durably take the name."""
+        """Durably rename the file to its final name."""
         self._files.rename(self._temporary, self.path)
         self._files.fsync_dir(self.path.parent)
 
     def discard(self) -> None:
-        """Leave nothing behind."""
+        """Close and delete the temporary file."""
         self._close()
         if self._files.kind(self._temporary) is not None:
             self._files.unlink(self._temporary)
@@ -92,9 +92,9 @@ class Draft:
 
 
 def write_anew(files: Files, path: Path, size: int, offset: int, patch: bytes) -> None:
-    """The first `size` bytes of the file again, but `patch` at `offset`.
+    """Atomically replace a file with a copy of its first `size` bytes that has `patch` written at `offset`.
 
-    Raises NoSpaceError (nothing has changed), DiskError, OSError.
+    Raises NoSpaceError (the file is unchanged), DiskError or OSError.
     """
     draft = Draft(files, path)
     try:

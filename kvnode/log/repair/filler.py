@@ -1,16 +1,17 @@
-"""Closing one hole of a stopped log: which records go into which files, and the swap. Bounded memory, any size.
+"""Fills one gap in a log that is under repair. Memory use is bounded regardless of the size of the gap.
 
-    before is in            next is in     drafts, in this order
-    the same file                          that file: its front, the missing records, its rest as it stands
-    file L, junk behind it  file R         L: its front, missing records below R's name, rolled over when full
-    file L, to its end      file R         new segments: missing records below R's name
-    no file                 file R         the same
-    any                     file R         then R, unless it is good from its header on: a new header, missing records
-                                           from R's name on, its rest as it stands
+Let L be the file with the last valid record before the gap, and R the file with the first valid record after it. A
+segment file is named after its first seq. The drafts (replacement files) are written in this order:
 
-Files between L and R hold nothing good. Everything is written and verified first. Then those files are moved to
-discarded/, back to front, and the drafts take their names, front to back, each step durably: after any of them the
-directory has the same hole or a smaller one.
+  * If L and R are the same file, its draft holds the valid prefix, the missing records and the rest of the file.
+  * Otherwise, the missing records before R's first seq come first. If L ends with garbage, they follow L's valid prefix
+    in a draft of L. If L ends cleanly or does not exist, they start a new segment. Full drafts roll over to new ones.
+  * Then, unless R is intact from its header on, its draft gets a new header, the remaining missing records and the rest
+    of the file.
+
+Files between L and R contain nothing usable. All drafts are written and verified first. Those files are then moved to
+discarded/, last to first, and the drafts are renamed into place, first to last. Each step is durable, so a crash at any
+point leaves the same gap or a smaller one.
 """
 
 from __future__ import annotations
@@ -31,31 +32,34 @@ from kvnode.log.segment import header_after, segment_name
 
 
 def take_missing(hole: Hole, at: RecordEnd, offered: bytes) -> tuple[list[Record], RecordEnd]:
-    """Of a run of records that should follow `at` (the hole's `before` at first): those that belong into the hole, at
-    least one, and the end of the last. Raises DoesNotFit.
+    """Validate fetched records, and return those that belong in the gap and the end of the last one.
 
-    What comes after the hole is left out; the last record before it must be what that good record continues.
+    `offered` must continue from `at`, which is `hole.before` on the first call. Records past the gap are ignored. The
+    last record of the gap must chain to the valid record after it. Returns at least one record or raises DoesNotFit.
     """
     try:
         records = split(offered)
     except BadRecord as bad:
-        raise DoesNotFit("within", f"what was offered does not verify: {bad}") from None
+        raise DoesNotFit("within", f"the fetched records are corrupt: {bad}") from None
     missing = [record for record in records if record.last_seq <= hole.last_seq]
     if not missing or (missing[0].first_seq, missing[0].prev_checksum) != (at.seq + 1, at.checksum):
-        raise DoesNotFit("before", f"what was offered does not continue the record that ends at seq {at.seq}")
+        raise DoesNotFit("before", f"the fetched records do not follow the record that ends at seq {at.seq}")
     last = missing[-1]
     is_end = last.last_seq == hole.last_seq
     if not is_end and len(missing) < len(records):
-        raise DoesNotFit("after", f"a record that was offered reaches beyond seq {hole.last_seq}")
+        raise DoesNotFit("after", f"a fetched record extends past the end of the gap at seq {hole.last_seq}")
     if is_end and (last.checksum != hole.next_prev_checksum or last.term > hole.next_term):
-        raise DoesNotFit("after", f"the record from seq {hole.next_seq} on does not continue what was offered")
+        raise DoesNotFit("after", f"the record at seq {hole.next_seq} does not follow the fetched records")
     return missing, RecordEnd(last.last_seq, last.term, last.checksum)
 
 
 class Filler:
-    """`end`: of the last record before the hole, or of the last one taken. `strays`: the files without anything good.
+    """Writes the drafts that fill one gap and swaps them in.
 
-    An exception other than DoesNotFit, which `take` raises, comes from the disk. After any, `discard`.
+    `end` is the end of the last record written, initially that of the last record before the gap. `strays` are the
+    files inside the gap, which contain nothing usable.
+
+    `take` may raise DoesNotFit. All other exceptions come from the disk. Call `discard` after any exception.
     """
 
     def __init__(
@@ -85,19 +89,19 @@ class Filler:
         return self.end.seq == self.hole.last_seq
 
     def begin(self) -> None:
-        """To be called first: copy what is good before the hole."""
+        """Copy the valid data before the gap. Must be called first."""
         left = self._left
         if left is not None and self._rewrites_left:
             self._begin(left.path.name).copy(left.path, 0, left.end)
 
     def take(self, records: Sequence[Record]) -> None:
-        """The next records of the hole, as take_missing gives them. Raises DoesNotFit."""
+        """Write the next records of the gap, as returned by `take_missing`. Raises DoesNotFit."""
         for record in records:
             self._place(record)
             self.end = RecordEnd(record.last_seq, record.term, record.checksum)
 
     def finish(self) -> None:
-        """The hole is full: write the rest, and make all drafts durable under their temporary names."""
+        """Copy the data after the filled gap, and make all drafts durable under their temporary names."""
         right = self._right
         if not self._is_within_one and not self._has_begun_right and not self._is_right_good():
             self._begin_right()
@@ -107,7 +111,7 @@ class Filler:
             draft.finish()
 
     def publish(self) -> None:
-        """Swap everything in. See the module for the order."""
+        """Replace the segment files with the drafts, in the order that the module docstring describes."""
         move_segments(self._files, self.strays)
         for draft in self.drafts:
             draft.publish()
@@ -120,7 +124,7 @@ class Filler:
         name = self._right_file.first_seq
         if not self._is_within_one and record.last_seq >= name:
             if record.first_seq < name:
-                raise DoesNotFit("after", f"{record} reaches beyond seq {name}, where a segment begins")
+                raise DoesNotFit("after", f"{record} crosses the segment boundary at seq {name}")
             if not self._has_begun_right:
                 self._begin_right()
         elif not self.drafts or (not self._is_within_one and self._is_full(record)):
@@ -135,7 +139,7 @@ class Filler:
         self._has_begun_right = True
 
     def _begin(self, name: str, *, has_header: bool = False) -> Draft:
-        """The next draft; what is written until now ends at `self.end`."""
+        """Start the next draft, which continues the log from `self.end`."""
         draft = Draft(self._files, self._right.path.with_name(name))
         self.drafts.append(draft)
         if has_header:

@@ -1,21 +1,20 @@
-"""Which of the runs of all segments are the log, and where it is broken. Pure.
+"""Selects the runs (runs.py) that form the log and finds the gaps between them. This module does no I/O.
 
-They are taken from the beginning on. A run that continues the one before, or that has later seqs, belongs to the log.
-Where two cannot both be true,
+Runs are considered in file order. A run belongs to the log if it continues the previous run or starts at a later seq.
+Two conflicting runs are resolved as follows:
 
-  * the one that the next segment or run continues is believed, and of the one before it, as far as it stands in its
-    segment, nothing: a lost write leaves old records behind that chain to what was before them, never to what came
-    after;
-  * otherwise the earlier one is believed; within a segment, where both hold the same seqs, the longer one: a piece
-    that was copied from elsewhere is not continued by its surroundings.
+  * The later run wins if the next segment or run continues it, and the earlier run is dropped entirely. A lost write
+    leaves stale records that chain to their predecessors, but never to records that were written later.
+  * Otherwise the earlier run wins. If both are in one segment and cover the same seqs, the longer one wins, because a
+    block that was copied from elsewhere does not chain to the records around it.
 
-Between what was chosen is a hole wherever the bytes are not one good log: also where no entry is missing.
-The first bad place above the mark, where a crash may have left it, ends the log: a torn write.
+Any invalid bytes between the selected runs are a gap, even if no entry is missing. The exception is the first invalid
+range past the durable marker that a crash could have caused. It is treated as a torn write and ends the log.
 
-Safety: Above the mark, which reaches the disk only now and then, there may be records that this node has acknowledged.
-So what later records call committed was no torn write, but for one case: records that were missed are written many at a
-time, and such a write may arrive in part, too. Then there are sectors to which nothing was written, near the log's
-end.
+Safety: The durable marker is synced only periodically, so the node may have acknowledged records past it, and
+truncating those could lose committed entries. A range is therefore not a torn write if a later record shows that it was
+committed. There is one exception: a follower that is catching up writes many records at once, and that write can be
+torn too. This case is recognized by unwritten sectors near the end of the log.
 """
 
 from __future__ import annotations
@@ -31,19 +30,19 @@ from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.repair.runs import Link, Problem, Run, SegmentRuns
 
 Place = tuple[Path, int, Problem]
-"""(file, offset, what is wrong there)."""
+"""The location of a problem: (file, offset, problem)."""
 
 WRITE_BYTES_MAX: Final = 1024 * 1024
-"""More is hardly ever written at once (runtime/disk.py); if it was, what a crash left of it is healed, not cut."""
+"""The largest write that is expected. A larger torn write is repaired from peers instead of being truncated."""
 
-_SAME_SEQS = Problem("chain", "the records that stand here belong elsewhere")
-_NO_WAY_ON = Problem("chain", "the records that stand here do not lead to those after them")
-_NO_WAY_BACK = Problem("chain", "the record does not continue the one before it")
+_SAME_SEQS = Problem("chain", "the records at this offset are duplicated or misplaced")
+_NO_WAY_ON = Problem("chain", "the records at this offset do not chain to the records after them")
+_NO_WAY_BACK = Problem("chain", "the record does not chain to the previous record")
 
 
 @dataclass(frozen=True, slots=True)
 class Break:
-    """A hole with the runs on both sides of it; `left` None at the log's beginning."""
+    """A gap and the runs on either side of it. `left` is None if the gap is at the start of the log."""
 
     hole: Hole
     left: Run | None
@@ -52,11 +51,10 @@ class Break:
 
 @dataclass(slots=True)
 class LogLayout:
-    """The runs that are the log, which begins after its `base`, in order, and where it is broken. `end`: of the last
-    record in them.
+    """The runs that form the log after `base`, in order, and the gaps between them.
 
-    `tail`: why nothing good follows at (path, offset); None when the log ends well. `is_torn`: a crash may have left
-    that behind, nothing durable is missing.
+    `tail` is the problem that follows the last valid record, or None if the log ends cleanly. `is_torn` means that the
+    tail can be explained by a crash and that no durable record is missing.
     """
 
     base: RecordEnd
@@ -75,10 +73,11 @@ class LogLayout:
 
 
 def resolve(segments: Sequence[SegmentRuns], mark: RecordEnd | None, base: RecordEnd = BEGINNING) -> LogLayout:
-    """Choose the runs that are the log, and find the places where it is broken. Without a mark none is a torn write."""
+    """Select the runs that form the log and find the gaps. If `mark` is None, nothing counts as a torn write."""
     chosen, reasons = _choose([run for segment in segments for run in segment.runs], base)
     breaks = _Breaks(segments, reasons, base)
-    commit_seq = max((run.commit_seq for run in chosen), default=0)  # a record calls none committed that follows it
+    # A record's commit index never points past the record itself.
+    commit_seq = max((run.commit_seq for run in chosen), default=0)
     picture = LogLayout(base)
     last: Run | None = None
     for number, run in enumerate(chosen):
@@ -87,7 +86,7 @@ def resolve(segments: Sequence[SegmentRuns], mark: RecordEnd | None, base: Recor
             and number + 1 < len(chosen)
             and run.link(last.mark if last else base) is not Link.CONTINUES
         ):
-            continue  # a header alone says what is missing before it; but there is more to come that does
+            continue  # A bare header can mark the end of a gap, but is not needed if another run follows.
         place = breaks.after(last)
         if (
             place is not None
@@ -114,8 +113,11 @@ def _may_be_torn(place: Place, end: RecordEnd, mark: RecordEnd | None) -> bool:
 
 
 def _was_whole(place: Place, last: Run, *, is_committed: bool) -> bool:
-    """Whether what stood at a bad place was good once, by what follows up to the `last` run. `is_committed`: that calls
-    it so. A segment is sealed, durably, before there is another one."""
+    """Whether the data at `place` was once completely written, which rules out a torn write.
+
+    `last` is the last run of the log, and `is_committed` means that a later record shows the data as committed. Only
+    the last segment can be torn, because a segment is durably sealed before the next one is created.
+    """
     path, offset, problem = place
     if last.path != path:
         return True
@@ -123,7 +125,7 @@ def _was_whole(place: Place, last: Run, *, is_committed: bool) -> bool:
 
 
 def _choose(runs: Sequence[Run], base: RecordEnd) -> tuple[list[Run], dict[tuple[Path, int], Problem]]:
-    """The runs that are the log; and why not, for the others, by where they begin."""
+    """Return the runs that form the log, and the reason for rejecting each other run, keyed by (file, offset)."""
     kept: list[Run] = []
     reasons: dict[tuple[Path, int], Problem] = {}
 
@@ -139,7 +141,7 @@ def _choose(runs: Sequence[Run], base: RecordEnd) -> tuple[list[Run], dict[tuple
             Link.OVERLAPS,
         ):
             if not kept:
-                run = None  # it has the first entry, and continues another
+                run = None  # The run conflicts with the base of the log.
             elif link is Link.CONTRADICTS and is_continued:
                 drop(kept.pop(), _NO_WAY_ON)
             elif link is Link.CONTRADICTS:
@@ -151,7 +153,7 @@ def _choose(runs: Sequence[Run], base: RecordEnd) -> tuple[list[Run], dict[tuple
                 is_longer = run.path == rivals[0].path and len(run.ends) > sum(len(other.ends) for other in rivals)
                 is_same = run.path == last.path and run.checksum_at(last.last_seq) == last.last_checksum
                 if is_same and not (is_longer and run.first_seq <= rivals[0].first_seq):
-                    # The same records once more. What comes after them goes on where they ended the first time.
+                    # This run repeats records that are already kept. Keep only the part after the duplicates.
                     drop(run, _SAME_SEQS)
                     run = run.without_front(last.last_seq, last.last_term) if run.last_seq > last.last_seq else None
                 elif is_longer or is_continued:
@@ -167,7 +169,7 @@ def _choose(runs: Sequence[Run], base: RecordEnd) -> tuple[list[Run], dict[tuple
 
 
 class _Breaks:
-    """Where a sequence of runs is not one good log, byte by byte."""
+    """Finds the places where the selected runs do not form a contiguous, valid log."""
 
     def __init__(
         self, segments: Sequence[SegmentRuns], reasons: dict[tuple[Path, int], Problem], base: RecordEnd
@@ -178,8 +180,10 @@ class _Breaks:
         self.positions = {segment.path: position for position, segment in enumerate(segments)}
 
     def after(self, last: Run | None) -> Place | None:
-        """The first thing that is wrong after `last` (None: from the beginning on). None where nothing is: the log
-        ends well, or goes on with the next segment, from its header on."""
+        """Return the first problem after the run `last`, or from the start of the log if `last` is None.
+
+        Return None if the log ends cleanly there or continues with a valid header in the next segment.
+        """
         position = -1 if last is None else self.positions[last.path]
         if last is not None and last.end < self.segments[position].end:
             return last.path, last.end, self._problem(self.segments[position], last.end)
@@ -189,13 +193,13 @@ class _Breaks:
         end = self.base if last is None else last.mark
         problem = None
         if following.first_seq > end.seq + 1:
-            problem = Problem("segments", "the segment before it is missing")
+            problem = Problem("segments", "the previous segment is missing")
         elif following.first_seq < end.seq + 1:
-            problem = Problem("segments", "the segment before it holds the same entries")
+            problem = Problem("segments", "the segment overlaps the previous segment")
         elif following.header is None:
             problem = following.problems[0]
         elif following.runs[0].link(end) is not Link.CONTINUES or following.header.prev_term != end.term:
-            problem = Problem("chain", "the segment does not continue the one before it")
+            problem = Problem("chain", "the segment does not chain to the previous segment")
         else:
             problem = self.reasons.get((following.path, 0))
         return None if problem is None else (following.path, 0, problem)

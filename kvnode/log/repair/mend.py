@@ -1,7 +1,9 @@
-"""The steps with which a node that may have lost something is made fit to be brought up to date by a leader.
+"""Local repair steps that prepare a node that may have lost data to resync from a leader.
 
-Each is durable on return. Safety: The right to vote goes first: whatever a crash interrupts then, the next start finds
-a node that may not vote, and goes on.
+Each step is durable when it returns.
+
+Safety: The node must become a non-voter before any other step. If a crash interrupts a later step, the node restarts as
+a non-voter and resumes the repair. Otherwise it could vote with a log that lacks entries it has acknowledged.
 """
 
 from __future__ import annotations
@@ -21,14 +23,14 @@ from kvnode.log.segment import header_after, segment_name, written_size
 
 
 def take_right_away(files: Files, directory: Path, identity: Identity, reason: str) -> Identity:
-    """Store that the node is set aside. The first reason stays until it has been brought up to date."""
+    """Durably make the node a non-voter. An earlier reason is kept until the node has resynced."""
     taken = replace(identity, may_vote=False, set_aside=identity.set_aside or reason)
     replace_durably(files, directory / identities.NAME, encode_identity(taken))
     return taken
 
 
 def save_mark(files: Files, directory: Path, mark: RecordEnd) -> None:
-    """Not in place: where the old mark stands, the disk may be bad."""
+    """Write the durable marker to a new file, because the sectors of the old `mark` file may be bad."""
     replace_durably(files, directory / marks.NAME, encode_mark(mark))
 
 
@@ -43,10 +45,10 @@ def cut_off(
     *,
     lowers_mark: bool,
 ) -> Cut | None:
-    """Keep of the log what ends at `end`: the file kept[0] up to the offset kept[1], and none of the `later` ones.
+    """Truncate the log after `end` and save the removed data in discarded/. Return None if nothing was removed.
 
-    With `kept` None nothing of it is good, and it begins anew. Order: see discard.py. Returns None when nothing had to
-    go.
+    `kept` is the (file, offset) at which to truncate, and `later` lists the segments to remove entirely. If `kept` is
+    None, no segment is usable and an empty one is created. discard.py explains the order of the steps.
     """
     discarded(files, directory)
     header = header_after(end, identity)

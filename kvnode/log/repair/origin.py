@@ -1,6 +1,7 @@
-"""Where a start begins: with the newest whole checkpoint, and the segment that has what follows it.
+"""Finds the starting point of recovery: the newest intact checkpoint.
 
-Segments before that are history: nothing is lost with them but what once was.
+Recovery reads only the segments after that checkpoint. Earlier segments are the retained log, and losing them does not
+affect the current state.
 """
 
 from __future__ import annotations
@@ -17,12 +18,16 @@ from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord
 
 BeginState = Callable[[int], Callable[[Sequence[Any]], None]]
-"""Begin an empty state at a seq; what it returns takes the entries that fill it."""
+"""Creates an empty state for the checkpoint at a seq, and returns a function that loads entries into it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """`base`: what stands before the first segment that is read. `findings`: checkpoints that cannot be read."""
+    """The starting point of recovery.
+
+    `base` is the position just before the first segment to read. `findings` lists the unusable checkpoints that were
+    skipped.
+    """
 
     checkpoint: Checkpoint | None
     base: RecordEnd
@@ -30,18 +35,21 @@ class Origin:
 
 
 def find_origin(files: Files, directory: Path, whose: tuple[str, str], begin_state: BeginState | None = None) -> Origin:
-    """`whose`: (cluster id, node id). Raises ForeignLogError for a later format, OSError for what is no damage."""
+    """Find the newest intact checkpoint. `whose` is (cluster id, node id).
+
+    Raises ForeignLogError for a newer file format, and OSError for errors that do not indicate corruption.
+    """
     findings: list[Damage] = []
     for seq in reversed(checkpoint_seqs(files, directory)):
         path = checkpoint_path(directory, seq)
         try:
             found = read_checkpoint(files, path, None if begin_state is None else begin_state(seq))
             if (found.cluster_id, found.end.seq) != (whose[0], seq):
-                raise BadRecord("it is that of another cluster, or of another seq")
+                raise BadRecord("the checkpoint belongs to another cluster or does not match its file name")
         except BadRecord as bad:
             findings.append(Damage("checkpoint", WARNING, path, bad.offset, None, None, bad.reason))
         else:
             return Origin(found, found.end, tuple(findings))
     if begin_state is not None and findings:
-        begin_state(0)  # nothing of a bad one stays
+        begin_state(0)  # Discard anything that was loaded from a corrupt checkpoint.
     return Origin(None, BEGINNING, tuple(findings))

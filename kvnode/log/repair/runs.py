@@ -1,10 +1,10 @@
-"""What can be read of one segment file, damaged or not: runs of records that follow each other and chain.
+"""Reads a possibly corrupt segment file as runs: sequences of adjacent valid records whose checksums chain.
 
-A good file is one run that begins with its header. After bad bytes the next record that verifies and has a seq of this
-segment begins a new run, and so does a record that verifies but does not continue the one before it. Which runs belong
-to the log is decided where all of them are known: layout.py.
+An intact file is a single run that starts with the segment header. After corrupt bytes, a new run starts at the next
+valid record whose seqs belong to this segment. A valid record that does not chain to its predecessor also starts a new
+run. layout.py decides which runs form the log once all segments have been read.
 
-This is how a log is read at start, too: as long as nothing is wrong, its records are handed on as they come.
+Normal recovery uses the same code. Records are passed to a callback as they are read, up to the first problem.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ from kvnode.record_head import RecordHead
 
 
 class Link(Enum):
-    """How a run stands to what comes before it: it goes on there, it has later seqs, it cannot be true together with
-    it, or it has seqs that are there already."""
+    """How a run relates to the log before it.
+
+    CONTINUES: it starts at the next seq and its checksum chains. FOLLOWS: it starts at a later seq, leaving a gap.
+    CONTRADICTS: its term or checksum conflicts with the log. OVERLAPS: it starts at a seq that the log already has.
+    """
 
     CONTINUES = "continues"
     FOLLOWS = "follows"
@@ -40,25 +43,25 @@ class Link(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Why no good record begins at a place. `check` names the check of `verify` that fails. `kind`: what a log that
-    ends there ends with.
+    """The reason why no valid record starts at some offset.
 
-    `may_be_torn`: a write that a crash interrupted can look like this; `is_unwritten`: also with good records after it,
-    for a sector between holds what was there before.
+    `check` names the check of `kvnode verify` that fails. `kind` completes the phrase "the log ends ...". `may_be_torn`
+    means that a write interrupted by a crash can look like this. `is_unwritten` means that valid records follow but a
+    sector before them is still zeroed, so this may be a torn write nevertheless.
     """
 
     check: str
     reason: str
-    kind: str = "with a record that belongs elsewhere"
+    kind: str = "with a misplaced record"
     may_be_torn: bool = False
     is_unwritten: bool = False
 
 
 class Run(Segment):
-    """Good records side by side, each continuing the one before; with the segment's header where that stands before.
+    """Adjacent valid records in one file, each chained to the previous one, optionally preceded by the segment header.
 
-    `begin` is where the first of them begins, the header included. `first_term` is the term of the first record. A
-    header alone is a run too, one of no records: its `first_term` is what it says of the record before it.
+    `begin` is the offset of the run, including the header if it has one. `first_term` is the term of the first record.
+    A header with no records is also a run, and its `first_term` is the previous term stored in the header.
     """
 
     __slots__ = (
@@ -85,7 +88,7 @@ class Run(Segment):
         self.commit_seq = self.time_ms = 0
         self.checksums = array("I")
         self.terms: list[tuple[int, int]] = []
-        """(first seq, term) of each row of records of one term."""
+        """(first seq, term) for each sequence of records with the same term."""
 
     def add(self, record: Record, end: int) -> None:
         self.add_head(record, end)
@@ -103,7 +106,7 @@ class Run(Segment):
         self.last_checksum, self.last_term = head.checksum, head.term
 
     def without_front(self, seq: int, term: int) -> Run:
-        """The records after `seq`, which ends one of this run, of that term."""
+        """Return the part of this run after `seq`, which must be the end of one of its records and have term `term`."""
         position = bisect_left(self.last_seqs, seq)
         end = self.ends[position]
         rest = Run(self.path, seq + 1, end, end, self.checksums[position], term, has_header=False)
@@ -116,28 +119,28 @@ class Run(Segment):
         return rest
 
     def sizes(self) -> Iterator[int]:
-        """Of the records, in bytes."""
+        """Return the size of each record in bytes."""
         return map(sub, self.ends, chain((self.start,), self.ends))
 
     def as_segment(self) -> Segment:
-        """What an open log has to know of it."""
+        """Return a plain Segment, which has only the fields that an open log needs."""
         segment = Segment(self.path, self.first_seq, self.start)
         segment.last_seqs, segment.ends = self.last_seqs, self.ends
         return segment
 
     @property
     def mark(self) -> RecordEnd:
-        """Its end."""
+        """The end of the run's last record."""
         return RecordEnd(self.last_seq, self.last_term, self.last_checksum)
 
     def checksum_at(self, seq: int) -> int | None:
-        """The checksum of the record that ends at `seq`."""
+        """Return the checksum of the record that ends at `seq`, or None if there is none."""
         position = bisect_left(self.last_seqs, seq)
         is_there = position < len(self.last_seqs) and self.last_seqs[position] == seq
         return self.checksums[position] if is_there else None
 
     def link(self, end: RecordEnd) -> Link:
-        """How this run stands to a log that ends so."""
+        """Return how this run relates to a log that ends at `end`."""
         if self.first_seq <= end.seq:
             return Link.OVERLAPS
         is_next = self.first_seq == end.seq + 1
@@ -147,10 +150,10 @@ class Run(Segment):
 
 
 class SegmentRuns:
-    """One segment file: its runs in the order of the file, and why there is nothing good at the places between.
+    """The result of reading one segment file: its runs in file order, and the problems between them by offset.
 
-    `first_seq`: by its name. `header`: None when it cannot be read or is not this log's; `header_end`: 0 when it cannot
-    be read. `end`: the file's size, zeros at its end apart.
+    `first_seq` comes from the file name. `header` is None if the header is corrupt or belongs to another log, and
+    `header_end` is 0 if it is corrupt. `end` is the size of the file without trailing zeros.
     """
 
     __slots__ = ("end", "first_seq", "header", "header_end", "path", "problems", "runs")
@@ -165,7 +168,7 @@ class SegmentRuns:
         self.problems: dict[int, Problem] = {}
 
     def end_after(self, before: RecordEnd) -> RecordEnd | None:
-        """The end of a log that ended at `before` and goes on here, if all of this segment is good."""
+        """Return the end of this segment if it is fully intact and continues from `before`, otherwise None."""
         return self.runs[0].mark if self.continues(before) and not self.problems else None
 
     def continues(self, before: RecordEnd) -> bool:
@@ -187,11 +190,12 @@ def read_runs(
     before: RecordEnd | None = None,
     on_record: Callable[[Record], None] | None = None,
 ) -> SegmentRuns:
-    """Read the segment file named by `first_seq`, in bounded memory; `whose`: (cluster id, node id).
+    """Read one segment file without loading all of it into memory. `whose` is (cluster id, node id).
 
-    Behind bad bytes only records of entries up to `high_seq`, which come before the next segment's name, are looked
-    for. `on_record` is given those that continue a log that ends at `before`, up to the first bad place. Raises
-    OSError, and ForeignLogError for a later format.
+    After corrupt bytes, only records up to `high_seq`, the last seq before the next segment, are accepted. If the
+    segment continues from `before`, `on_record` is called for each record up to the first problem.
+
+    Raises OSError, or ForeignLogError for a newer file format.
     """
     found = SegmentRuns(path, first_seq)
     fd = files.open_read(path)
@@ -207,7 +211,7 @@ def read_runs(
 
 
 def _read_header(found: SegmentRuns, window: Window, whose: tuple[str, str]) -> bool:
-    """False when the file is not a part of this log: what else is in it is not looked at."""
+    """Read the segment header. Return False if the file belongs to another log and its records must be ignored."""
     try:
         try:
             header, end = decode_header(window.head(HEADER_BYTES_MAX))
@@ -215,8 +219,8 @@ def _read_header(found: SegmentRuns, window: Window, whose: tuple[str, str]) -> 
             window.refuse_unreadable(0, max(window.announced(0), HEADER_BYTES))
             raise
     except BadRecord as bad:
-        # A segment gets its name after its header was fsynced: no crash leaves a bad one.
-        found.problems[0] = Problem("segments", f"the segment's header can not be read: {bad.reason}")
+        # A segment is renamed into place after its header is fsynced, so a bad header is never a torn write.
+        found.problems[0] = Problem("segments", f"the segment header is corrupt: {bad.reason}")
         return True
     refuse_newer(found.path, header)
     found.header_end = end
@@ -267,7 +271,7 @@ def _read_records(
             if low_seq <= record.first_seq and record.last_seq <= high_seq:
                 run = _begin_run(found, record, offset)
             else:
-                run = None  # a record of somewhere else: as bad as if it did not verify
+                run = None  # The record belongs to another segment, so treat it as corrupt.
         offset += record.size
         if run is not None:
             run.add(record, offset)
@@ -279,17 +283,17 @@ def _read_records(
 def _hand_on(record: Record, path: Path, on_record: Callable[[Record], None]) -> None:
     try:
         on_record(record)
-    except InvariantError as error:  # of who takes the records: what is wrong with them came from this file
+    except InvariantError as error:  # The callback rejected a record, so the cause is in this file.
         raise ForeignLogError(
-            f"{path} holds what this program can not take, in {record}: {error}. Nothing was changed. Use the version "
-            "of kvnode that wrote it, or a later one."
+            f"{path} contains data that this version of kvnode does not support, in {record}: {error}. Nothing was "
+            "changed. Use the version that wrote the file, or a later one."
         ) from error
 
 
 def _kind(bad: BadRecord, announced: int) -> str:
     if bad.is_short:
-        return "within a record"
-    return "with a record with a wrong checksum" if announced else "with garbage"
+        return "with an incomplete record"
+    return "with a record whose checksum is wrong" if announced else "with garbage"
 
 
 def _begin_run(found: SegmentRuns, record: Record, offset: int) -> Run:

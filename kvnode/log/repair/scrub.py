@@ -1,7 +1,7 @@
-"""Records of an open log that were good once: whether the disk still has them, and where they belong if it has not.
+"""The disk side of scrubbing: verifies the records of an open log, and locates the bytes to rewrite in a repair.
 
-Each must be where it was, with the checksum that it had: then it is the same, whatever it says. So nothing is decoded,
-and who writes records anew has compared them with these checksums before.
+A record is intact if it is still at its known offset with its known checksum, so its contents are never decoded. The
+caller must check replacement records against the same checksums before it writes them.
 """
 
 from __future__ import annotations
@@ -20,19 +20,20 @@ from kvnode.log.segment import Segment, header_after, segment_after, segment_to_
 from kvnode.log.window import read_past_errors
 
 BadRange = tuple[int, int, str]
-"""(after_seq, last_seq, reason): records that cannot be read; the header of a segment where the seqs are the same."""
+"""A corrupt range of records: (after_seq, last_seq, reason). Equal seqs mean that a segment header is corrupt."""
 Patch = tuple[Segment, int, bytes]
-"""A segment, an offset in its file, and the bytes that belong there."""
+"""A segment, an offset in its file, and the bytes to write there."""
 GONE = {errno.ENOENT, errno.EIO}
-"""What opening a file that was there may say when it is damage. Anything else is a fault of this machine's state."""
+"""Errors from opening a segment that indicate data loss. Other errors say nothing about the file's contents."""
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Records side by side in one segment file: what `records` says of each is (last seq, end in the file, checksum).
+    """Consecutive records of one segment file, to be verified together.
 
-    The first begins at `start`, and continues the record that `after_seq` and `after_checksum` describe. `is_first`: it
-    begins the segment, so that the header is looked at too.
+    `records` has (last seq, end offset, checksum) for each record. The first record starts at offset `start` and
+    follows the record that ends at `after_seq` with `after_checksum`. If `is_first` is set, the piece starts the
+    segment and the segment header is verified too.
     """
 
     path: Path
@@ -44,7 +45,7 @@ class Piece:
 
 
 def find_bad(files: Files, piece: Piece, identity: Identity) -> tuple[list[BadRange], int]:
-    """What of the piece is bad, and the number of bytes read. Raises OSError for what is no damage."""
+    """Return (corrupt ranges, bytes read). Raises OSError for errors that do not indicate data loss."""
     begin = 0 if piece.is_first else piece.start
     read = _read(files, piece.path, begin, piece.records[-1][1])
     data = b"".join([part for _, part, _ in read])
@@ -70,13 +71,13 @@ def find_bad(files: Files, piece: Piece, identity: Identity) -> tuple[list[BadRa
 
 
 def _read(files: Files, path: Path, start: int, end: int) -> list[tuple[int, bytes, str | None]]:
-    """The bytes as read_past_errors gives them."""
+    """Read [start, end) from disk rather than the page cache, in the format of `read_past_errors`."""
     try:
         fd = files.open_read(path)
     except OSError as error:
         if error.errno not in GONE:
             raise
-        return [(start, bytes(end - start), f"the file can not be opened ({error.strerror})")]
+        return [(start, bytes(end - start), f"the file cannot be opened ({error.strerror})")]
     try:
         files.drop_cache(fd)
         found = []
@@ -91,12 +92,12 @@ def _why_header_is_bad(data: bytes, piece: Piece, identity: Identity) -> str | N
     try:
         header, end = decode_header(data[: piece.start])
     except BadRecord as bad:
-        return f"the segment's header can not be read: {bad.reason}"
+        return f"the segment header is corrupt: {bad.reason}"
     reason = why_header_is_wrong(header, identity.cluster_id, identity.node_id, piece.after_seq + 1)
     if reason is None and (end, header.version) != (piece.start, FORMAT_VERSION):
-        reason = "the segment's header is another one"
+        reason = "the segment header has an unexpected size or version"
     if reason is None and header.prev_checksum != piece.after_checksum:
-        reason = "the segment's header does not continue the segment before"
+        reason = "the segment header does not chain to the previous segment"
     return reason
 
 
@@ -106,12 +107,12 @@ def _why_bad(data: bytes, start: int, end: int, checksum: int) -> str | None:
     except BadRecord as bad:
         return bad.reason
     if found != checksum or HEADER_BYTES + len(payload) != end - start:
-        return "another record is in its place"
+        return "a different record was found at this offset"
     return None
 
 
 def place_records(segments: Sequence[Segment], after_seq: int, to_seq: int, data: bytes) -> list[Patch]:
-    """Where the records (after_seq, to_seq] of a log belong: a patch for each segment concerned. Raises DoesNotFit."""
+    """Split `data`, the records in (after_seq, to_seq], into one patch per segment. Raises DoesNotFit."""
     patches: list[Patch] = []
     placed = 0
     while after_seq < to_seq:
@@ -125,16 +126,16 @@ def place_records(segments: Sequence[Segment], after_seq: int, to_seq: int, data
         placed += size
         after_seq = last_seq
     if placed != len(data):
-        raise DoesNotFit("within", f"the records had {placed} bytes, these are {len(data)}")
+        raise DoesNotFit("within", f"expected {placed} bytes of records, got {len(data)}")
     return patches
 
 
 def place_header(segments: Sequence[Segment], before: RecordEnd, identity: Identity) -> Patch:
-    """The header of the segment that begins after `before`. Raises DoesNotFit."""
-    if before.seq + 1 < segments[0].first_seq:  # retention was quicker
-        raise DoesNotFit("within", f"the log begins later than after seq {before.seq}")
+    """Return a patch that rewrites the header of the segment that starts after `before`. Raises DoesNotFit."""
+    if before.seq + 1 < segments[0].first_seq:  # Compaction has already deleted the segment.
+        raise DoesNotFit("within", f"the segment after seq {before.seq} has been removed by compaction")
     segment = segment_to_follow(segments, before.seq)
     header = encode_header(header_after(before, identity))
     if (segment.first_seq, segment.start) != (before.seq + 1, len(header)):
-        raise DoesNotFit("within", f"no segment begins after seq {before.seq} with such a header")
+        raise DoesNotFit("within", f"no segment with a matching header starts after seq {before.seq}")
     return segment, 0, header

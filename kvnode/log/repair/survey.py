@@ -1,7 +1,8 @@
-"""What is good in a data directory and what is not, read past every damage, and what a start will do about it.
+"""Scans a data directory, reports all corruption in it, and determines what startup will do about it.
 
-`kvnode.log.recovery` carries that out, `kvnode verify` tells it. Writes nothing, needs no lock, for a stopped log or a
-live one. All segments are read into runs (runs.py); which of them are the log, and where it is broken: layout.py.
+`kvnode.log.recovery` acts on the result and `kvnode verify` prints it. The scan continues past corrupt data. It writes
+nothing and takes no lock, so it also works on the directory of a running node. runs.py reads the segments, and
+layout.py selects the runs that form the log and finds the gaps.
 """
 
 from __future__ import annotations
@@ -38,29 +39,30 @@ from kvnode.log.repair.runs import Run, SegmentRuns, read_runs
 T = TypeVar("T")
 ALL_MISSING: Final = "all segments of the log are missing"
 _UNKNOWN: Final = {
-    hard_states.NAME: ", so it is not known whom this node voted for",
-    marks.NAME: ", so it is not known how much of the log was durable",
+    hard_states.NAME: ", so this node's last vote is unknown",
+    marks.NAME: ", so the last durable seq is unknown",
 }
 
 
 class Outcome(StrEnum):
-    """What a start does with a directory that is this node's."""
+    """The action that startup takes on the node's data directory."""
 
     STARTS = "starts"
     CUTS = "cuts"
-    """A torn write at the end goes, as after any crash."""
+    """Truncate a torn write at the end of the log. This is normal after a crash."""
     HEALS = "heals"
-    """Other members have what is missing before good records."""
+    """Enter repair mode and fetch the records that are missing in the middle of the log from peers."""
     REJOINS = "rejoins"
-    """It may have forgotten something: no vote until a leader has brought it up to date."""
+    """Start as a non-voter and resync from a leader, because the node may have lost durable state."""
     REFUSES = "refuses"
 
 
 @dataclass(slots=True)
 class Survey:
-    """See the module. `identity`, `ballot` and `mark` are None when they cannot be read.
+    """The result of scanning a data directory.
 
-    `findings`: all that is not right, `tail` among them: what is bad after the last good record.
+    `identity`, `hard_state` and `mark` are None if their files cannot be read. `tail` is the problem after the last
+    valid record, if any. `findings` lists all problems, including `tail`.
     """
 
     directory: Path
@@ -79,7 +81,7 @@ class Survey:
 
     @property
     def end(self) -> RecordEnd:
-        """Of the last good record."""
+        """The end of the last valid record."""
         return self.picture.end
 
     @property
@@ -88,7 +90,7 @@ class Survey:
 
     @property
     def torn(self) -> Damage | None:
-        """A torn write at the end: nothing durable is missing."""
+        """The torn write at the end of the log, if any. A torn write loses no durable records."""
         return self.tail if self.picture.is_torn else None
 
     @property
@@ -97,14 +99,20 @@ class Survey:
 
     @property
     def forgotten(self) -> list[Damage]:
-        """What may have been lost without a trace, so that it takes a leader, or nobody's help, to mend it."""
+        """Findings that mean the node may have lost state that it cannot fetch from peers and verify.
+
+        These are failures in the metadata files and corruption at the end of the log.
+        """
         notes = (identities.NAME, hard_states.NAME, marks.NAME)
         lost = [each for each in self.findings if each.severity == FAILURE and each.check in notes]
         return lost if self.tail_damage is None else [*lost, self.tail_damage]
 
     def outcome(self, members: int) -> Outcome:
-        """`members`: how many the cluster has. A single one has nobody to heal it; nor can anybody else have had its
-        vote."""
+        """Return the action that startup takes in a cluster of `members` nodes.
+
+        A single node has no peer to repair from. It can safely lose its hard state, though, because it cannot have
+        voted for another node.
+        """
         is_alone = members == 1
         if is_alone and (self.holes or any(each.check != hard_states.NAME for each in self.forgotten)):
             return Outcome.REFUSES
@@ -124,17 +132,17 @@ def survey(
     files: Files = REAL,
     progress: Callable[[int, int], None] | None = None,
 ) -> Survey:
-    """Look at a whole data directory. What is not given is taken from the directory itself.
+    """Scan a data directory. Ids and members that are not given are read from the directory.
 
-    progress is called with (bytes read, bytes in all). Raises LogError when it is not a log of that node, or when it
-    cannot be read for a reason that is not damage.
+    `progress` is called with (bytes read, total bytes). Raises LogError if the directory does not belong to the given
+    node, or cannot be read for a reason other than corruption.
     """
     directory = Path(directory)
     try:
         if files.kind(directory) not in ("directory", "link"):
             raise LogError(f"{directory} is not a directory.")
         refuse_strange_kinds(files, directory)
-        # The mark first: what it says to be durable was there before what is read after it.
+        # Read the durable marker before the segments, so that on a running node it cannot be ahead of them.
         notes = Notes(files, directory)
         whose = notes.whose(cluster_id, node_id)
         if notes.identity is not None:
@@ -143,11 +151,11 @@ def survey(
         origin = find_origin(files, directory, whose)
         return judge(notes, origin, read_segments(files, directory, whose, origin, progress))
     except OSError as error:
-        raise LogError(f"can not read {error.filename or directory}: {error.strerror or error}.") from error
+        raise LogError(f"cannot read {error.filename or directory}: {error.strerror or error}.") from error
 
 
 class Notes:
-    """The small files beside the log, and what is wrong with them."""
+    """The contents of the metadata files, and any problems found in them."""
 
     def __init__(self, files: Files, directory: Path) -> None:
         self.files = files
@@ -159,7 +167,7 @@ class Notes:
         self.hard_state: HardState | None = None if hard_state is None else hard_state[0]
         self.hard_state_is_whole = hard_state is None or hard_state[1]
         if not self.hard_state_is_whole:
-            self.find("ballot", "one of its two copies can not be read", severity=WARNING)
+            self.find("ballot", "one of the two copies of the hard state is corrupt", severity=WARNING)
 
     def _read(self, name: str, read: Callable[[Files, Path], T]) -> T | None:
         try:
@@ -172,7 +180,7 @@ class Notes:
         self.findings.append(Damage(name, severity, self.directory / name, None, None, None, reason))
 
     def whose(self, cluster_id: str | None, node_id: str | None) -> tuple[str, str]:
-        """What the caller says; else what the identity says; else the first header that can be read."""
+        """Return (cluster id, node id) from the arguments, else the node metadata, else the first readable header."""
         found = (self.identity.cluster_id, self.identity.node_id) if self.identity is not None else None
         if found is None:
             found = next(iter(owners(self.files, self.directory)), ("?", "?"))
@@ -180,16 +188,15 @@ class Notes:
 
 
 def judge(notes: Notes, origin: Origin, segments: list[SegmentRuns]) -> Survey:
-    """What all of it amounts to."""
+    """Check the metadata files and the segments against each other, and combine all findings into a Survey."""
     directory, mark, hard_state = notes.directory, notes.mark, notes.hard_state
     picture = resolve(segments, mark, origin.base)
     tail = _judge_tail(directory, segments, picture, mark)
     if mark is not None and _is_another(mark, picture.kept):
-        notes.find(marks.NAME, f"the mark speaks of another record at seq {mark.seq} than the log has there")
-    if (
-        hard_state is not None and picture.end.term > hard_state.term
-    ):  # a term reaches the ballot before its records the log
-        text = f"the ballot ends at term {hard_state.term}, the log at term {picture.end.term}: the ballot is older"
+        notes.find(marks.NAME, f"the durable marker does not match the log's record at seq {mark.seq}")
+    # A term is saved in the hard state before any record of that term is appended to the log.
+    if hard_state is not None and picture.end.term > hard_state.term:
+        text = f"the hard state (term {hard_state.term}) is older than the log (term {picture.end.term})"
         notes.find(hard_states.NAME, text + _UNKNOWN[hard_states.NAME])
     holes = [each.hole for each in picture.breaks]
     findings = [*notes.findings, *origin.findings, *holes, *([] if tail is None else [tail])]
@@ -211,7 +218,7 @@ def _judge_tail(
     if not segments:
         return Damage("segments", FAILURE, directory, None, next_seq, None, ALL_MISSING)
     if durable_seq is not None:
-        reason = f"the log ends here, though it was durable up to seq {durable_seq}"
+        reason = f"the log ends here, but it was durable up to seq {durable_seq}"
         return Damage("tail", FAILURE, segments[-1].path, segments[-1].end, next_seq, durable_seq, reason)
     return None
 
@@ -226,9 +233,9 @@ def read_segments(
     known: Iterable[SegmentRuns] = (),
     on_record: Callable[[Record], None] | None = None,
 ) -> list[SegmentRuns]:
-    """All segments from the origin on, in the order of their names; those that are `known` need not be read.
+    """Read all segments after `origin` in seq order, reusing the results in `known`.
 
-    `on_record` is given each record, in order, up to the first place where anything is wrong.
+    `on_record` is called for each record in order, up to the first problem.
     """
     there = {segment.path: segment for segment in known}
     found = [named for named in segment_paths(files, directory) if named[0] > origin.base.seq]
@@ -242,7 +249,7 @@ def read_segments(
             progress(done, total)
 
     segments: list[SegmentRuns] = []
-    end: RecordEnd | None = origin.base  # as long as all is good
+    end: RecordEnd | None = origin.base  # None after the first problem
     high_seqs = [first_seq - 1 for first_seq, _ in found[1:]] + [SEQ_MAX]
     for (first_seq, path), high_seq in zip(found, high_seqs, strict=False):
         segment = there.get(path)
@@ -254,7 +261,7 @@ def read_segments(
 
 
 def _is_another(mark: RecordEnd, kept: Sequence[Run]) -> bool:
-    """Whether another record is there than the one that the mark speaks of. It may also be missing."""
+    """Whether the log covers the seq of the durable marker but has no record with the marker's checksum there."""
     position = bisect_right(kept, mark.seq, key=lambda run: run.first_seq) - 1
     if position < 0 or mark.seq > kept[position].last_seq:
         return False
