@@ -1,1 +1,8 @@
-"""Finding damage in this node's log, or a history that differs, and mending it with the records of other members."""
+"""Detection of corrupt or diverged logs, and their repair from peers.
+
+scrubber.py        finds and repairs corruption while the node is serving
+repair_mode.py     repairs gaps that were found at startup, while the node is offline
+divergence.py      detects diverged logs and makes the node that disagrees with the quorum resync
+record_fetcher.py  requests records and checkpoints from peers
+record_server.py   answers those requests
+"""

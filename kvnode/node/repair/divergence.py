@@ -1,42 +1,45 @@
-"""Where two logs part: members compare checksums, and the one that differs from the majority sets itself aside.
+"""Detects diverged logs, and makes the node that disagrees with the quorum truncate its log and resync.
 
-Each record's checksum covers that of the record before it, so logs with the same checksum at one place are the same up
-to there. Each heartbeat names the leader's at the commit seq, each LogPosition the member's at its end. Where a record
-of the same term ends in both logs with different checksums, one of the logs is corrupt: consensus (raft/leader.py)
-stops sending records there, and tells of it here. The same where a member does not back up to what the leader has, for
-what it has there is committed: then a majority has forgotten some of it, as directories do that were set back to older
-copies, and the member strays (raft/follower.py). The leader then
+A record's checksum covers the previous record's checksum, so two logs with the same checksum at a seq are identical up
+to that seq. Each heartbeat carries the leader's checksum at the commit index, and each LogPosition carries the
+follower's checksum at the end of its log. raft/leader.py stops replicating to a follower and reports it here if:
 
-    CompareQuestion   asks all members for their checksums where the difference was seen, and at ends of records before
-                      that, ever further apart: so the logs part between two of these
-    StandAside        tells the member, if a majority has what the leader has. If a majority has what the member has,
-                      the leader does the same to itself, and hands over nothing: its log is the wrong one
+  * both logs have a record with the same term and last seq but different checksums, so one of them is corrupt; or
+  * the follower has committed entries that the leader lacks (raft/follower.py). A quorum has then lost committed
+    entries, for example because data directories were rolled back to old copies.
 
-and says so in one line. With no majority on either side nobody is cut: the line says who is missing.
+The leader then sends two kinds of message, and reports its verdict in the server log:
 
-Setting aside: the right to vote is given up durably, then all after the last common record is cut (a copy stays in
-discarded/), then the node begins anew and rejoins by the leader as an empty directory does (voter_admission.py).
+    CompareQuestion   asks all members for their checksums at the mismatch and at earlier record ends, spaced
+                      increasingly far apart. The logs diverge between two of these seqs.
+    StandAside        orders the follower to resync if a quorum agrees with the leader.
 
-Safety: A node may do this to itself at any time. It forgets entries that it has acknowledged, and that commits may rest
-on; it is then a member whose disk was lost, which neither counts nor votes before a leader that a majority without it
-confirms has brought it up to what was committed. From the moment of the order it sends nothing: not what is in its
-outboxes, not what a completion of the disk would release. What has left before was true when it left. Its hard state
-stays, so it votes in no term twice.
+If a quorum agrees with the follower, the leader resyncs instead. It does not transfer leadership, because its log is
+the wrong one. If neither has a quorum, nothing is truncated and the verdict names the members that are missing.
 
-Safety: Too many at once would end the cluster. So only members with the right to vote count for a majority, which is of
-all members: while one has no right, another one of three is not set aside. And a leader tells others only when it has
-committed in its own term, beyond the place: then a majority holds its records there durably.
+To resync, a node durably becomes a non-voter, truncates its log after the last common record (keeping a copy in
+discarded/), reopens the log, and rejoins like a node with an empty data directory (voter_admission.py). If the logs
+diverge before the start of either one, the node drops its whole log and fetches a checkpoint.
 
-Safety: Matching is decided by (seq, term) alone, as ever: nothing here makes logs match, and nothing is cut while the
-node takes part. An order is for the log that was asked about, from the leader of the present term: it names the
-checksum that this log must have where the common part ends, and one that it must not have further on. Records are
-indivisible, so this log may have no end at that second place: then it obeys only where it knows itself that it strays.
+Safety: A node may resync at any time, although it drops acknowledged entries that commits may depend on. Like a member
+that lost its disk, it neither votes nor counts toward a quorum until it has caught up to the commit index of a leader
+that is confirmed by a quorum without it. From the moment of the order it sends nothing, including queued messages and
+messages waiting for a disk write. Messages sent earlier were true when they were sent. The node keeps its hard state,
+so it never votes twice in a term.
 
-Where the logs part before one of them begins, the common place is the beginning: the member then drops all that it has,
-and takes a checkpoint.
+Safety: If too many nodes resynced at once, the cluster would lose quorum permanently. So only voters count as evidence,
+while the quorum size is based on all members: with three members, no node resyncs while another is a non-voter. In
+addition, a leader orders a resync only after it has committed in its own term and past the divergence, which proves
+that a quorum has stored its records there durably.
 
-Limits: a majority is believed, not proven right. A member that lacks the record in question has no evidence: it takes
-the leader's, and from then on it has the same.
+Safety: Log matching still depends only on (seq, term). This module never makes logs match, and never truncates a log
+while the node is taking part in Raft. An order is valid only from the leader of the current term and only for the log
+that was compared. It names a checksum that the log must have at the end of the common prefix, and one that it must not
+have at a later seq. If no record of this log ends at that later seq, the node obeys only if it has detected the
+divergence itself.
+
+Limits: The quorum is assumed to be right, which cannot be proven. A member that lacks the record in question provides
+no evidence. It replicates the leader's record and agrees with the leader from then on.
 """
 
 from __future__ import annotations
@@ -56,18 +59,21 @@ from kvnode.node.wire import (
 )
 
 ASK_AGAIN_HEARTBEATS = 10
-"""After so long without a decision the questions, which may be lost, are asked again."""
+"""Requests can be lost, so they are resent after this many heartbeat intervals without a verdict."""
 FORGET_HEARTBEATS = 30
-"""A difference that nobody has told of for so long is forgotten: the member is away, or heals."""
+"""A mismatch is dropped if it is not reported again within this time. The member is then down or being repaired."""
 REPEAT_MS = 60_000.0
-"""How often the same is said again."""
+"""Minimum interval between identical server log lines."""
 
 
 @dataclass(slots=True, eq=False)
 class Difference:
-    """Between this leader and `member`: it was seen at `seq`, where one of the member's records ends. `answers`: which
-    checksums members have at `seqs`. By the member's the logs are equal up to `equal_seq` and part before the end of
-    the record at `parted_seq`, both ends of records here; 0 until it has answered."""
+    """A mismatch between the logs of this leader and `member`, and the state of its investigation.
+
+    The mismatch was seen at `seq`, the end of one of the member's records. `answers` holds each member's checksums at
+    `seqs`. The two logs are equal up to `equal_seq` and diverge at or before `parted_seq`. Both are record ends in the
+    leader's log, and are 0 until `member` has answered.
+    """
 
     member: str
     seq: int
@@ -77,7 +83,7 @@ class Difference:
     seqs: list[int] = field(default_factory=list)
     answers: dict[str, CompareAnswer] = field(default_factory=dict)
     end_seq: int = 0
-    """Is asked about, too: who has the same there has the same before it, also where its log begins later."""
+    """The leader's commit index when it asked. A member that matches here also matches in its compacted prefix."""
     equal_seq: int = 0
     parted_seq: int = 0
     is_told: bool = False
@@ -86,24 +92,27 @@ class Difference:
         return self.answers[peer].checksums[self.seqs.index(seq)]
 
     def holds_by_its_end(self, peer: str, seq: int, end_checksum: int | None) -> bool:
-        """Safety: Whether the member has the leader's record at `seq`, though it has forgotten it: its log is the same
-        further on, and each checksum covers that of the record before. Who merely lacks the record has no evidence."""
+        """Whether `peer` had the leader's record at `seq` before it compacted that part of its log.
+
+        Safety: Only a matching checksum at a later seq proves this, because checksums are chained. A member that merely
+        lacks the record must not count toward the quorum.
+        """
         return 0 < seq <= self.end_seq and self.answers[peer].checksums[-1] == end_checksum
 
 
 class DivergenceDetector:
     def __init__(self, turn: Turn, peers: Peers, set_aside: Callable[[int, str], None], nonce: int) -> None:
-        """`set_aside`: (after_seq, reason), what this node does to itself."""
+        """`set_aside(after_seq, reason)` makes this node truncate its log after `after_seq` and resync."""
         self.raft = peers.raft
         self._turn = turn
         self._peers = peers
         self._set_aside = set_aside
         self._nonce = nonce
         self._differences: dict[str, Difference] = {}
-        self._noted: dict[str, tuple[str, float]] = {}  # member -> what was last said of it, and when
+        self._noted: dict[str, tuple[str, float]] = {}  # member -> (last verdict logged, time)
 
     def told(self) -> str:
-        """For INFO: the members that differ from this leader, and from where on."""
+        """Return the INFO value that lists each diverged member as `member@seq`, with the first seq that may differ."""
         found = [each for each in self._differences.values() if each.parted_seq]
         return ",".join(f"{each.member}@{each.equal_seq + 1}" for each in found)
 
@@ -111,28 +120,30 @@ class DivergenceDetector:
         if isinstance(message, CompareAnswer):
             self._on_answer(peer, message)
         elif peer != self.raft.leader or message.term != self.raft.term:
-            return  # late, or from somebody who does not lead
+            return  # The message is stale or is not from the leader.
         elif isinstance(message, CompareQuestion):
             self._on_question(peer, message)
         else:
             self._on_order(message)
 
-    # The member
-
+    # Follower side
     def _on_question(self, peer: str, question: CompareQuestion) -> None:
         checksums = [self._checksum_at(seq) for seq in question.seqs]
         self._peers.send(peer, CompareAnswer(question.nonce, checksums, self.raft.may_vote))
 
     def _checksum_at(self, seq: int) -> int | None:
-        """Before the first entry all logs are the same, also those that begin later."""
+        """Return the checksum of the record that ends at `seq`, or None. All logs match at seq 0, even if compacted."""
         index = self.raft.index
         if seq == 0:
             return 0
         return index.checksum_at(seq) if index.ends_at(seq) else None
 
     def _on_order(self, order: StandAside) -> None:
-        """Safety: Only while this log is the one that was asked about; `after_seq` may well be committed and
-        applied."""
+        """Resync if the leader's order applies to this log.
+
+        Safety: The log must still be the one that was compared, because the truncation can remove entries that are
+        committed and applied.
+        """
         is_common = self._checksum_at(order.after_seq) == order.after_checksum
         if is_common and order.after_seq < order.seq and self._checksum_at(order.seq) not in (None, order.checksum):
             self._set_aside(order.after_seq, order.reason)
@@ -141,10 +152,10 @@ class DivergenceDetector:
         if is_common and is_astray and self._checksum_at(order.seq) is None:
             self._set_aside(order.after_seq, order.reason)
 
-    # The leader: finding the place
+    # Leader side: locating the divergence
 
     def on_difference(self, member: str, seq: int) -> None:
-        """The member has told, once more, that its log is another one at `seq`."""
+        """Handle a new or repeated report that the log of `member` differs from the leader's at `seq`."""
         if self.raft.leading is None:
             return
         known = self._differences.get(member)
@@ -171,58 +182,64 @@ class DivergenceDetector:
     def _on_answer(self, peer: str, answer: CompareAnswer) -> None:
         difference = next((each for each in self._differences.values() if each.nonce == answer.nonce), None)
         if difference is None or len(answer.checksums) != len(difference.seqs) + 1:
-            return  # late
+            return  # stale answer
         difference.answers[peer] = answer
         if peer == difference.member and not self._find_parting(difference, answer):
-            del self._differences[peer]  # it has healed, or another log by now
+            del self._differences[peer]  # The member's log has been repaired or replaced.
         else:
             self._conclude(difference)
 
     def _find_parting(self, difference: Difference, answer: CompareAnswer) -> bool:
-        """False: the member does not differ."""
+        """Set `equal_seq` and `parted_seq` from the member's answer. Return False if its log has not diverged."""
         leader = self.raft.leading
         if leader is None or leader.progress[difference.member].streaming:
-            return False  # it has backed up after all, and is sent what it lacks
+            return False  # Normal replication to the member has resumed.
         if answer.checksums[0] in (None, self._checksum_at(difference.seq)):
             return False
         difference.equal_seq = difference.parted_seq = 0
-        for seq, checksum in zip(difference.seqs[1:], answer.checksums[1:-1], strict=True):  # the last one first
+        for seq, checksum in zip(difference.seqs[1:], answer.checksums[1:-1], strict=True):  # newest first
             if checksum == self._checksum_at(seq):
                 difference.equal_seq = seq
                 break
             difference.parted_seq = seq
         return difference.parted_seq > 0
 
-    # The leader: who is right
+    # Leader side: deciding which log is correct
 
     def _conclude(self, difference: Difference, *, is_late: bool = False) -> None:
-        """As soon as the answers allow; `is_late`: with those that have come."""
+        """Reach a verdict if the answers so far allow one. `is_late` means that the wait for answers has timed out."""
         raft, leader, member = self.raft, self.raft.leading, difference.member
         if leader is None or difference.is_told or member not in difference.answers:
             return
         right, holders = self._majority(difference)
         names = ", ".join(holders)
-        reason = f"the log differs from that of {names} from seq {difference.equal_seq + 1} on"[:REASON_CHARS_MAX]
+        reason = f"the log has diverged from the quorum ({names}) at seq {difference.equal_seq + 1}"[:REASON_CHARS_MAX]
         if right is None:
             if is_late or len(difference.answers) == len(raft.peers):
                 told = [peer for peer, answer in difference.answers.items() if answer.voting]
-                silent = ", ".join(peer for peer in raft.peers if peer not in told) or "nobody"
-                self._note(difference, f"no majority can be named, nothing is cut; no word that counts from: {silent}")
+                silent = ", ".join(peer for peer in raft.peers if peer not in told) or "none"
+                self._note(
+                    difference,
+                    f"no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: {silent}"
+                    " (see docs/TROUBLESHOOTING.md)",
+                )
         elif raft.id in holders:
             if leader.has_committed and difference.parted_seq <= raft.commit_seq:
-                self._note(difference, f"{member} differs from the majority ({names}) and is set aside")
+                self._note(difference, f"{member} has diverged from the quorum ({names}) and will resync automatically")
                 difference.is_told = True
                 self._order(difference, reason)
             elif is_late:
-                self._note(difference, f"{member} differs from the majority ({names})")
+                self._note(difference, f"{member} has diverged from the quorum ({names}); waiting for a commit")
         elif member in holders:
-            self._note(difference, f"{raft.id}, which leads, differs from the majority ({names}) and sets itself aside")
+            self._note(
+                difference, f"leader {raft.id} has diverged from the quorum ({names}) and will resync automatically"
+            )
             self._set_aside(difference.equal_seq, reason)
         else:
-            self._note(difference, f"{member} and {raft.id}, which leads, both differ from the majority ({names})")
+            self._note(difference, f"{member} and leader {raft.id} have both diverged from the quorum ({names})")
 
     def _majority(self, difference: Difference) -> tuple[int | None, list[str]]:
-        """The checksum that a majority of all members has, all with the right to vote, and who they are."""
+        """Return the checksum on which a quorum of voters agrees and the ids of those voters, or (None, [])."""
         for seq in (difference.parted_seq, difference.seq):
             holders: dict[int, list[str]] = {}
             mine = self._checksum_at(seq)
@@ -247,7 +264,7 @@ class DivergenceDetector:
         self._peers.send(difference.member, StandAside(self.raft.term, *places, reason))
 
     def _note(self, difference: Difference, verdict: str) -> None:
-        """One line, and again only when it says something new, or after a long time."""
+        """Write the verdict to the server log. An unchanged line is repeated at most every `REPEAT_MS`."""
         known = {self.raft.id: self._checksum_at(difference.parted_seq)}
         known |= {peer: difference.answer_at(peer, difference.parted_seq) for peer in difference.answers}
         checksums = " ".join(
@@ -267,7 +284,7 @@ class DivergenceDetector:
         }
         self._turn.log_event("error", "histories differ", fields)
 
-    # Time and change
+    # Timers and leader changes
 
     def sweep(self) -> None:
         heartbeat_ms, now_ms = self.raft.options.heartbeat_ms, self._turn.now_ms
@@ -282,10 +299,10 @@ class DivergenceDetector:
             is_late = now_ms - difference.asked_ms >= ASK_AGAIN_HEARTBEATS * heartbeat_ms
             self._conclude(difference, is_late=is_late)
             if is_late and difference.is_told:
-                del self._differences[difference.member]  # the order was lost, or that log is another one: look anew
+                del self._differences[difference.member]  # The order was lost or the log changed. Start over.
             elif is_late:
                 self._ask(difference)
 
     def void(self) -> None:
-        """Another term or leader: what was asked is asked anew by whoever leads now."""
+        """Drop all investigations after a change of term or leader. The new leader starts its own."""
         self._differences.clear()

@@ -1,7 +1,7 @@
-"""Asking other members for what this node lacks: one question at a time, one member after the other.
+"""Fetches records or checkpoint pieces from peers, with one request in flight at a time.
 
-A round asks every member that can be reached, until one gives what fits. Nobody has to be believed: what comes is
-checked by who asked for it, records against the chain of checksums.
+A round tries each connected peer in turn until one returns usable data. Peers do not have to be trusted, because the
+caller validates every answer. Records are validated against the checksum chain.
 """
 
 from __future__ import annotations
@@ -15,32 +15,35 @@ from kvnode.node.turn import Turn
 from kvnode.node.wire import RECORDS, CheckpointPiece, Fetch, Fetched, RecordsMessage
 
 Question = Callable[[int], RecordsMessage]
-"""What is asked, with the token that the answer is to have."""
+"""Builds a request from the token that the answer must carry."""
 Answer = Fetched | CheckpointPiece
 
 FETCH_BYTES_MAX = 1024 * 1024
-"""Records of one answer, unless one alone is larger."""
+"""Maximum size of the records in one answer. A single record may exceed it."""
 ANSWER_MS_MAX = 3000.0
 PAUSE_MS = 500.0
-"""Between two rounds in which nobody could help."""
+"""Delay before the next round after a round in which no peer had the data."""
 SILENT = "no answer"
 
 
 class Asker(Protocol):
-    """Who wants it."""
+    """The callbacks through which a RecordFetcher reports to its owner."""
 
     def on_records(self, peer: str, answer: Answer) -> str | None:
-        """It came. The reason why it does not fit, or None; then ask for more, or stop."""
+        """Handle fetched data. Return the reason for rejecting it, or call `ask` or `stop` and return None."""
 
     def on_round_over(self, answers: dict[str, str]) -> None:
-        """Nobody had what fits: member -> why, of those that answered. The next round begins by itself."""
+        """Handle a round in which no peer had usable data. The next round starts automatically.
+
+        `answers` maps each peer that answered to its reason.
+        """
 
     def on_refused(self, peer: str, why: str, leads: bool) -> None:
-        """The member has nothing that fits."""
+        """Handle a peer that has no usable data. `leads` means that it is a leader that has committed in its term."""
 
 
 def records_after(seq: int, checksum: int) -> Question:
-    """Those that continue the record that ends at `seq`."""
+    """Return a request for the records after the one that ends at `seq` with `checksum`."""
     return lambda token: Fetch(token, seq, checksum, FETCH_BYTES_MAX)
 
 
@@ -61,12 +64,12 @@ class RecordFetcher:
         self._answers: dict[str, str] = {}
 
     def ask(self, question: Question, without: frozenset[str] = frozenset()) -> None:
-        """Ask it until `stop`; in the first round not the members `without`."""
+        """Send the request to peers until `stop` is called. The first round skips the peers in `without`."""
         self._question = question
         self._begin_round(without)
 
     def pass_over(self) -> str:
-        """The member that gave last, which is returned, has given what is bad: it is asked after all others."""
+        """Move the peer that supplied the last data, which proved invalid, to the end of the order. Return its id."""
         peer, self._favourite = self._favourite, ""
         self._peers = tuple(sorted(self._peers, key=lambda each: each == peer))
         return peer
@@ -88,7 +91,7 @@ class RecordFetcher:
 
     def on_fetched(self, peer: str, answer: Answer) -> None:
         if self._question is None or peer != self._asked or answer.token != self._token:
-            return  # late
+            return  # stale answer
         if not answer.records:
             self._refuse(peer, answer.why, answer.leads)
             return

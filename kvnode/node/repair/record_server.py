@@ -1,4 +1,4 @@
-"""What members ask each other for: records that one has lost, and checkpoints where logs begin later."""
+"""Serves records to peers that are repairing their logs, and checkpoints to peers that need a compacted range."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from kvnode.node.turn import Turn
 from kvnode.node.wire import CheckpointPiece, Fetch, FetchCheckpoint, Fetched
 
 GIVEN_MS: Final = 60_000.0
-"""Without another question."""
+"""How long a checkpoint stays pinned after the last request for it."""
 GIVEN_MS_MAX: Final = 3_600_000.0
 
 
 class RecordServer:
-    """Questions go to whom they concern, and so do the answers to those of this node."""
+    """Answers fetch requests from peers, and routes their answers to this node's scrubber or checkpoint receiver."""
 
     def __init__(self, turn: Turn, peers: Peers, scrubbing: Scrubber, receiving: CheckpointReceiver) -> None:
         self._turn = turn
@@ -61,11 +61,11 @@ class RecordServer:
             self._turn.outputs.reads.append(read)
 
     def on_fetched(self, link_id: int, token: int, after_seq: int, records: bytes, why: str) -> None:
-        """They are read, for who has asked."""
+        """Send the result of a disk read to the peer that requested the records."""
         if why == DAMAGED:
             self._scrubbing.suspect(after_seq)
         elif why == ENDS and after_seq < self._raft.index.base_seq:
-            why = BEHIND  # since this minute
+            why = BEHIND  # The log was compacted after the request arrived.
         self._give(link_id, token, records, why)
 
     def _give(self, link_id: int, token: int, records: bytes, why: str) -> None:
@@ -74,7 +74,8 @@ class RecordServer:
         self._links.answer(link_id, Fetched(token, records, why, leads))
 
     def on_checkpoint_read(self, link_id: int, token: int, seq: int, size: int, data: bytes) -> None:
-        if seq != self._given_seq and 0 < seq < (self.given_seq() or inf):  # of several the oldest would go first
+        # If several checkpoints are being fetched, pin the oldest, which retention would delete first.
+        if seq != self._given_seq and 0 < seq < (self.given_seq() or inf):
             self._given_seq, self._given_since_ms = seq, self._turn.now_ms
         if seq == self._given_seq:
             self._given_ms = self._turn.now_ms
@@ -86,8 +87,10 @@ class RecordServer:
             self._given_seq = 0
 
     def given_seq(self) -> int:
-        """Of the checkpoint that a member fetches, or has fetched just now: it will need the log after it. 0 for none,
-        and when it takes too long."""
+        """Return the seq of the pinned checkpoint, or 0 if there is none or the pin has expired.
+
+        A checkpoint is pinned while a peer fetches it and briefly afterward, because the peer needs the log after it.
+        """
         now_ms = self._turn.now_ms
         is_given = now_ms - self._given_ms < GIVEN_MS and now_ms - self._given_since_ms < GIVEN_MS_MAX
         return self._given_seq if is_given else 0

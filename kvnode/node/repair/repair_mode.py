@@ -1,24 +1,23 @@
-"""A node whose log has holes: it takes no part, and closes them with the records of other members.
+"""Repair mode: a node whose log has gaps stays out of Raft and fills the gaps with records from its peers.
 
-    holes known -> ask a member for what follows the last good record -> check -> write -> … -> no hole: start anew
+    for each gap: fetch the records after the last valid one -> validate -> write; then reopen the log
 
-Safety: Nothing is taken on trust. The records must continue the good one before the hole, and the good one after it
-must continue them: so they are, as far as checksums can tell, byte for byte what was lost. Hence no leader is needed,
-and two members with damage in different places heal each other: while set aside, a node gives others what it can still
-read.
+Safety: Fetched records must chain to the valid records on both sides of the gap. As far as checksums can tell, they are
+then identical to the lost records, so the repair needs no leader. A node in repair mode also serves the records that it
+can still read, so two nodes with corruption in different places can repair each other.
 
-Safety: Where a leader that has committed in its term cannot give records that fit on both sides, what this node has
-there is no committed history. Then it is cut off, and the node has to be brought up to date by a leader before it votes
-again (voter_admission.py). Giving up on the word of a stale leader would be as safe, for a node without the right to
-vote counts for nothing; it would only be a pity.
+Safety: If a leader that has committed in its term has no records that chain on both sides, this node's records at the
+gap were never committed. The node then truncates its log at the gap, and must resync from a leader before it votes
+again (voter_admission.py). Acting on a stale leader's answer causes an unnecessary resync but is still safe, because a
+non-voter does not count toward any quorum.
 
-A member may lead astray: one that still has a part of a history that never came to be can give records that continue
-the one before the hole, and not those that follow. So where it does not go on, the hole is begun again without who gave
-its first records; and a refusal says something only of those who were asked at the hole's beginning, or gave all of it.
+A peer with an uncommitted suffix from an old term can supply records that chain to the start of the gap but not to its
+end. If a partly filled gap cannot be completed, the repair therefore restarts without the peers that supplied those
+records. A peer's refusal counts only if it was asked at the start of the gap or has supplied all records so far.
 
-Where the logs of others begin later than the hole, nobody has what is missing, and nothing was lost: the node takes a
-checkpoint from one of them instead (transfer.py). Where all other members have answered for a while, and none of them
-has it, the entry is lost at every member: the node says so and ends.
+If a peer has already compacted the missing range, no data is lost, and the node fetches a checkpoint instead
+(node/checkpoints/transfer.py). If all peers keep answering that they lack the records, the entries are lost on every
+member, and the node reports this and exits.
 """
 
 from __future__ import annotations
@@ -42,38 +41,40 @@ from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFet
 from kvnode.node.turn import Turn
 from kvnode.node.wire import CONTROL, DATA, RECORDS, CheckpointPiece, Fetch, FetchCheckpoint, Fetched
 
-REFUSAL = "it is set aside: it heals its log"
+REFUSAL = "the node is in repair mode, repairing its corrupt log from peers"
 FIRST_ANSWERS_MS = 3000.0
-"""Before that nobody is missed."""
+"""How long to wait after startup before warning that no peer has answered."""
 FULL_PAUSE_MS = 2000.0
 LOST_AFTER_ELECTION_TIMEOUTS = 10
-"""So long all members must have answered that they do not have it: long enough for them to ask, and to stop, too."""
+"""How long all peers must lack the records before this node exits. The delay lets them reach the same conclusion."""
 
 _IN_WORDS = {
-    ENDS: "has nothing there",
-    DIFFERS: "has other records there",
-    DAMAGED: "is damaged there too",
-    BEHIND: "begins later",
+    ENDS: "has no records in that range",
+    DIFFERS: "has different records in that range",
+    DAMAGED: "is also corrupt in that range",
+    BEHIND: "has compacted that range",
 }
 
 
 class EntriesLost(Exception):
-    """The entries of a hole can be read at no member. The text is for the operator."""
+    """No member has an intact copy of the entries in a gap. The message is written for the operator."""
 
     def __init__(self, hole: Hole, answers: dict[str, str]) -> None:
         others = ", ".join(f"{peer} {_IN_WORDS[why]}" for peer, why in sorted(answers.items()))
         super().__init__(
-            f"{hole} No other member has them either: {others}. What is lost at every member can not be healed, so "
-            "this node stops; nothing was cut. If there is a copy of one member's data directory, put back the damaged "
-            "segment file alone, never the whole directory, and start all members: they heal from it. Where these "
-            "directories are copies of running nodes, `kvnode restore` makes a new cluster of what is before the gap."
+            f"{hole} No other member has an intact copy of these entries: {others}. The corrupt log cannot be "
+            "repaired, so this node is exiting. Nothing was truncated. If you have a copy of one member's data "
+            "directory, restore only that member's corrupt segment file, never the whole directory, and start all "
+            "members. The others will repair their logs from it. If these directories were copied from running nodes, "
+            "use `kvnode restore` to create a new cluster from the entries before the gap."
         )
 
 
 class RepairMode:
-    """Takes turns as a Node does, until `outputs.restart` says that the log can be opened again.
+    """Runs in the event loop in place of a Node, until `outputs.restart` signals that the log can be reopened.
 
-    `now_ms` is monotonic. `holes` are those of the log, in order; the disk tells what is left of them."""
+    `now_ms` is monotonic time. `holes` lists the log's gaps in order, and disk events report which of them remain.
+    """
 
     channels = (RECORDS,)
 
@@ -96,10 +97,10 @@ class RepairMode:
         self._lost_since_ms: float | None = None
         self._lost_ms_max = LOST_AFTER_ELECTION_TIMEOUTS * config.election_timeout_max_ms
         self._told: dict[str, str] | None = None
-        # Of members that have gone meanwhile, too: what nobody has, nobody can give to those who do not have it.
+        # Includes peers that have since disconnected. If no member has the records, they cannot have obtained them.
         self._refusals: dict[str, str] = {}
-        self._givers: set[str] = set()  # of the records since the beginning of the hole
-        self._astray: set[str] = set()  # who is not asked this time
+        self._givers: set[str] = set()  # peers that supplied records in this attempt at the gap
+        self._astray: set[str] = set()  # peers to skip because their records did not complete the gap
         self._given_by: set[str] = set()
         self._entries = self._bytes = 0
         clocks = Clocks(turn)
@@ -120,9 +121,9 @@ class RepairMode:
         return f"RepairMode holes={len(self._holes)} at={self._at.seq}"
 
     def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
-        """Take the events in order; the outputs are to be carried out in full. An exception ends the node."""
+        """Handle the events in order. The caller must execute all outputs. An exception is fatal to the node."""
         turn = self.present
-        turn.now_ms, turn.wall_ms = now_ms, wall_ms  # which others are told
+        turn.now_ms, turn.wall_ms = now_ms, wall_ms  # The wall clock is reported to peers.
         for handler, arguments in events:
             getattr(self, handler)(*arguments)
         if now_ms >= self._begin_due_ms:
@@ -144,7 +145,7 @@ class RepairMode:
         self._fetcher.stop()
         self._receiving.stop()
 
-    # Closing holes, from the first on
+    # Filling the gaps in order
 
     def _go_on(self) -> None:
         if not self._holes:
@@ -158,7 +159,7 @@ class RepairMode:
         self._astray = set()
         self._lost_since_ms = None
         if hole.first_seq > hole.last_seq:
-            self._write([])  # a header alone
+            self._write([])  # No entries are missing, so there is nothing to fetch.
         else:
             self._begin_hole()
 
@@ -202,8 +203,8 @@ class RepairMode:
             self._begin_hole_without_givers()
         else:
             self._give_up(
-                f"{peer}, which leads, does not have the records that are missing here from seq "
-                f"{self._holes[0].first_seq} on, so they were never committed"
+                f"leader {peer} does not have the missing records starting at seq {self._holes[0].first_seq}, "
+                "so they were never committed"
             )
 
     def on_round_over(self, answers: dict[str, str]) -> None:
@@ -212,9 +213,10 @@ class RepairMode:
             return
         if BEHIND in answers.values():
             self._fetcher.stop()
+            # A peer has compacted the missing records. The reason is part of a server log event, so do not reword it.
             self._receiving.begin(self._holes[0].before.seq + 1, "the logs of others begin later")
             return
-        self._astray = set()  # they may have another history by now
+        self._astray = set()  # Their logs may have changed, so ask them again.
         hole = self._holes[0]
         self._refusals.update(answers)
         answers = self._refusals
@@ -245,7 +247,7 @@ class RepairMode:
         self.present.log_event("warning", "records cut off: they are no committed history", {"reason": reason})
         self.present.outputs.disk.append(GiveUp(reason))
 
-    # Events: the disk
+    # Disk events
 
     def on_hole_healed(self, is_closed: bool, holes: tuple[Hole, ...]) -> None:
         self._is_writing = False
@@ -259,7 +261,7 @@ class RepairMode:
             self._ask()
 
     def on_does_not_fit(self, reason: str, holes: tuple[Hole, ...]) -> None:
-        """The hole was begun again, or the disk has changed meanwhile: this hole from its beginning."""
+        """Restart the repair of the first gap, because its draft was discarded or the files on disk have changed."""
         self._is_writing = False
         is_same = bool(holes) and holes[0] == self._holes[0]
         self._holes = holes
@@ -273,14 +275,17 @@ class RepairMode:
             self._go_on()
 
     def on_disk_full(self, text: str) -> None:
-        """The draft is gone. The next piece then does not fit, which is no proof of room: said once until a hole is
-        closed, and the hole is fetched anew at a slow pace."""
+        """Report a full disk, once until the next gap is filled.
+
+        The draft has been discarded, so the next write is rejected without showing whether space is available. The gap
+        is then fetched again every `FULL_PAUSE_MS` until the repair succeeds.
+        """
         if not self._is_full:
             self._is_full = True
             self.present.log_event("error", "the disk is full: healing goes on when there is room", {"reason": text})
 
     def on_disk_room(self) -> None:
-        """What waited is done: a piece was written, or did not fit."""
+        """Do nothing. The pending write was completed or rejected, which does not prove that there is free space."""
 
     def on_given_up(self, cut: str) -> None:
         self.present.log_event("warning", "records cut, kept in discarded/", {"what": cut})
@@ -290,16 +295,16 @@ class RepairMode:
         self._links.answer(link_id, Fetched(token, records, why, leads=False))
 
     def on_received(self, seq: int) -> None:
-        """The next start installs it."""
+        """Reopen the log, which installs the checkpoint that was received."""
         self.present.outputs.restart = True
 
     def on_checkpoint_read(self, link_id: int, token: int, seq: int, size: int, data: bytes) -> None:
         self._links.answer(link_id, piece_of(token, seq, size, data))
 
-    # Events: links
+    # Link events
 
     def _link_opened(self, link: Link) -> None:
-        """A member can be asked: the next round will."""
+        """Do nothing. The fetcher uses the new link in its next round."""
 
     def _link_lost(self, link: Link) -> None:
         self._fetcher.on_gone(link)

@@ -1,13 +1,15 @@
-"""Finding damage in the log while the node serves, and healing it.
+"""Scrubbing: finds and repairs corruption in the log while the node is serving.
 
-A pass reads every record again, a piece at a time, at a limited rate, and compares it with the checksums in memory.
-Places that another member found damaged are read at once. What is bad is written anew: from memory where the newest
-records are still there, otherwise from what another member has. It must have the very checksums that this node
-remembers, so it is what was lost. What was read once stays applied: the node keeps its vote, but hands leadership over
-while its disk is doubtful. Where it alone has what it cannot read, uncommitted as that is, it does not lead at all: it
-could send the others nothing of its own, and one of them may lead without it.
+    scrub -> corrupt range -> transfer leadership -> get records from memory or a peer -> validate -> write -> recheck
 
-    pass -> bad range found -> hand over -> records from memory or a member -> compared -> written -> read again
+A scrub pass rereads every record at a limited rate and compares it with the checksums held in memory. A range that
+fails to be read for a peer is checked immediately. Corrupt records are rewritten from the in-memory tail of the log if
+they are still there, and otherwise from a peer's copy. The replacement must match the checksums in memory, so it is
+identical to the lost data.
+
+The node's applied state is unaffected, so it remains a voter. A leader transfers leadership, however, because its disk
+is suspect. If the corrupt records are uncommitted and no peer has them, the node refuses to lead at all. It could not
+replicate its log past them, and the other members can elect a leader without it.
 """
 
 from __future__ import annotations
@@ -27,17 +29,17 @@ from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
 
 PIECE_BYTES = (256 * 1024, 1024 * 1024)
-"""Least and most that is read at once; between them, what the rate allows for one sweep of the node."""
+"""Minimum and maximum size of one read. Within these bounds, the size is what the scrub rate allows per sweep."""
 SWEEP_MS = 50
 SUSPECTS_MAX = 100
 HEAL_AGAIN_MS = LOOK_AGAIN_MS = 1000.0
 REPEAT_NOTE_MS = 60_000.0
-"""How often what cannot be done now is told of again."""
+"""Minimum interval between server log lines about a scrub or repair that keeps failing."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Bad:
-    """Records (after_seq, last_seq] that cannot be read; `evidence` is the checksum of the last of them."""
+    """A corrupt range of records, (after_seq, last_seq]. `evidence` is the expected checksum of the last one."""
 
     after_seq: int
     last_seq: int
@@ -54,13 +56,13 @@ class Scrubber:
         self._bytes_per_ms = config.scrub_bytes_per_second / 1000
         self._piece_bytes = min(max(PIECE_BYTES[0], int(self._bytes_per_ms * SWEEP_MS)), PIECE_BYTES[1])
         self._due_ms = turn.now_ms + config.scrub_pause_ms if self._bytes_per_ms else inf
-        self.at_seq = 0  # how far the present pass has come; 0 between two
-        # Where the present pass ends: the log's end when it began, or under load it would never end.
+        self.at_seq = 0  # progress of the current pass, or 0 between passes
+        # A pass stops at the seq that was durable when it started. Otherwise it might never finish under load.
         self._pass_to_seq = self._found_before = 0
         self._is_reading = self._is_in_pass = False
-        self._suspects: deque[int] = deque()  # seqs after which to look at once
-        self._bad: deque[_Bad] = deque()  # found, not healed yet; the first is being healed
-        self._only_here: _Bad | None = None  # what no other member has either
+        self._suspects: deque[int] = deque()  # the records after these seqs are checked first
+        self._bad: deque[_Bad] = deque()  # corrupt ranges awaiting repair, starting with the current one
+        self._only_here: _Bad | None = None  # a corrupt range that none of the answering peers has
         self._is_healing = False
         self._healing_parts: list[bytes] = []
         self._healed_to = 0
@@ -70,24 +72,24 @@ class Scrubber:
 
     @property
     def damaged_entries(self) -> int:
-        """Entries that cannot be read on this node's disk now."""
+        """The number of entries that are known to be corrupt on disk and have not been repaired yet."""
         return sum(bad.last_seq - bad.after_seq for bad in self._bad)
 
-    # Looking
+    # Finding corruption
 
     def suspect(self, after_seq: int) -> None:
-        """Look at the records after this seq, at once."""
+        """Schedule an immediate check of the records after `after_seq`."""
         if after_seq not in self._suspects and len(self._suspects) < SUSPECTS_MAX:
             self._suspects.append(after_seq)
 
     def on_read(self, peer: str, token: int, data: bytes) -> None:
-        """Records were read for a member, or could not be."""
+        """Handle the result of reading records for a peer, and schedule a check if they were unreadable."""
         unreadable_after_seq = self._peers.on_read(peer, token, data)
         if unreadable_after_seq is not None:
             self.suspect(unreadable_after_seq)
 
     def sweep(self) -> None:
-        """Called every now and then."""
+        """Start the next repair and the next read if they are due. The node calls this periodically."""
         self.fetcher.tick()
         self._check_fitness()
         if self._bad and not self._is_healing and self._turn.now_ms >= self._heal_due_ms:
@@ -104,7 +106,7 @@ class Scrubber:
         expected = []
         is_pass = after_seq == self.at_seq and self._turn.now_ms >= self._due_ms
         if is_pass and after_seq < index.base_seq:
-            after_seq = index.base_seq  # where the log begins by now
+            after_seq = index.base_seq  # Skip the compacted part of the log.
         if is_pass and self.at_seq == 0:
             self._found_before = self.found
             self._pass_to_seq = self.raft.durable_seq
@@ -119,12 +121,13 @@ class Scrubber:
             self._is_reading, self._is_in_pass = True, is_pass
             self._turn.outputs.reads.append(ScrubRecords(after_seq, index.checksum_at(after_seq), expected))
         elif is_pass:
-            self._end_pass()  # that place has been cut off meanwhile
+            self._end_pass()  # The log was truncated at this position during the pass.
 
     def _end_pass(self) -> None:
         if self.at_seq:
             self.passes += 1
             found = self.found - self._found_before
+            # This event reports a completed scrub pass.
             self._turn.log_event("info", "log read again", {"to_seq": self.at_seq, "damaged_places": found})
         self.at_seq = 0
         self._due_ms = self._turn.now_ms + self._pause_ms
@@ -139,7 +142,7 @@ class Scrubber:
             self._found(each)
 
     def on_not_scrubbed(self, after_seq: int, reason: str) -> None:
-        """That says nothing of the records: they are read later."""
+        """Retry later after a read failed for a reason that does not indicate corruption."""
         self._is_reading = False
         self._look_due_ms = self._turn.now_ms + LOOK_AGAIN_MS
         if not self._is_in_pass:
@@ -147,7 +150,7 @@ class Scrubber:
         self._note_repeatedly("the log can not be read again now", {"reason": reason})
 
     def _is_still_there(self, expected: list[tuple[int, int]]) -> bool:
-        """Whether the log is what the question was about: else others may have come in the place of its records."""
+        """Whether the scrubbed records are still in the log. They may have been truncated and replaced meanwhile."""
         index = self.raft.index
         last_seq, checksum = expected[-1]
         return index.ends_at(last_seq) and index.checksum_at(last_seq) == checksum
@@ -165,7 +168,7 @@ class Scrubber:
             successor = self.raft.transfer()
             if successor is not None:
                 self._turn.log_event(
-                    "info", "handing over leadership", {"to": successor, "because": "damage in the log"}
+                    "info", "handing over leadership", {"to": successor, "because": "the log is corrupt"}
                 )
 
     def _check_fitness(self) -> None:
@@ -174,21 +177,21 @@ class Scrubber:
             bad = self._only_here = None
         raft.is_unfit = bad is not None
         if raft.is_unfit and raft.leading is not None and not raft.leading.is_handing_over:
-            because = "no other member has what is damaged in this log, and so none could be brought up to date"
+            because = "the log has corrupt records that no peer can supply, so this leader cannot replicate it"
             self._turn.log_event("warning", "stepping down", {"because": because})
             raft.step_down()
 
     def _evidence(self, after_seq: int, last_seq: int) -> int | None:
-        """The checksum at the end of these records; None where they are not in the log, or not all durable here."""
+        """Return the checksum at `last_seq`, or None if the range is not in the log or is not fully durable."""
         index = self.raft.index
         if last_seq > self.raft.durable_seq or not index.ends_at(after_seq) or not index.ends_at(last_seq):
             return None
         return index.checksum_at(last_seq)
 
-    # Healing, one range after the other
+    # Repairing one range at a time
 
     def _is_outdated(self, bad: _Bad) -> bool:
-        """Whether the records have been cut off since; others may have come in their place."""
+        """Whether the range has been removed from the log, and possibly replaced, since it was found."""
         return self._evidence(bad.after_seq, bad.last_seq) != bad.evidence
 
     def _heal_next(self) -> None:
@@ -238,7 +241,7 @@ class Scrubber:
         return None
 
     def on_refused(self, peer: str, why: str, leads: bool) -> None:
-        """The next member is asked, or the same again later."""
+        """Do nothing. The fetcher tries the next peer or retries later."""
 
     def on_round_over(self, answers: dict[str, str]) -> None:
         bad = self._bad[0]
@@ -250,7 +253,7 @@ class Scrubber:
             self._note_repeatedly("damage in the log that no member can heal now", fields)
             if answers and all(why in (ENDS, DIFFERS) for why in answers.values()):
                 self._only_here = bad
-            if len(self._bad) > 1:  # members may have what is missing elsewhere
+            if len(self._bad) > 1:  # Peers may be able to supply the other ranges.
                 self._start_over()
                 self._bad.rotate(-1)
                 self._heal_due_ms = self._turn.now_ms + PAUSE_MS
@@ -270,7 +273,7 @@ class Scrubber:
         )
 
     def on_not_healed(self, after_seq: int, to_seq: int, reason: str) -> None:
-        """What stands before these records is looked at too, and the whole is tried again."""
+        """Retry a failed repair later, and also check the records just before the range."""
         self._is_healing = False
         self._healing_parts = []
         self._bad.rotate(-1)
