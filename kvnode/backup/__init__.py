@@ -1,7 +1,9 @@
-"""What a cluster can be made anew from, where nothing of it runs any more.
+"""Creating backups, and restoring a new cluster from a backup or from data directories.
 
-source.py     a state and the records after it: what each of the next two gives
-file.py       backups, one file each
-copy.py       data directories, also those that were copied file by file while their nodes ran
-bootstrap.py   the data directory of a member of the new cluster
+source.py     the common interface of backups and data directories: a state and the records after it
+file.py       reads and writes backup files (log/backup_format.py defines the format)
+data_dir.py   reads a data directory, including one that was copied while its node was running
+download.py   fetches a backup from a running cluster
+build.py      replays a source into a backup, a checkpoint or a digest
+bootstrap.py  creates the data directory of a member of the restored cluster
 """

@@ -1,11 +1,12 @@
-"""The data directory of a member of a new cluster, which begins with a state instead of nothing.
+"""Creates the data directory of a member of a restored cluster.
 
-    restore.unfinished     first of all: no start takes a directory with a strange file and no identity for a new one
-    checkpoints/…, mark, ballot, the first segment
-    restore.unfinished     becomes `identity`, and with it all of this a data directory
+1. Write `restore.unfinished`. A node refuses to start in a directory that has this file and no `identity` file, so an
+   interrupted restore is never mistaken for a new, empty node.
+2. Write the checkpoint, `mark`, `ballot` and the first segment.
+3. Rename `restore.unfinished` to `identity`, which atomically makes the directory valid.
 
-Safety: The members that begin so have neither voted in the new cluster nor acknowledged anything: they may vote from
-the beginning. Those that begin with an empty directory get the right from a leader.
+Safety: A restored member can be a voter immediately, because it has never voted or acknowledged an entry in the new
+cluster. A member that starts with an empty directory must be admitted as a voter by a leader.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _PLACES: Final = (CHECKPOINTS, DISCARDED)
 
 
 class Written(Protocol):
-    """Something that knows where the state stands."""
+    """The log position and digest of a checkpoint that has been written."""
 
     @property
     def end(self) -> RecordEnd: ...
@@ -46,16 +47,16 @@ T = TypeVar("T", bound=Written)
 
 
 def found_member(files: Files, directory: Path, identity: Identity, write: Callable[[], T]) -> T:
-    """Make the directory. `write` puts the checkpoint of the state into it; what it returns is returned.
+    """Create the data directory. `write` must write the checkpoint into it, and its result is returned.
 
-    Raises LogError where there is something already, and what `write` raises, OSError; then nothing stays. What an
-    interrupted call has left behind is made anew.
+    Files left by an interrupted restore are replaced. Raises LogError if the directory holds anything else. OSError and
+    exceptions from `write` propagate after the partial output has been removed.
     """
     refuse_filled(files, directory)
     make_directories(files, directory)
     lock_fd = lock(files, directory)
     try:
-        refuse_filled(files, directory)  # once more: before the lock was taken another process may have filled it
+        refuse_filled(files, directory)  # Another process may have written to it before the lock was taken.
         _clear(files, directory)
         replace_durably(files, directory / UNFINISHED, encode_identity(identity))
         state = write()
@@ -78,7 +79,7 @@ def found_member(files: Files, directory: Path, identity: Identity, write: Calla
 
 
 def refuse_filled(files: Files, directory: Path) -> None:
-    """Raise LogError unless the directory is empty, or missing, or was left behind by an interrupted call."""
+    """Raise LogError unless the directory is missing, empty, or left over from an interrupted restore."""
     kind = files.kind(directory)
     if kind is None:
         return
@@ -94,13 +95,13 @@ def refuse_filled(files: Files, directory: Path) -> None:
         )
         if not (is_empty or name == LOCK or is_harmless(name)):
             raise LogError(
-                f"{directory} is not empty: it holds {name!r}. Nothing was touched. Name a new or an empty directory, "
-                "or move away what is there."
+                f"{directory} is not empty: it contains {name!r}. Nothing was changed. Use a new or empty directory, "
+                "or move the existing files away."
             )
 
 
 def _clear(files: Files, directory: Path) -> None:
-    """Remove what was begun; last what tells that it was."""
+    """Delete the files of an unfinished restore. `restore.unfinished` is deleted last, in case of a crash."""
     for place in _PLACES:
         if files.kind(directory / place) is not None:
             for name in files.listdir(directory / place):

@@ -1,5 +1,7 @@
-"""What a source (log/backup) leads to, at its end or earlier: folded into a backup, into the checkpoint with which a
-restored member begins, or for its digest alone."""
+"""Replays a source (source.py) to its end or to an earlier seq.
+
+The resulting state is written as a backup, written as the first checkpoint of a restored member, or only digested.
+"""
 
 from __future__ import annotations
 
@@ -27,22 +29,26 @@ def _nobody(count: int) -> None:
 
 
 class State:
-    """`end`: of the last record of which it has anything; `time_ms`: that record's log time."""
+    """The state that results from replaying a source up to `until_seq`.
+
+    `end` is the position of the last entry included, and `time_ms` is the cluster time of the record that contains it.
+    """
 
     def __init__(
         self, files: Files, source: Source, place: Path, until_seq: int = SEQ_MAX, report: Report = _nobody
     ) -> None:
-        """Reads the log of the source. What does not fit into memory is put beside `place`, and left there. `report` is
-        told of each number of bytes that is done.
+        """Replay the source's log. `report` is called with the size in bytes of each piece processed.
 
-        Raises LogError where the source does not reach so far, or begins later; BadRecord, OSError."""
+        Data that does not fit in memory is spilled to temporary files next to `place`, which the caller must delete.
+        Raises LogError if `until_seq` is outside the source's range, BadRecord or OSError.
+        """
         if until_seq < source.begin.seq:
             raise LogError(
-                f"{source.path} holds nothing earlier than the state at seq {source.begin.seq}"
-                + ("." if source.has_log else ": it was made without its log (kvnode backup --with-log).")
+                f"{source.path} cannot be restored to a point before seq {source.begin.seq}"
+                + ("." if source.has_log else ": it has no log. Use a backup made with `kvnode backup --with-log`.")
             )
         if until_seq != SEQ_MAX and until_seq > source.end.seq:
-            raise LogError(f"{source.path} ends at seq {source.end.seq}: there is no seq {until_seq} in it.")
+            raise LogError(f"{source.path} ends at seq {source.end.seq} and does not contain seq {until_seq}.")
         self.end, self.time_ms = source.begin, source.begin_ms
         self._source = source
         self._report = report
@@ -55,10 +61,10 @@ class State:
             self._folding.add(record.entries[: last_seq + 1 - record.first_seq], record.size)
             self.end, self.time_ms = RecordEnd(last_seq, record.term, record.checksum), record.time_ms
         if self.end == BEGINNING:
-            raise LogError(f"{source.path}: nothing was written.")
+            raise LogError(f"{source.path}: there are no entries to back up or restore.")
 
     def entries(self) -> Iterator[Entry]:
-        """The shortest log that makes it."""
+        """Return the minimal sequence of entries that recreates the state."""
         return self._folding.entries(self._before())
 
     def _before(self) -> Iterator[Entry]:
@@ -69,7 +75,11 @@ class State:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """What a backup holds. `digest`: as DEBUG DIGEST has it. `log`: the first and last seq of its log, None without."""
+    """A description of a backup.
+
+    `digest` matches the output of DEBUG DIGEST. `log` is the first and last seq of the backup's log, or None if it has
+    no log.
+    """
 
     path: Path
     cluster_id: str
@@ -82,8 +92,10 @@ class Summary:
 
 
 def summarize(files: Files, path: Path, place: Path, report: Report = _nobody) -> Summary:
-    """Read and verify a backup, from the disk. `place`, `report`: as for State. Raises BadRecord, ForeignLogError,
-    OSError."""
+    """Verify a backup by reading it from disk rather than the page cache, and return its summary.
+
+    `place` and `report` are passed to State. Raises BadRecord, ForeignLogError or OSError.
+    """
     fd = files.open_read(path)
     try:
         files.drop_cache(fd)
@@ -97,7 +109,7 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _nobody) -
 
 
 def write_backup(files: Files, path: Path, source: Source, *, with_log: bool, report: Report = _nobody) -> None:
-    """Write one, durably, under a name that nobody looks at yet. Raises as State does."""
+    """Write and fsync a backup at `path`, which should be a temporary name. Raises the same errors as State."""
     state = None if with_log else State(files, source, path, report=report)
     fd = files.create(path)
     try:
@@ -119,7 +131,10 @@ def write_backup(files: Files, path: Path, source: Source, *, with_log: bool, re
 def write_founding_state(
     files: Files, directory: Path, cluster_id: str, source: Source, until_seq: int, report: Report = _nobody
 ) -> Summary:
-    """The checkpoint of a new data directory. Raises as State does, and BadRecord where the disk does not hold it."""
+    """Write the first checkpoint of a restored data directory, and verify it.
+
+    Raises the same errors as State, and BadRecord if the checkpoint does not read back correctly.
+    """
     place = directory / CHECKPOINTS
     make_directories(files, place)
     state = State(files, source, place / "restore", until_seq, report)
@@ -129,5 +144,5 @@ def write_founding_state(
             files.unlink(place / name)
     summary = summarize(files, made.path, made.path)
     if summary.end != made.end:
-        raise BadRecord(f"{made.path} can not be read as it was written")
+        raise BadRecord(f"{made.path} was corrupt when read back after writing; check the disk")
     return summary

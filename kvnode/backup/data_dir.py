@@ -1,11 +1,12 @@
-"""A data directory as a source: of a stopped node or a running one, or a copy that was made file by file meanwhile.
+"""Reads a data directory as a source. The node may be stopped or running, or the directory may be a copy.
 
-In such a copy each file is of another moment: the mark may speak of records that were written after their segment was
-copied, and a segment may end long before the next one begins. Up to the first gap the log is nevertheless that of the
-node. So ballot and mark are not asked, and what stands behind a gap tells only that there was more.
+If a directory is copied while its node is running, each file is captured at a different moment. The durable marker may
+be ahead of the segments, and a segment may end well before the next one starts. The log is still valid up to its first
+gap. The hard state and the durable marker are therefore not used to validate it, and data after a gap only shows that
+more entries existed.
 
-It has all that was in the log when the copying began, unless that took so long that the node removed files before their
-turn came. The copy itself does not tell.
+Such a copy contains every entry that was in the log when copying started, unless the node deleted files before they
+were copied. The copy itself does not show whether that happened.
 """
 
 from __future__ import annotations
@@ -31,15 +32,19 @@ Progress = Callable[[int, int], None]
 
 
 class NoStateError(LogError):
-    """A directory has nothing to begin with."""
+    """The source has no usable state to start from."""
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """`source`: up to the first gap; `why`: why it ends there, a phrase, "" where the log does. `known_seq`: there were
-    entries up to here, by whatever else stands in the directory. `commit_seq`: what was committed up to here is known.
+    """The usable contents of a data directory.
 
-    `node_id`, `members`: as far as it says them. `may_vote`: whether the node had the right to, and so lacked nothing.
+    `source` ends at the first gap. `why` is a phrase that describes the gap, or "" if the log ends normally.
+    `known_seq` is the highest seq that any file shows to have existed. Entries up to `commit_seq` are known to be
+    committed.
+
+    `node_id` and `members` are filled in as far as the directory records them. `may_vote` is whether the node was a
+    voter, which implies that it had not lost any data.
     """
 
     source: Source
@@ -50,7 +55,7 @@ class Copy:
     members: tuple[str, ...]
     may_vote: bool
     restored_from: str
-    """The origin in its identity, or "" if none is recorded."""
+    """The origin in the node metadata, or "" if none is recorded."""
 
 
 def read_copy(
@@ -61,15 +66,18 @@ def read_copy(
     *,
     from_oldest: bool = False,
 ) -> Copy:
-    """Look at all of it. It begins with the newest state up to `until_seq`; `from_oldest`: with the oldest that has a
-    log up to the same end. Raises LogError where there is none, OSError."""
+    """Scan a data directory and return its usable contents.
+
+    The source starts at the newest checkpoint at or before `until_seq`. With `from_oldest`, it starts at the oldest
+    point from which the log reaches the same end. Raises NoStateError if there is no starting point, or OSError.
+    """
     notes = Notes(files, directory)
     whose = notes.whose(None, None)
     origins = list(_origins(files, directory, whose[0]))
     chosen = [each for each in origins if each.base.seq <= until_seq]
     if not chosen:
-        what = "an earlier state" if origins else "a state that its log continues"
-        raise NoStateError(f"{directory} does not hold {what}{_since(origins)}.")
+        what = "checkpoint that is old enough" if origins else "usable checkpoint"
+        raise NoStateError(f"{directory} has no {what}{_since(origins)}.")
     known: list[SegmentRuns] = []
 
     def look(origin: Origin) -> tuple[Survey, list[Run]]:
@@ -111,7 +119,7 @@ def read_copy(
 
 
 def _origins(files: Files, directory: Path, cluster_id: str) -> Iterator[Origin]:
-    """Where its log can begin, the latest first."""
+    """Yield the points from which the log can be replayed, newest first."""
     places = [(seq, suffix) for suffix in (WHOLE, RECEIVED) for seq in checkpoint_seqs(files, directory, suffix)]
     for seq, suffix in sorted(places, reverse=True):
         found = _whole(files, checkpoint_path(directory, seq, suffix))
@@ -130,8 +138,8 @@ def _whole(files: Files, path: Path) -> Checkpoint | None:
 
 def _since(origins: Sequence[Origin]) -> str:
     if not origins:
-        return ": its checkpoints are missing or damaged, and its log does not begin with the first entry"
-    return f": the oldest is that at seq {origins[-1].base.seq}"
+        return ": its checkpoints are missing or corrupt, and its log does not start at seq 1"
+    return f": the oldest is at seq {origins[-1].base.seq}"
 
 
 def _up_to_the_gap(found: Survey) -> list[Run]:
@@ -161,8 +169,8 @@ def _last_time_ms(files: Files, runs: Sequence[Run], default: int) -> int:
 def _why(found: Survey, end: RecordEnd) -> str:
     for hole in found.holes:
         if hole.last_seq >= hole.first_seq > end.seq:
-            return f"{entries(hole.first_seq, hole.last_seq)} can not be read ({hole.path.name}: {hole.reason})"
-    is_well = found.tail is None or found.torn is not None or not found.segments  # a checkpoint alone is whole, too
+            return f"{entries(hole.first_seq, hole.last_seq)} cannot be read ({hole.path.name}: {hole.reason})"
+    is_well = found.tail is None or found.torn is not None or not found.segments  # A lone checkpoint is valid too.
     return "" if is_well or found.tail is None else found.tail.reason
 
 
@@ -176,6 +184,6 @@ def _records(files: Files, runs: Sequence[Run]) -> Iterator[Record]:
                 yield record
                 offset, checksum = offset + record.size, record.checksum
             if checksum != run.last_checksum:
-                raise BadRecord(f"{run.path} has changed while it was read")
+                raise BadRecord(f"{run.path} changed while it was being read")
         finally:
             files.close(fd)

@@ -1,10 +1,9 @@
-"""Taking a backup from running members: a checkpoint that one has, and the log after it, up to what was committed when
-the backup was asked for.
+"""Fetches a backup from a running cluster: an existing checkpoint, and the log up to the commit index at the start.
 
-Nobody has to make a checkpoint for it, so it needs no leader, and costs the member no more than reading. The bytes are
-the same at all members: where one can no longer be reached the next one goes on.
+No new checkpoint is created, so a backup needs no leader and costs the member only disk reads. All members have the
+same bytes, so the download continues from the next member if one becomes unreachable.
 
-Safety: only committed records are the same at all members. A deposed leader may hold others at the same seqs, so a
+Safety: Only committed records are the same on all members. A deposed leader may hold others at the same seqs, so a
 record is written only after a later record, or the term and checksum of the expected end, proves it committed.
 """
 
@@ -29,20 +28,20 @@ from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
 T = TypeVar("T")
 
 PATIENCE_S: Final = 10.0
-"""So long members that cannot be reached now are asked again."""
+"""How long to keep retrying when no member can answer a request."""
 PAUSE_S: Final = 0.2
 BEGINNINGS_MAX: Final = 5
-"""While a long checkpoint is fetched, newer ones may take its place."""
+"""Maximum number of attempts. A large checkpoint may be replaced by a newer one while it is being fetched."""
 NEWEST, OLDEST = 0, 1
-_WHY = {ENDS: "its log ends too early", DIFFERS: "it has another history", DAMAGED: "its log is damaged there"}
+_WHY = {ENDS: "its log ends too early", DIFFERS: "its log has diverged", DAMAGED: "its log is corrupt"}
 
 
 class _GoneError(Exception):
-    """What was begun with is no longer there; or it is damaged, and the text says so."""
+    """The download must restart because its data was deleted (no message) or is corrupt (with a message)."""
 
 
 class Members:
-    """Those of one cluster, asked one at a time: the first for as long as it answers."""
+    """A client for the members of one cluster. It uses one member until a request fails, then moves on to the next."""
 
     def __init__(self, addresses: Sequence[Address], cluster_id: str) -> None:
         self.cluster_id = cluster_id
@@ -50,7 +49,7 @@ class Members:
         self._client: RecordsClient | None = None
 
     def ask(self, question: Callable[[RecordsClient], T]) -> T:
-        """`question` raises RecordsError for an answer that does not help: then the next one is asked."""
+        """Call `question` with a client and return its result. If it raises RecordsError, try the next member."""
         patience_ends = time.monotonic() + PATIENCE_S
         while True:
             problems: list[RecordsError] = []
@@ -67,7 +66,7 @@ class Members:
             time.sleep(PAUSE_S)
 
     def pass_over(self) -> Address:
-        """Ask the next one from now on; returns the one that was asked."""
+        """Switch to the next member, and return the address of the previous one."""
         self.close()
         self._addresses.rotate(-1)
         return self._addresses[-1]
@@ -89,19 +88,19 @@ def fetch_backup(
     restorable_seq: int,
     report: Callable[[int, int], None],
 ) -> None:
-    """Write a backup with its log, up to `target` at least. `begin` gives an empty file each time that it is called.
+    """Write a backup that includes the log up to at least `target`. `begin` must return an empty file on every call.
 
     If `is_committed` is false, only the seq of `target` is used, and `members` must be the one node that reported it.
     `restorable_seq` is the oldest checkpoint that the node's log continues, or 0 if the node does not report it.
 
-    `from_oldest`: begin as early as possible; `has_all`: their logs begin with the first entry. `report` is called with
-    (bytes done, bytes in all, as far as that is known). Raises RecordsError, OSError.
+    `from_oldest` includes as much of the retained log as possible. `has_all` means that the node's log starts at seq 1.
+    `report` is called with (bytes done, total bytes known so far). Raises RecordsError or OSError.
     """
     places: list[int | None] = [NEWEST] * BEGINNINGS_MAX
     if from_oldest:
-        # If the first choice is deleted meanwhile, the next oldest keeps more history than the newest.
+        # If the first choice is deleted meanwhile, the next oldest keeps more of the log than the newest.
         places[:1] = [None if has_all else restorable_seq or OLDEST, OLDEST]
-    reason = "checkpoints take each other's place faster than they can be fetched: try it again later"
+    reason = "checkpoints are being replaced faster than they can be fetched; try again later"
     for place in places:
         writer = begin()
         try:
@@ -117,13 +116,13 @@ def fetch_backup(
 
 
 def nothing(cluster_id: str) -> Source:
-    """The state before the first entry."""
+    """Return a source for the empty state before the first entry."""
     about = BEGINNING, 0, BEGINNING, 0, 0
     return Source(Path(), cluster_id, *about, has_log=False, blocks=lambda: iter(()), records=lambda: iter(()))
 
 
 def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Callable[[int, int], None]) -> RecordEnd:
-    """Its end; BEGINNING where they have none. Raises _GoneError."""
+    """Fetch a checkpoint and return its end, or BEGINNING if the member has none. Raises _GoneError."""
     offset = size = 0
     while not size or offset < size:
         piece = members.ask(lambda client: client.fetch_checkpoint(seq, offset, FETCH_BYTES_MAX))  # noqa: B023
@@ -139,7 +138,7 @@ def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Calla
     try:
         return writer.end_state().end
     except BadRecord as bad:
-        raise _GoneError(f"the checkpoint of {members.pass_over()} is damaged: {bad}") from None
+        raise _GoneError(f"the checkpoint from {members.pass_over()} is corrupt: {bad}") from None
 
 
 def _fetch_log(
@@ -189,7 +188,7 @@ def _end_of(record: Record) -> RecordEnd:
 
 
 def _records_after(client: RecordsClient, end: RecordEnd) -> list[Record]:
-    """Some that continue what ends there. Raises RecordsError, _GoneError."""
+    """Fetch one or more records that follow `end`. Raises RecordsError or _GoneError."""
     answer = client.fetch(end.seq, end.checksum, FETCH_BYTES_MAX)
     if answer.why == BEHIND:
         raise _GoneError
@@ -201,5 +200,5 @@ def _records_after(client: RecordsClient, end: RecordEnd) -> list[Record]:
     except BadRecord as bad:
         reason = str(bad)
     if reason is not None:
-        raise RecordsError(f"{client.address} gives records that do not fit: {reason}")
+        raise RecordsError(f"{client.address} returned invalid records: {reason}")
     return records

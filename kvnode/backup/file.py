@@ -15,7 +15,10 @@ from kvnode.log.window import Window
 
 
 def read_backup(files: Files, path: Path) -> Source:
-    """Read and verify all of it. Raises BadRecord, ForeignLogError for a later format, OSError."""
+    """Verify a whole backup file and return it as a source.
+
+    Raises BadRecord, OSError, or ForeignLogError for a newer file format.
+    """
     backup = open_backup(files, path)
     start, found = backup.start, backup.state
     end, end_ms = found.end, found.time_ms
@@ -43,7 +46,7 @@ def _records(files: Files, path: Path, state: Checkpoint) -> Iterator[Record]:
         window = Window(files, fd, size)
         while size - offset > HEAD_BYTES_MAX or files.pread(fd, size - offset, offset) != trailer(end):
             if offset == size:
-                raise BadRecord("the file was cut short", offset)
+                raise BadRecord("the file is truncated", offset)
             record = window.record_at(offset)
             reason = why_not_next(record, end.seq, end.term, end.checksum)
             if reason is not None:
@@ -56,7 +59,7 @@ def _records(files: Files, path: Path, state: Checkpoint) -> Iterator[Record]:
 
 
 class BackupWriter:
-    """Writes a backup with a log into an open file, piece by piece; it is not whole before `finish`."""
+    """Incrementally writes a backup that includes a log to an open file. The file is valid only after `finish`."""
 
     def __init__(self, files: Files, path: Path, fd: int) -> None:
         self.path = path
@@ -66,21 +69,21 @@ class BackupWriter:
         self.add(HEAD)
 
     def write_state(self, source: Source) -> RecordEnd:
-        """The state of another one; its end."""
+        """Write the initial state of `source` as the backup's checkpoint, and return its end."""
         entries = (entry for block in source.blocks() for entry in block)
         about = source.cluster_id, source.begin, source.begin_ms
         self.size += write_state(self._files, self.path, self._fd, *about, entries, START).size
         return source.begin
 
     def end_state(self) -> Checkpoint:
-        """All of it has been added. Raises BadRecord."""
+        """Verify and return the checkpoint once all of its pieces have been added. Raises BadRecord."""
         return read_checkpoint(self._files, self.path, start=START)
 
     def finish(self, end: RecordEnd) -> None:
-        """`end`: of the last record."""
+        """Write the trailer. `end` is the end of the last record."""
         self.add(trailer(end))
 
     def add(self, data: bytes) -> None:
-        """The next piece of a checkpoint, as it stands in its file, or records that follow it."""
+        """Append raw bytes: the next piece of a checkpoint file, or records that follow the checkpoint."""
         self._files.pwrite(self._fd, data, self.size)
         self.size += len(data)

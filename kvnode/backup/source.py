@@ -1,4 +1,4 @@
-"""A state, and the records that follow it without a gap."""
+"""The input of a backup or restore, and the choice between several inputs."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ from kvnode.log.record import Record
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """`begin`, `begin_ms`: where the state stands, and its log time; `end`, `end_ms`: the same of the last record.
-    `size`: of all, in bytes.
+    """An initial state and the contiguous records after it, read from a backup or a data directory.
 
-    `blocks` gives the shortest log of the state in pieces, `records` what follows. Both read anew with each call, and
-    raise BadRecord and OSError: a running node may have changed its files since.
+    `begin` and `begin_ms` are the log position and cluster time of the state. `end` and `end_ms` are those of the last
+    record. `size` is the total size in bytes.
+
+    `blocks` yields the entries of the state in batches, and `records` yields the records. Both read the files again on
+    every call and may raise BadRecord or OSError, because a running node may have changed its files.
     """
 
     path: Path
@@ -33,15 +35,19 @@ class Source:
 
 
 def latest(sources: Iterable[Source]) -> Source:
-    """Safety: The one whose log ends with the highest (term, seq), as in an election: of a majority of the members it
-    has all that was committed."""
+    """Return the source with the most up-to-date log.
+
+    Safety: Logs are compared by (term, seq), as in a Raft election. If the sources come from a quorum of members, the
+    result therefore contains every committed entry.
+    """
     return max(sources, key=lambda source: (source.end.term, source.end.seq))
 
 
 def contradicts(best: Source, other: Source, commit_seq: int) -> bool:
-    """Return whether `best`, which `latest` chose, lacks entries that `other` has committed up to `commit_seq`.
+    """Whether `best`, which `latest` chose, lacks entries that `other` has committed up to `commit_seq`.
 
-    That cannot happen within one history. Sources whose ranges do not overlap may differ without being detected."""
+    This happens only if the logs have diverged. Divergence may go undetected if the sources' ranges do not overlap.
+    """
     if commit_seq > best.end.seq:
         return True
     if commit_seq < max(1, best.begin.seq, other.begin.seq):
