@@ -1,7 +1,8 @@
-"""Bytes in, commands and messages out, for the two ports of a node. No sockets, no clock, no knowledge of commands.
+"""Parsing and encoding for the client and peer protocols. This package does no I/O and does not interpret commands.
 
-requests.py  what clients send: RESP arrays and inline commands
-shapes.py    commands that look like those before
-replies.py   what clients get: RESP2 and RESP3
-frames.py    what nodes send each other: length-prefixed msgpack
+requests.py  parses client requests: RESP arrays and inline commands
+shapes.py    the parser's fast path for requests with the same layout as earlier ones
+refused.py   the placeholder for a request that exceeds a size limit
+replies.py   encodes replies as RESP2 or RESP3
+frames.py    frames peer messages as length-prefixed msgpack
 """

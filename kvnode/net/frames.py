@@ -1,16 +1,16 @@
-"""What nodes send each other: frames, each one msgpack array.
+"""Framing for the peer protocol. Each frame holds one msgpack array.
 
     +-----------------------+----------------------+
     | length, 4 bytes, big- | body: `length` bytes,|
     | endian, >= 1          | one msgpack array    |
     +-----------------------+----------------------+
 
-Limits: a frame is no longer than `frame_bytes_max`; its length takes no memory before the bytes are there. Until the
-peer has shown that it belongs to this cluster the limit is HELLO_BYTES_MAX.
+Limits: A frame is at most `frame_bytes_max` bytes, or HELLO_BYTES_MAX until the handshake has shown that the peer
+belongs to this cluster. Memory is allocated as bytes arrive, never for the declared length.
 
-A hostile body takes memory when it is unpacked: seventy times its size for empty arrays, and room for whatever length
-an array announces. So one that is longer than HELLO_BYTES_MAX is gone through first, and refused where it has more
-arrays and values than any member sends, or what no message has: maps, extensions, long texts.
+Unpacking a malicious body can use a lot of memory: empty arrays expand 70-fold, and msgpack preallocates the declared
+length of an array. A body longer than HELLO_BYTES_MAX is therefore scanned first. It is rejected if it has too many
+arrays or values, or a type that no message uses: a map, an extension or a long string.
 """
 
 from __future__ import annotations
@@ -25,49 +25,50 @@ from kvnode.packing import Packing
 
 HELLO_BYTES_MAX: Final = 1024
 VALUES_MAX: Final = 4 * 1024 * 1024
-"""In one body: a request has up to a million words, and others may come with it."""
+"""Maximum number of values in one body. A request can have a million arguments and share a frame with others."""
 ARRAYS_MAX: Final = 256 * 1024
-"""Among them: each command is one, and a member forwards those of one turn together."""
+"""Maximum number of arrays in one body. Each command is an array, and followers forward commands in batches.
+"""
 
 WHOLE_SIZES: Final = bytes(
-    [1] * 0x80  # small numbers
-    + [0] * 0x20  # small maps and arrays
-    + list(range(1, 0x21))  # short texts
+    [1] * 0x80  # positive fixint
+    + [0] * 0x20  # fixmap, fixarray
+    + list(range(1, 0x21))  # fixstr
     + [1, 0, 1, 1]  # nil, never used, false, true
     + [0] * 6  # binaries, extensions
-    + [5, 9, 2, 3, 5, 9, 2, 3, 5, 9]  # floats, numbers
-    + [0] * 12  # extensions, texts, arrays, maps
-    + [1] * 0x20  # small negative numbers
+    + [5, 9, 2, 3, 5, 9, 2, 3, 5, 9]  # floats, integers
+    + [0] * 12  # extensions, strings, arrays, maps
+    + [1] * 0x20  # negative fixint
 )
-"""By the first byte of a msgpack value: its size, if that byte tells it, else 0."""
+"""The encoded size of a msgpack value, indexed by its first byte, or 0 if that byte does not determine the size."""
 _LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xD9: 1, 0xDA: 2, 0xDC: 2, 0xDD: 4}
-"""By the first byte of a binary, a text or an array: how many bytes of length follow it."""
+"""The size of the length field that follows the first byte of a binary, string or array."""
 
 _LENGTH: Final = struct.Struct(">I")
 _packing: Final = Packing()
 
 
 class FrameError(Exception):
-    """A peer sent what is not a message: the link must be dropped."""
+    """A peer sent an invalid message, so the link must be closed."""
 
 
 class Frames:
-    """The frames of one link.
+    """Splits the byte stream of one link into frames.
 
-    `fault` is None, or a sentence for the log that says why the link must be dropped.
-    `frame_bytes_max` may be changed at any time; it holds for the frames whose length has not been read yet.
+    `fault` is None, or the reason why the link must be closed, for the server log. `frame_bytes_max` may be changed at
+    any time and applies to frames whose length has not been read yet.
     """
 
     def __init__(self, frame_bytes_max: int) -> None:
         self.frame_bytes_max = frame_bytes_max
         self.fault: str | None = None
-        self._held = bytearray()  # the beginning of a frame …
-        self._wanted = 0  # … and how much it must be before it is looked at again
+        self._held = bytearray()  # an incomplete frame
+        self._wanted = 0  # the size that `_held` must reach before it is parsed again
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take what arrived; return the bodies of the frames that it completed, in order.
+        """Consume received bytes, and return the bodies of the frames that they complete, in order.
 
-        After a fault whatever still comes is dropped; the frames before it are returned.
+        On a protocol error, set `fault` and return the frames before the error. All later input is ignored.
         """
         bodies: list[bytes] = []
         if self.fault is not None:
@@ -81,7 +82,7 @@ class Frames:
         while end <= size:
             (length,) = _LENGTH.unpack_from(data, position)
             if not 0 < length <= self.frame_bytes_max:
-                self.fault = f"a frame of {length} bytes was announced, allowed are 1 to {self.frame_bytes_max}"
+                self.fault = f"invalid frame length {length} (must be 1 to {self.frame_bytes_max} bytes)"
                 return bodies
             end += length
             if end > size:
@@ -94,38 +95,40 @@ class Frames:
 
 
 def frame(message: Sequence[Any]) -> bytes:
-    """The frame of one message, an array."""
+    """Encode a message as a frame."""
     body = _packing.pack(message)
     return _LENGTH.pack(len(body)) + body
 
 
 def unpack(body: bytes) -> list[Any]:
-    """The array of one body. FrameError when the body is not exactly one msgpack array, or would take too much room."""
+    """Decode a frame body. Raises FrameError unless it is exactly one msgpack array within the limits."""
     if len(body) > HELLO_BYTES_MAX:
         try:
             _refuse_too_many(body)
         except IndexError:
-            raise FrameError("not a msgpack message: it ends too early") from None
+            raise FrameError("not a msgpack message: the data is truncated") from None
     try:
-        # No limits of length: by default msgpack takes none that the body has no bytes for.
+        # No length limits are needed, because by default msgpack rejects lengths that exceed the size of the body.
         message = msgpack.unpackb(body, max_ext_len=0, ext_hook=_no_extension)
-    except Exception as error:  # msgpack raises a dozen kinds, ValueError and RecursionError among them
+    except Exception as error:  # msgpack raises many exception types, including ValueError and RecursionError.
         raise FrameError(f"not a msgpack message: {type(error).__name__}: {error}") from error
     if type(message) is not list:
-        raise FrameError(f"a message is an array, this is a {type(message).__name__}")
+        raise FrameError(f"a message must be an array, got {type(message).__name__}")
     return message
 
 
 def _refuse_too_many(body: bytes) -> None:
-    """Raise FrameError for a body with too many arrays or values, announced ones included; IndexError for one that ends
-    too early. The values are gone through as they stand there, whichever arrays they are in."""
+    """Raise FrameError if the body declares too many arrays or values, or IndexError if it is truncated.
+
+    The scan is linear and does not need to track how the arrays are nested.
+    """
     values_max = min(len(body), VALUES_MAX)
     at = arrays = 0
-    values = missing = 1  # announced so far; and those of them that have not come yet
+    values = missing = 1  # values declared so far, and how many of them are still to be scanned
     while missing:
         missing -= 1
         head = body[at]
-        if head == 0xC4:  # most values: short binaries
+        if head == 0xC4:  # Most values are short binaries.
             at += 2 + body[at + 1]
         elif whole_size := WHOLE_SIZES[head]:
             at += whole_size
@@ -135,44 +138,45 @@ def _refuse_too_many(body: bytes) -> None:
             values += count
             arrays += 1
             if values > values_max or arrays > ARRAYS_MAX:
-                raise FrameError("a message with more values than members send")
+                raise FrameError("the message has too many values")
         elif head in _LENGTH_BYTES:
             length, at = _read_length(body, at)
             at += length
         else:
-            raise FrameError("a message with a map, an extension or a long text")
+            raise FrameError("the message contains a map, an extension type or a long string")
 
 
 def read_array_head(data: bytes, at: int) -> tuple[int, int]:
-    """How many values the array has that begins at `at`, and where the first begins.
+    """Return the length of the array at offset `at`, and the offset of its first element.
 
-    Raises FrameError where no array begins, IndexError where the data ends too early."""
+    Raises FrameError if the value is not an array, or IndexError if the data is truncated.
+    """
     head = data[at]
     if 0x90 <= head < 0xA0:
         return head & 0x0F, at + 1
     if head not in (0xDC, 0xDD):
-        raise FrameError("no array where one should be")
+        raise FrameError("expected an array")
     return _read_length(data, at)
 
 
 def skip_binary(data: bytes, at: int) -> int:
-    """Where the binary ends that begins at `at`. Raises as `read_array_head` does."""
+    """Return the offset after the binary value at offset `at`. Raises the same errors as `read_array_head`."""
     head = data[at]
     if head == 0xC4:
         return at + 2 + data[at + 1]
     if head not in (0xC5, 0xC6):
-        raise FrameError("no binary where one should be")
+        raise FrameError("expected a binary value")
     length, at = _read_length(data, at)
     return at + length
 
 
 def _read_length(data: bytes, at: int) -> tuple[int, int]:
-    """The length in the head of a value that begins at `at`, and where the head ends."""
+    """Return the length field of the value at offset `at`, and the offset after that field."""
     end = at + 1 + _LENGTH_BYTES[data[at]]
     if end > len(data):
-        raise IndexError("the data ends within a head")
+        raise IndexError("the data ends inside a length field")
     return int.from_bytes(data[at + 1 : end], "big"), end
 
 
 def _no_extension(code: int, data: bytes) -> Any:
-    raise FrameError(f"a message has no extension types, this has {code}")
+    raise FrameError(f"the message contains unsupported extension type {code}")

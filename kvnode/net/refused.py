@@ -1,10 +1,10 @@
-"""A request that is not run: a command of its own kind, in the place of one that is too large to be kept."""
+"""The placeholder that the parser returns for a request that is too large to buffer."""
 
 from __future__ import annotations
 
 
 class Refused(list[bytes]):
-    """A request over the size limit: a command without a name, with the `text` of the error reply that it gets."""
+    """A request that exceeded a size limit. It looks like a command with an empty name. `text` is its error reply."""
 
     def __init__(self, text: str) -> None:
         super().__init__((b"",))

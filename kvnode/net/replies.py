@@ -1,4 +1,4 @@
-"""What a client gets: replies (kvnode.reply) encoded as RESP2 or RESP3.
+"""Encodes replies (kvnode.reply) as RESP2 or RESP3.
 
     reply           RESP2               RESP3
     Status          +OK                 +OK
@@ -12,8 +12,8 @@
     Pairs           *4, flat            *2 *2 … or %2 …
     Verbatim        $5 CRLF hello       =9 CRLF txt:hello
 
-A status or an error is one line: a CR or LF in its text becomes a space, so that no text that came from a client can
-end a reply early and begin another.
+Status and error replies are single lines. Any CR or LF in them is replaced with a space, so that text supplied by a
+client cannot end the reply early and inject another.
 Source: https://redis.io/docs/latest/develop/reference/protocol-spec/
 """
 
@@ -31,17 +31,17 @@ RESP3: Final = 3
 OK_BYTES: Final = b"+OK\r\n"
 NULL_BYTES: Final = {RESP2: b"$-1\r\n", RESP3: b"_\r\n"}
 SLICE_ELEMENTS: Final = 5_000
-"""Elements of an array that are encoded at once: a millisecond or two. An even number, for pairs."""
+"""Array elements encoded between pauses, about 1 to 2 ms of work. Must be even so that pairs are not split."""
 
 SMALL_BULKS: Final = [b"$%d\r\n" % size for size in range(1024)]
-# Counts of keys, results of EXISTS and DEL: most integers are small.
+# Most integer replies are small, such as the results of EXISTS and DEL.
 _SMALL_INTEGERS: Final = tuple(b":%d\r\n" % number for number in range(256))
 LONG_BYTES: Final = 16 * 1024
 _NO_LINE_ENDS: Final = str.maketrans("\r\n", "  ")
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
-    """The bytes of `reply` for a client that speaks `protocol`, 2 or 3."""
+    """Encode `reply` for RESP version `protocol`, which is 2 or 3."""
     if reply is OK:
         return OK_BYTES
     if isinstance(reply, bytes):
@@ -61,13 +61,13 @@ def encode(reply: Reply, protocol: int) -> bytes:
 def _append_all(parts: list[bytes], elements: list[Reply], protocol: int) -> None:
     for element in elements:
         if isinstance(element, bytes) and len(element) >= LONG_BYTES:
-            parts += (b"$%d\r\n" % len(element), element, b"\r\n")  # copied once, when all is joined
+            parts += (b"$%d\r\n" % len(element), element, b"\r\n")  # Large values are copied only by the final join.
         else:
             parts.append(encode(element, protocol))
 
 
 def encode_error(text: str) -> bytes:
-    """An error reply; `text` begins with its code, without the leading '-'."""
+    """Encode an error reply. `text` starts with the error code and has no leading '-'."""
     return b"-%b\r\n" % _line(text)
 
 
@@ -83,7 +83,7 @@ def _encode_rare(reply: Reply, protocol: int) -> bytes:
     if isinstance(reply, str):
         return encode(_utf8(reply), protocol)
     if isinstance(reply, Verbatim):
-        text = reply.text.encode("utf-8", "surrogateescape")  # a path in it may be any bytes
+        text = reply.text.encode("utf-8", "surrogateescape")  # The text may contain a path that is not UTF-8.
         return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text) if protocol == RESP3 else encode(text, protocol)
     if isinstance(reply, dict):
         header = b"%%%d\r\n" % len(reply) if protocol == RESP3 else b"*%d\r\n" % (2 * len(reply))
@@ -103,7 +103,7 @@ def _pairs_header(reply: Pairs, protocol: int) -> bytes:
 
 
 def _append_pairs(parts: list[bytes], reply: Pairs, elements: list[Reply], protocol: int) -> None:
-    """`elements`: some of them."""
+    """Append `elements`, which is all or a slice of `reply.flat`."""
     if protocol == RESP2 or reply.is_map:
         _append_all(parts, elements, protocol)
     else:
@@ -113,7 +113,7 @@ def _append_pairs(parts: list[bytes], reply: Pairs, elements: list[Reply], proto
 
 
 def encode_in_slices(reply: Reply, protocol: int) -> Generator[None, None, bytes]:
-    """As `encode`, for replies of any length: pauses (None) after some milliseconds of work; returns the bytes."""
+    """Encode a reply of any size incrementally. The generator yields every few milliseconds and returns the bytes."""
     if isinstance(reply, Pairs):
         parts = [_pairs_header(reply, protocol)]
         for begin in range(0, len(reply.flat), SLICE_ELEMENTS):
@@ -142,5 +142,5 @@ def _line(text: str) -> bytes:
 
 
 def _utf8(text: str) -> bytes:
-    # "replace": a text that quotes bytes of a client may hold what UTF-8 cannot say.
+    # Text that quotes a client's bytes may contain surrogates, which UTF-8 cannot encode.
     return text.encode("utf-8", "replace")

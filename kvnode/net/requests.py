@@ -1,25 +1,25 @@
-"""What a client sends: commands as RESP arrays of bulk strings, or as inline lines, in any mix and cut anywhere.
+"""Parses client requests: RESP arrays of bulk strings and inline commands, mixed freely and split at any byte.
 
-    *2 CRLF                     an array of two
-    $3 CRLF  GET CRLF           a bulk string: its length, its bytes, CRLF
+    *2 CRLF                     an array of two elements
+    $3 CRLF  GET CRLF           a bulk string: length, bytes, CRLF
     $3 CRLF  key CRLF
-    GET key CRLF                the same as an inline line (LF alone will do)
+    GET key CRLF                the same command inline (a bare LF is also accepted)
 
-The words of a line are quoted by the rules of redis-cli (`sdssplitargs`):
+Inline arguments follow the quoting rules of redis-cli (`sdssplitargs`):
 
     SET greeting "hello\\r\\n"     double quotes: \\n \\r \\t \\b \\a, \\xHH, and \\ before any other character
     SET path 'C:\\new'            single quotes: only \\' is an escape
-    SET a pre"fix"               a quote may open inside a word, but what closes it must end the word
+    SET a pre"fix"               a quote may open inside an argument, but the closing quote must end the argument
 
-Empty lines and arrays of length <= 0 are passed over. Lengths are decimal without sign, space or leading zero.
+Empty lines and arrays of length <= 0 are skipped. Lengths are decimal, with no plus sign, spaces or leading zeros.
 
-Three parsers read the same bytes. The fastest knows what the commands before looked like (shapes.py). hiredis takes a
-run of whole commands, and what it says is verified. The strict one takes anything, byte by byte if need be, and keeps
-what has arrived, never room for what was announced.
+Three parsers are tried, fastest first. The first matches the input against the layout of earlier commands (shapes.py).
+The second is hiredis, which parses runs of complete commands and whose output is validated. The third is a strict
+incremental parser that handles any input. It buffers only the bytes received and never allocates for a declared length.
 
-Limits: a line, header or inline, of 64 KiB; 1,048,576 arguments; a bulk of 512 MiB: past these the framing cannot be
-trusted, so it is a fault and the connection ends. A request of `request_bytes_max` (as encoded) or of `arguments_max`:
-past that it is read to its end without being stored, and delivered as `Refused`.
+Limits: A header or inline line may have 64 KiB, a request 1,048,576 arguments, and a bulk string 512 MiB. Beyond these
+limits the framing cannot be trusted, so the connection is closed with a protocol error. A request that exceeds
+`request_bytes_max` (encoded size) or `arguments_max` is read to its end, discarded, and returned as `Refused`.
 Source: https://redis.io/docs/latest/develop/reference/protocol-spec/ and Redis 7.0, networking.c, for the error texts.
 """
 
@@ -40,20 +40,20 @@ BULK_BYTES_MAX: Final = 512 * 1024 * 1024
 REQUEST_BYTES_MAX: Final = 32 * 1024 * 1024
 
 NO_BULK: Final = -2
-"""As a size, with the CRLF after it: none."""
+"""The value of `_bulk_size` when no bulk string is pending. Adding 2 for the trailing CRLF gives 0 bytes."""
 
 _STAR: Final = ord("*")
 _DOLLAR: Final = ord("$")
 _CR: Final = ord("\r")
 _LF: Final = ord("\n")
-# A request begins with '*' or with a word. A type of reply or of RESP3 means that somebody has lost count, a control
-# character or a byte above ASCII that this is another protocol (TLS, a peer).
+# A request starts with '*' or a command name. Any other RESP type byte means that the stream is out of sync. A control
+# character or non-ASCII byte indicates another protocol, such as TLS or the peer protocol.
 _WORD_BEGINS: Final = set(range(33, 127)) - set(b"$+-:_#,(!=%~>|")
 _NO_REQUEST: Final = frozenset(range(256)) - _WORD_BEGINS - set(b" \t\r\n")
-# What a browser sends when a web page makes it talk to this port (cross-protocol scripting).
+# A browser sends these when a web page directs it to this port (cross-protocol scripting).
 _HTTP_WORDS: Final = frozenset((b"post", b"host:"))
 
-# Possessive quantifiers (*+): a quote that is never closed fails at once, however long the line is.
+# The possessive quantifiers (*+) prevent backtracking, so an unclosed quote fails quickly even on a long line.
 _WORD: Final = re.compile(
     rb"""
     ([^\s"']*+)
@@ -70,53 +70,53 @@ _CONTROLS: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"
 _LONG_ARRAY: Final = re.compile(rb"\n[*%~>|][0-9]{4}")
 
 _reader = hiredis.Reader()
-"""For one chunk after the other: nothing stays in it."""
+"""Shared by all connections. It holds no data between calls to `_read_whole`."""
 
 
 class Requests:
-    """The requests of one connection.
+    """The request parser of one connection.
 
-    `fault` is None, or the text of the error reply after which the connection is to be closed.
+    `fault` is None, or the error reply to send before the connection is closed.
     """
 
     def __init__(self, request_bytes_max: int = REQUEST_BYTES_MAX, arguments_max: int = ARGUMENTS_MAX) -> None:
         self.fault: str | None = None
-        self.number = 0  # of the partial request: another one has another
+        self.number = 0  # identifies the partial request and changes when a new one starts
         self._request_bytes_max = request_bytes_max
         self._arguments_max = arguments_max
-        # Neither limit can be passed within a chunk of this size: an argument takes six bytes or more.
+        # A chunk of this size cannot exceed either limit, because an argument takes at least 6 bytes.
         self._whole_bytes_max = min(request_bytes_max, 6 * arguments_max)
-        self._is_between = True  # no part of a request is held, and there is no fault
-        self._held = bytearray()  # what has come and could not be read yet …
-        self._wanted = 0  # … and how much it must be before it is looked at again
-        self._arguments: list[bytes] | None = None  # of the array that is being read
+        self._is_between = True  # no partial request is buffered, and `fault` is None
+        self._held = bytearray()  # input that could not be parsed yet
+        self._wanted = 0  # the size that `_held` must reach before it is parsed again
+        self._arguments: list[bytes] | None = None  # the arguments read so far of the current array
         self._arguments_missing = 0
-        self._request_bytes = 0  # of that array, as encoded, up to the end of the last bulk announced
-        self._bulk_size = NO_BULK  # of that bulk, as long as it is not read
-        self._shape: Shape | None = None  # of the commands that came last
+        self._request_bytes = 0  # the encoded size of that array, up to the end of the last declared bulk string
+        self._bulk_size = NO_BULK  # the size of that bulk string until it has been read
+        self._shape: Shape | None = None  # the shape of the most recent commands
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes held for a request that has not wholly arrived."""
+        """The number of bytes buffered for an incomplete request."""
         if self._arguments is None or isinstance(self._arguments, Refused):
             return len(self._held)
         return len(self._held) + self._request_bytes - (self._bulk_size + 2)
 
     @property
     def is_partial(self) -> bool:
-        """Whether a request has begun to arrive and has no end yet."""
+        """Whether a request has been partly received."""
         return not self._is_between and self.fault is None
 
     def fail(self, fault: str) -> None:
-        """Give up: whatever has come or still comes is dropped."""
+        """Set `fault`, drop the buffered input, and ignore all later input."""
         self.fault = fault
         self._is_between = False
-        self._held, self._arguments = bytearray(), None  # there may be much in them
+        self._held, self._arguments = bytearray(), None  # These may be large.
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """Take what arrived; return the commands that it completed, in order, each a list of its name and arguments.
+        """Consume received bytes, and return the commands that they complete, each as a list of name and arguments.
 
-        After a fault whatever still comes is dropped; the commands before it are returned.
+        On a protocol error, set `fault` and return the commands before the error. All later input is ignored.
         """
         size = len(data)
         commands: list[list[bytes]] | None = None
@@ -136,7 +136,7 @@ class Requests:
         return commands
 
     def _feed_pieces(self, data: bytes) -> list[list[bytes]]:
-        """Take a chunk that begins or ends within a command, or that hiredis does not take."""
+        """Parse a chunk that starts or ends in the middle of a command, or that the fast parsers rejected."""
         commands: list[list[bytes]] = []
         if self.fault is not None:
             return commands
@@ -157,9 +157,9 @@ class Requests:
         return commands
 
     def _parse(self, data: bytes, commands: list[list[bytes]]) -> None:
-        """Complete commands go to `commands`, the rest into the state."""
+        """Append complete commands to `commands`, and keep any incomplete one in the parser state."""
         position = 0
-        last = data.rfind(b"\r\n*") + 2  # all commands but this one, which may be cut, are for hiredis
+        last = data.rfind(b"\r\n*") + 2  # hiredis gets all commands except the last, which may be incomplete.
         while position < len(data):
             if self._arguments is not None:
                 position = self._read_bulk(data, position, self._arguments)
@@ -187,14 +187,14 @@ class Requests:
                 self._arguments, self._arguments_missing, self._request_bytes = [], count, end - position
                 if count > self._arguments_max:
                     self._arguments = Refused(
-                        f"ERR too many words in a request ({count}, the limit is {self._arguments_max}: arguments_max)"
+                        f"ERR request has too many arguments ({count}; arguments_max is {self._arguments_max})"
                     )
         elif end <= len(data) and (words := _read_inline(data[position:end])):
             commands.append(words)
         return end
 
     def _read_bulk(self, data: bytes, position: int, arguments: list[bytes]) -> int:
-        """Read a bulk, or as much of it as there is. Return the position after that."""
+        """Read the header or the available data of a bulk string. Return the position after it."""
         if self._bulk_size == NO_BULK:
             if data[position] != _DOLLAR:
                 raise _FaultError(f"expected '$', got '{_printable(data[position])}'")
@@ -211,7 +211,7 @@ class Requests:
                     f"ERR request is too large (the limit is {self._request_bytes_max} bytes: request_bytes_max)"
                 )
             return end
-        if isinstance(arguments, Refused):  # nothing of it is held
+        if isinstance(arguments, Refused):  # Skip the data without buffering it.
             passed = min(self._bulk_size, len(data) - position)
             self._bulk_size -= passed
             position += passed
@@ -227,26 +227,28 @@ class Requests:
         return end
 
     def _end_of_line(self, data: bytes, position: int, kind: str) -> int:
-        """Beyond the end of `data` where the line has none: its beginning is held then."""
+        """Return the position after the line. If it is incomplete, buffer it and return a position past the end."""
         end = data.find(b"\n", position, position + LINE_BYTES_MAX) + 1
         if not end and len(data) - position >= LINE_BYTES_MAX:
             raise _FaultError(f"too big {kind}")
         return end or self._hold(data, position, 0)
 
     def _hold(self, data: bytes, position: int, wanted: int) -> int:
-        """Keep the rest for the next chunk. Return a position beyond the end."""
+        """Buffer the rest of `data` for the next chunk. Return a position past the end."""
         self._held, self._wanted = bytearray(data[position:]), wanted
         return len(data) + 1
 
 
 class _FaultError(Exception):
-    """The bytes are not RESP. The message becomes the fault."""
+    """The input is not valid RESP. The message becomes part of `fault`."""
 
 
 def _read_whole(data: bytes) -> list[list[bytes]] | None:
-    """The commands of a chunk that consists of whole arrays in their canonical form; None for any other chunk.
+    """Parse a chunk with hiredis. Return None unless it consists entirely of complete, canonically encoded arrays.
 
-    hiredis is made for replies, and makes room for what an array announces: a long one may not be there."""
+    hiredis is designed for replies and preallocates the declared length of an array, so it is never given a chunk that
+    might declare a long one.
+    """
     global _reader
     if data.find(b"\r\n", 0, 6) < 0 or not data.endswith(b"\r\n") or _LONG_ARRAY.search(data):
         return None
@@ -265,10 +267,11 @@ def _read_whole(data: bytes) -> list[list[bytes]] | None:
 
 
 def _end_of(command: Any, data: bytes, position: int) -> int:
-    """Where the command ends that hiredis has found at `position`; 0 where it is none: other things than bulks are
-    words to hiredis, too, and so are bulks with any two bytes in place of the CRLF at their end.
+    """Validate a value that hiredis parsed at `position`. Return its end offset, or 0 if it is not a valid command.
 
-    It may have found anything that Redis can answer; compiled code takes nothing but what a type says."""
+    hiredis also returns bytes for types other than bulk strings, and accepts any two bytes in place of a bulk string's
+    final CRLF. It can return any reply type, so values are annotated as Any: compiled code enforces annotations.
+    """
     if data[position] != _STAR or not isinstance(command, list):
         return 0
     position += _head_bytes(len(command))
@@ -284,7 +287,7 @@ def _end_of(command: Any, data: bytes, position: int) -> int:
 
 
 def _head_bytes(length: int) -> int:
-    """Of the line that announces so many words or bytes."""
+    """Return the size of the header line that declares `length` elements or bytes."""
     return 4 if length < 10 else 5 if length < 100 else 3 + len(str(length))
 
 
@@ -298,7 +301,7 @@ def _read_inline(line: bytes) -> list[bytes]:
 
 
 def split_words(line: bytes) -> list[bytes] | None:
-    """The words of `line`, none for a blank one; None when its quotes are not balanced."""
+    """Split an inline command into arguments. Return [] for a blank line, or None if the quotes are unbalanced."""
     words = []
     position = len(line) - len(line.lstrip())
     while position < len(line):
@@ -323,7 +326,7 @@ def _unescape(escape: re.Match[bytes]) -> bytes:
 
 
 def _decimal(line: bytes) -> int | None:
-    """The number of a header line (with its CRLF), or None when it is not one in canonical form."""
+    """Parse the number in a header line that includes its CRLF. Return None unless it is a canonical 64-bit integer."""
     digits = line[:-2]
     if not line.endswith(b"\r\n") or len(digits) > 20:
         return None

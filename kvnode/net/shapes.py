@@ -1,12 +1,13 @@
-"""Commands that differ in nothing but their arguments' bytes, as most that a client sends one after the other do.
+"""The parser's fast path for commands that differ only in the bytes of their arguments, as most consecutive ones do.
 
-The shape of a command is its canonical form without the bytes of its arguments (the name apart):
+A shape is a request template: the canonical RESP encoding of a command, including its name and the lengths of its
+arguments but not their contents.
 
     *3 CRLF $3 CRLF SET CRLF $16 CRLF | 16 bytes | CRLF $64 CRLF | 64 bytes | CRLF
 
-Bytes that have these pieces in these places, and nothing else, are such commands: nothing else need be read or counted.
-A shape is learned from a command that was read otherwise, and kept by the size of the command. For another command of
-the same size it is tried in vain, at a tenth of the cost of reading that.
+Input that has the fixed parts at the expected offsets is a valid command, so the arguments can be sliced out without
+parsing any lengths. Shapes are learned from commands that the other parsers have read, and are cached by encoded size.
+Trying a shape that does not match costs about 10% of a normal parse.
 """
 
 from __future__ import annotations
@@ -14,22 +15,21 @@ from __future__ import annotations
 from typing import Final
 
 SIZE_MAX: Final = 2048
-"""Of a command, in bytes: reading longer ones costs little beside copying them."""
+"""Maximum encoded size of a command with a shape. For larger commands, parsing is cheap compared with copying."""
 WORDS_MAX: Final = 9
 MISSES_MAX: Final = 16
-"""Commands of its size that a shape is tried for in vain before another is learned instead: to learn one takes longer
-than to read a command without."""
+"""Number of misses after which a cached shape is replaced. Learning a shape costs more than parsing one command."""
 
 
 class Shape:
-    """`size`: bytes of one such command. `misses`: how often it was tried in vain."""
+    """A request template. `size` is the encoded size of one command, and `misses` counts failed matches."""
 
     def __init__(self, command: list[bytes]) -> None:
-        """The shape of `command`, which has an argument at least."""
+        """Build the shape of `command`, which must have at least one argument."""
         name = command[0]
         self._blank = [name] * len(command)
-        self._heads: list[bytes] = []  # what stands before each argument
-        self._ends: list[int] = []  # how far from where that begins the argument goes
+        self._heads: list[bytes] = []  # the fixed bytes before each argument
+        self._ends: list[int] = []  # the length of each head plus its argument
         self.size = 0
         self.misses = 0
         head = b"\r\n*%d\r\n$%d\r\n%b\r\n" % (len(command), len(name), name)
@@ -42,13 +42,13 @@ class Shape:
             head = b"\r\n"
 
     def read(self, data: bytes) -> list[list[bytes]] | None:
-        """The commands, if `data` is some of this shape one after the other and nothing else; None otherwise."""
+        """Return the commands in `data` if it consists entirely of commands with this shape, otherwise None."""
         if not data.endswith(b"\r\n"):
             return None
         commands: list[list[bytes]] = []
         heads, ends, blank = self._heads, self._ends, self._blank
         pieces = len(heads)
-        data = b"\r\n" + data  # so that each command is what follows a CRLF, up to the next
+        data = b"\r\n" + data  # Every head starts with a CRLF, so the first command needs one too.
         position = 0
         size = len(data) - 2
         while position < size:
@@ -68,12 +68,15 @@ _by_size: Final[list[Shape | None]] = [None] * (SIZE_MAX + 1)
 
 
 def of_size(size: int) -> Shape | None:
-    """The shape that is known for commands of `size` bytes."""
+    """Return the cached shape for commands of `size` bytes, if any."""
     return _by_size[size] if size <= SIZE_MAX else None
 
 
 def learn(command: list[bytes], size: int) -> Shape | None:
-    """The shape of commands of `size` bytes from now on: perhaps that of this one, which was read without it."""
+    """Record a command that no shape matched, and return the shape to use for commands of `size` bytes.
+
+    The command's own shape is cached if there is none for that size yet, or if the cached one has missed too often.
+    """
     if size > SIZE_MAX or not 2 <= len(command) <= WORDS_MAX:
         return None
     known = _by_size[size]
