@@ -1,12 +1,15 @@
-"""Consensus, sans I/O: Raft with pre-vote, check-quorum, read-index and leadership transfer.
+"""Raft without I/O, including pre-vote, check-quorum, ReadIndex and leadership transfer.
 
-`Raft` (core.py) owns what outlives a role: the hard state, the positions of the log, what is durable and what is
-committed. The role it plays is an object of its own: follower.py, candidate.py, leader.py with read_index.py for its
-reads. Messages come in through `step`, time through `tick`, completions of the disk through `durable` and
-`hard_state_saved`; what is to be done comes out in `Output`.
+`Raft` (core.py) owns the state that survives a role change: the hard state, the log positions, the durable seq and the
+commit index. Each role is a separate object (follower.py, candidate.py, leader.py), and read_index.py confirms the
+leader's reads. The caller delivers messages with `step`, time with `tick`, and disk completions with `durable` and
+`hard_state_saved`. It then carries out the disk writes and sends the messages listed in `Output`.
 
-Sources: Ongaro's dissertation (sections are named where a rule comes from), and the pitfalls that others fell into.
-Left out: change of members, and leases (they would trust a clock).
+A seq is a log index. A record is a batch of entries that is written and replicated as a unit, so every log position
+tracked here is the end of a record. A turn is one iteration of the node's event loop.
+
+Section numbers in this package refer to Ongaro's dissertation. Membership changes are not implemented. Neither are
+leader leases, which would make safety depend on clocks.
 """
 
 from kvnode.raft.core import Raft, Role

@@ -1,6 +1,6 @@
-"""Asking for votes: first whether an election could be won (pre-vote), then for real.
+"""The candidate role: a pre-vote, followed by the real election if the pre-vote succeeds.
 
-A pre-vote adopts no term, so a node that was cut off returns without deposing anybody (dissertation 9.6).
+A pre-vote does not increase the term, so a partitioned node can rejoin without deposing the leader (dissertation 9.6).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Candidate:
         self._granted.clear()
         self._deadline_ms = self.raft.election_deadline_ms()
         self._campaigned_ms = self.raft.now_ms
-        # The candidate's own vote counts when it is durable: see on_hard_state_saved.
+        # The candidate's own vote counts only once it is durable (see `on_hard_state_saved`).
         self.raft.set_hard_state(self.raft.term + 1, self.raft.id)
         index = self.raft.index
         self._ask(m.VoteRequest(self.raft.term, index.last_seq, index.last_term, self._transfer))
@@ -64,15 +64,16 @@ class Candidate:
     def on_hard_state_saved(self) -> Lead | None:
         if self._pre_vote:
             return None
-        # The requests leave now, and voters have to write a hard state as well: their disks may be as slow as this one.
+        # The held vote requests are sent only now. Each voter must also save its hard state, possibly on an equally
+        # slow disk, so extend the deadline by the time that this write took.
         took_ms = self.raft.now_ms - self._campaigned_ms
         self._deadline_ms = self.raft.election_deadline_ms() + took_ms
         self._granted.add(self.raft.id)
         return self._maybe_win()
 
     def on_vote_granted(self) -> None:
-        # In one's own term the vote is one's own; a newer term has made this node a follower before it votes. A
-        # pre-candidate may still grant a vote of its present term.
+        # Only a pre-candidate gets here. A real candidate has already voted for itself in this term, and a request from
+        # a newer term makes it a follower before it votes.
         self._deadline_ms = self.raft.election_deadline_ms()
 
     def has_live_leader(self) -> bool:
@@ -93,10 +94,10 @@ class Candidate:
         return None
 
     def on_durable(self) -> None:
-        """Nobody waits for it: there is no leader to tell."""
+        """Do nothing. A candidate has no leader to send an acknowledgment to."""
 
     def on_link(self, peer: str, *, up: bool) -> None:
-        """Requests that were lost are made again at the next timeout."""
+        """Do nothing. Lost requests are retried at the next election timeout."""
 
     def flush(self) -> None:
-        """Votes are asked for at once."""
+        """Do nothing. Vote requests are not batched."""

@@ -1,12 +1,17 @@
-"""One node's consensus: what it is told, passed to its role.
+"""The entry points of Raft. `Raft` handles terms and votes and passes other inputs to the current role.
 
-    step(sender, message)   a message of another member       durable(seq, term)        the log is on disk up to seq
-    tick()                  time has passed                   on_hard_state_saved(term, vote)  the hard state is on disk
-    propose(record)         the leader's next record          link_up / link_down       a member can (not) be reached
-    read()                  a ticket for linearizable reads   cut_done()                the oldest cut is on disk
-    take_output()           what is to be done now, in order  flush()                   end of a turn: send what is due
+    step(sender, message)          deliver a message from a peer
+    tick()                         advance time
+    propose(record)                append a record (leader only)
+    read()                         get a ticket for linearizable reads
+    durable(seq, term)             report that the log is durable through seq
+    hard_state_saved(term, vote)   report that the hard state is durable
+    cut_done()                     report that the oldest pending truncation is durable
+    link_up(), link_down()         report that a peer has connected or disconnected
+    flush()                        end the turn and queue the messages that are due
+    take_output()                  collect the work to carry out
 
-What it knows whatever its role is in state.py.
+The state that all roles share is in state.py.
 """
 
 from __future__ import annotations
@@ -23,7 +28,7 @@ from kvnode.raft.state import Campaign, Follow, NextRole, Output, State
 from kvnode.record_head import RecordHead
 
 ANYBODY: Final = Follow()
-"""Whoever leads the term."""
+"""Transition to a follower that does not know the leader yet."""
 
 
 class Role(StrEnum):
@@ -33,11 +38,11 @@ class Role(StrEnum):
 
 
 class Raft(State):
-    """One node's consensus. Its role is an object, and says itself when another one takes its place."""
+    """One node's Raft state machine. The current role is an object whose handlers return the next role, if any."""
 
     _role: Follower | Candidate | Leader
     leading: Leader | None
-    """The role, where this node leads."""
+    """The current role if this node is the leader, otherwise None."""
 
     def begin(self) -> None:
         self.leading = None
@@ -46,7 +51,7 @@ class Raft(State):
     def __repr__(self) -> str:
         return f"{self.id}@{self.term} {self.role} {self.index!r} durable={self.durable_seq} commit={self.commit_seq}"
 
-    # What others may ask
+    # Queries
 
     @property
     def role(self) -> Role:
@@ -56,11 +61,11 @@ class Raft(State):
 
     @property
     def leader(self) -> str | None:
-        """The leader of this term, as far as this node knows."""
+        """The leader of the current term, or None if it is unknown."""
         return self._role.leader
 
     def deadline_ms(self) -> float:
-        """When `tick` must be called, at the latest."""
+        """Return the time by which `tick` must be called."""
         return self._role.deadline_ms()
 
     # Inputs
@@ -72,14 +77,14 @@ class Raft(State):
             self.become(role)
 
     def step(self, sender: str, message: m.Message, now_ms: float) -> None:
-        """Take a message of `sender`, another member."""
+        """Handle a message from the peer `sender`."""
         self.now_ms = now_ms
         if isinstance(message, m.PreVoteRequest):
             self._on_pre_vote_request(sender, message)
         elif isinstance(message, m.VoteRequest):
             self._on_vote_request(sender, message)
         elif isinstance(message, m.PreVoteReply) and message.granted:
-            self.become(self._role.on_message(sender, message))  # names the term that would be, not one that is
+            self.become(self._role.on_message(sender, message))  # carries a proposed term, which must not be adopted
         elif message.term < self.term:
             if isinstance(message, (m.Heartbeat, m.Append, m.ConflictHint, m.ReadIndexRequest, m.TimeoutNow)):
                 self.emit(sender, m.HigherTerm(self.term))
@@ -91,37 +96,36 @@ class Raft(State):
             role = self._role.on_message(sender, message)
             if role is not None:
                 self.become(role)
-                if isinstance(role, Follow):  # a candidate that has heard the leader: it says the same to the follower
+                if isinstance(role, Follow):  # a candidate found the leader, so redeliver to the new role
                     self._role.on_message(sender, message)
 
     def propose(self, record: RecordHead) -> None:
-        """Append the leader's next record. The first of a term must be its no-op."""
-        invariant(self.leading, "only a leader proposes")
-        invariant(record.term == self.term, "a record of another term proposed")
+        """Append the leader's next record. The first record of a term must be its no-op."""
+        invariant(self.leading, "only a leader can propose")
+        invariant(record.term == self.term, "the proposed record is not from the current term")
         self.append(record)
 
     def durable(self, seq: int, term: int) -> None:
-        """All that was written before the record (seq, term), and that record, is on disk.
+        """Record that the log is durable through the record (seq, term).
 
-        Safety: It may have been cut since, and a later record may have its seq (pitfall 12), or even the same record
-        may be on its way to the disk anew. So while a cut is on its way, only what is below it counts."""
+        Safety: That record may have been truncated since it was written. Another record may now have its seq, or the
+        same record may be queued for writing again. While a truncation is pending, only seqs up to the truncation point
+        count. Otherwise the node could acknowledge a record that is not on disk."""
         if self._pending_cuts:
             seq = min(seq, *self._pending_cuts)
         else:
-            invariant(
-                self.index.has(seq, term), "the disk has written a record that is not in the log, yet was not cut"
-            )
+            invariant(self.index.has(seq, term), "a written record is not in the log, but no truncation is pending")
         if seq > self.durable_seq:
             self.durable_seq = seq
             self._role.on_durable()
 
     def cut_done(self) -> None:
-        """The oldest cut that was asked for is durable."""
+        """Record that the oldest pending truncation is durable."""
         self._pending_cuts.popleft()
 
     def hard_state_saved(self, term: int, vote: str | None) -> None:
         if (term, vote) != (self.term, self.vote):
-            return  # a newer hard state is on its way to the disk
+            return  # a newer hard state is still being written
         self.hard_state_is_durable = True
         self.output.messages += self._held
         self._held.clear()
@@ -138,61 +142,69 @@ class Raft(State):
         self._role.on_link(peer, up=False)
 
     def lost_append(self, peer: str) -> None:
-        """An Append to the member could not be sent: ask where it is."""
+        """Record that an Append to `peer` could not be sent, so that the leader probes for its position."""
         if self.leading:
             self.leading.progress[peer].streaming = False
 
     def read(self) -> int | None:
-        """A ticket: reads that have arrived by now may be answered when `reads_ready` names it or a higher one.
-        None: there is nobody to ask yet."""
+        """Return a ticket for the reads that have arrived so far, or None if no leader can confirm them yet.
+
+        The reads may be served once `Output.reads_ready` lists this ticket or a higher one."""
         return self._role.read()
 
     def compact(self, to_seq: int) -> None:
-        """What is in the log up to there is on this disk no more: a checkpoint stands for it."""
+        """Record that the log through `to_seq` has been deleted from disk because a checkpoint covers it."""
         self.index.truncate_prefix(to_seq)
         if self.leading:
             self.leading.compact(to_seq)
 
     def set_disk_space(self, *, has_disk_space: bool) -> None:
-        """The disk is full, or is not any more."""
+        """Record whether the disk has free space. A follower also notifies its leader."""
         self.has_disk_space = has_disk_space
         if isinstance(self._role, Follower):
             self._role.on_room()
 
     def transfer(self, *, for_room: bool = False, for_speed: bool = False) -> str | None:
-        """Hand leadership to the member that is furthest, one with room if there is one; its id, or None where there is
-        none to take it. `for_room`: only to one that says it has room. `for_speed`: only when the others have committed
-        what this node's disk has not, so that they can do without it, for hard states too."""
+        """Start a leadership transfer. Return the successor's id, or None if no follower qualifies.
+
+        The successor is the most up-to-date voter, preferring those whose disks are not full. With `for_room`, it must
+        have reported free disk space. With `for_speed`, the transfer starts only if the commit index is ahead of this
+        node's durable seq. That shows that the other nodes form a quorum, and so can hold an election, without this
+        node's slow disk."""
         return self.leading.transfer(for_room=for_room, for_speed=for_speed) if self.leading else None
 
     def step_down(self) -> None:
-        """Lead no more, without a successor."""
-        invariant(self.leading, "only a leader steps down")
+        """Give up leadership without choosing a successor."""
+        invariant(self.leading, "only a leader can step down")
         self.become_follower(self.term)
 
     @property
     def acknowledged_seq(self) -> int:
-        """How far this log is durable and known to be the present leader's; 0 where there is none."""
+        """The seq through which this follower's log is durable and matches the leader's. 0 in other roles."""
         return self._role.acknowledged_seq
 
     def refuse_votes_through(self, term: int) -> None:
-        """Vote for nobody in any term up to `term`: before this node lost its memory it may have voted in them."""
+        """Refuse to vote in terms up to `term`, because this node may have voted in them before it lost its state."""
         if term > self.term:
             self.become_follower(term)
         if term > 0 and self.vote is None:
             self.set_hard_state(self.term, self.id)
 
     def grant_right_to_vote(self) -> None:
-        """This node has all that its id ever acknowledged, and has refused its vote for the terms that it may have
-        voted in."""
-        invariant(not self.may_vote, "the right to vote was granted twice")
+        """Make this node a voter.
+
+        Safety: The node must have caught up on everything that was committed with its earlier acknowledgments, and must
+        have called `refuse_votes_through`. Otherwise it could elect a leader that lacks committed entries, or vote
+        twice in one term."""
+        invariant(not self.may_vote, "this node is already a voter")
         self.may_vote = True
         if len(self.members) == 1:
-            self.become_follower(self.term)  # and so a candidate at once: see Follower
+            self.become_follower(self.term)  # the only member campaigns immediately (see `Follower`)
 
     def set_aside(self) -> None:
-        """This log is not the cluster's: what was not sent yet is not said, no read is ready, and the right to vote is
-        gone. What is to be written stays."""
+        """Become a non-voting follower because this log is about to be repaired or replaced.
+
+        Unsent messages and confirmed reads are dropped. Queued disk operations are kept."""
         self.may_vote = False
         self._held.clear()
         self.output.messages.clear()
@@ -200,7 +212,7 @@ class Raft(State):
         self.become_follower(self.term)
 
     def flush(self) -> None:
-        """The end of a turn: send what is due."""
+        """Queue the messages that are due. Called at the end of each turn."""
         self._role.flush()
 
     def take_output(self) -> Output:
@@ -210,7 +222,7 @@ class Raft(State):
     # Roles
 
     def become(self, role: NextRole | None) -> None:
-        """None: what it is."""
+        """Switch to `role`. None keeps the current role."""
         if isinstance(role, Follow):
             self.become_follower(self.term, role)
         elif isinstance(role, Campaign):
@@ -222,7 +234,7 @@ class Raft(State):
             self._role = self.leading = Leader(self)
 
     def become_follower(self, term: int, role: Follow = ANYBODY) -> None:
-        """In this term, or in a newer one."""
+        """Become a follower in `term`, which is the current term or a newer one."""
         if self.leading:
             because = "a newer term" if term > self.term else "step down"
             self.log_event("info", "leadership lost", term=self.term, because=because)
@@ -234,7 +246,10 @@ class Raft(State):
     # Votes (dissertation 3.4, 3.6.1, 9.6)
 
     def _is_up_to_date(self, last_seq: int, last_term: int) -> bool:
-        """Compares with what was last *appended* here, durable or not: that is the safe side."""
+        """Whether a candidate's log is at least as up to date as this one.
+
+        Safety: The comparison uses the last appended record, even if it is not durable yet. This errs on the safe
+        side."""
         return (last_term, last_seq) >= (self.index.last_term, self.index.last_seq)
 
     def _on_pre_vote_request(self, sender: str, request: m.PreVoteRequest) -> None:
@@ -248,7 +263,9 @@ class Raft(State):
 
     def _on_vote_request(self, sender: str, request: m.VoteRequest) -> None:
         if not self.may_vote or (self._role.has_live_leader() and not request.transfer and request.term > self.term):
-            return  # who hears a leader does not let anybody disturb it (pitfall 26)
+            # A non-voter ignores vote requests. While the leader is alive, a voter ignores higher-term requests unless
+            # they come from a leadership transfer, so that one node cannot disrupt a healthy cluster.
+            return
         if not self.is_plausible_term(sender, request.term):
             return
         if request.term > self.term:

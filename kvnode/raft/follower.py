@@ -1,12 +1,14 @@
-"""Following a leader: take its records, cut what it contradicts, acknowledge what is durable, ask it about reads.
+"""The follower role: append the leader's records, truncate conflicts, acknowledge writes and send ReadIndex requests.
 
-`matched_seq` is how far this log is known to be the leader's in this term; only an Append whose prev (seq, term)
-matched moves it. What is acknowledged is min(matched, durable); what is known committed never exceeds matched (pitfall
-9).
+`matched_seq` is the seq through which this log is known to match the leader's in this term. Only an Append whose
+previous (seq, term) matches advances it. The follower acknowledges min(matched_seq, durable_seq). It never advances its
+commit index beyond `matched_seq`, because later entries may be left over from a deposed leader.
 
-A leader has all that is committed, unless a majority has forgotten some of it: disks were lost, or set back to older
-copies. Then this log *strays* (`Raft.divergence`). Safety: What it has beyond the leader's is neither told nor cut
-here: reads wait until `matched_seq` has reached the commit seq, and which side is right is for a majority to say
+A leader has every committed entry unless a quorum has lost some, because disks were lost or restored from older copies.
+In that case the logs have diverged (`Raft.divergence`).
+
+Safety: A follower neither serves nor truncates committed entries that the leader lacks, because either log may be the
+wrong one. Reads wait until `matched_seq` reaches the commit index, and a quorum decides which log is correct
 (node/repair/divergence.py).
 """
 
@@ -19,9 +21,9 @@ from kvnode.raft import messages as m
 from kvnode.raft.state import Campaign, Divergence, Follow, State
 
 STRANGE_HINTS_MAX: Final = 10
-"""So many in a row are not late answers any more."""
+"""This many consecutive conflict hints below the commit index indicate divergence rather than delayed messages."""
 HOLD_BACKS_MAX: Final = 3
-"""Election timeouts that a member with a stalled disk leaves to others. No more: all may be like that."""
+"""Election timeouts that a node with a stalled disk skips. The number is limited because every disk may be stalled."""
 
 
 class Follower:
@@ -39,12 +41,13 @@ class Follower:
         self._heard_ms = raft.now_ms
         self._deadline_ms = raft.election_deadline_ms()
         if len(raft.members) == 1 and raft.may_campaign:
-            self._deadline_ms = raft.now_ms  # there is nobody to wait for
+            self._deadline_ms = raft.now_ms  # the only member can campaign immediately
         self._question: int | None = None
         self._question_unsent = False
         self._question_wanted = False
         self._asked_ms: float | None = None
-        self._early_answer: m.ReadIndexReply | None = None  # it has overtaken what shows that it can be used
+        # A reply that arrived before this log was known to match the leader's.
+        self._early_answer: m.ReadIndexReply | None = None
 
     # Messages
 
@@ -65,13 +68,13 @@ class Follower:
         return None
 
     def _hear(self, sender: str) -> bool:
-        """Note a sign of life of the leader of this term; False for a second one, who cannot exist."""
+        """Record contact with the leader and reset the election timer. Return False if this term has another leader."""
         raft = self.raft
         if self.leader is None:
             self.leader = sender
             raft.log_event("info", "following", leader=sender, term=raft.term)
         elif self.leader != sender:
-            reason = f"claims to lead term {raft.term}, which {self.leader} leads"
+            reason = f"claims to be the leader of term {raft.term}, but {self.leader} is"
             raft.output.drop_links.append((sender, reason))
             return False
         self._heard_ms = raft.now_ms
@@ -82,10 +85,11 @@ class Follower:
     def _on_append(self, sender: str, append: m.Append) -> None:
         raft, index = self.raft, self.raft.index
         self._confirm_round(sender, append.round)
-        # Safety: First of all prev: where it does not match, histories differ and nothing is said of corruption.
+        # Safety: Check the previous (seq, term) first. If it does not match, this is an ordinary log conflict, and
+        # verifying the checksum chain would misreport it as corruption.
         if append.prev_seq > index.last_seq or not index.has(append.prev_seq, append.prev_term):
             if self._has_rejected:
-                return  # of the Appends that were on their way together one answer is enough, until the next heartbeat
+                return  # one rejection covers all pipelined Appends until the next heartbeat
             self._has_rejected = True
             if append.prev_seq > raft.commit_seq:
                 self._tell_position(sender, append.prev_seq, append.prev_term)
@@ -95,11 +99,11 @@ class Follower:
         damage = append.damage or self._find_damage(append)
         if damage:
             raft.emit(sender, m.Damaged(raft.term, append.prev_seq))
-            raft.output.drop_links.append((sender, f"records after seq {append.prev_seq} are damaged: {damage}"))
+            raft.output.drop_links.append((sender, f"records after seq {append.prev_seq} are corrupt: {damage}"))
             return
         for record in append.records:
             if record.last_seq <= index.last_seq and index.has(record.last_seq, record.term):
-                continue  # already here: sent twice, or late (pitfall 8)
+                continue  # a duplicate or delayed Append must not truncate later records
             if record.first_seq <= index.last_seq:
                 if record.first_seq <= raft.commit_seq:
                     self._stray(sender, record.first_seq - 1)
@@ -119,7 +123,7 @@ class Follower:
             self._on_read_answer(self._early_answer)
 
     def _stray(self, leader: str, leader_seq: int) -> None:
-        """No leader can lack what is committed here, or have something else there: but this one does."""
+        """Record a divergence: the leader lacks or contradicts entries that are committed here."""
         raft = self.raft
         if raft.divergence is None:
             text = "the leader lacks entries that are committed here"
@@ -127,24 +131,26 @@ class Follower:
             raft.divergence = Divergence(leader, leader_seq, raft.commit_seq)
 
     def _end_within(self, seq: int) -> int:
-        """The commit seq of another node is an end of a record there, and so here; a bound by matched is one too."""
+        """Round `seq` down to the end of a record. It normally is one already, because the logs match up to it."""
         return seq if self.raft.index.ends_at(seq) else self.raft.index.end_at_or_before(seq, self.raft.term)
 
     def _find_damage(self, append: m.Append) -> str | None:
-        """What prev has matched must continue it: anything else is corruption, not conflict."""
+        """Return a description of the first corruption in `append`, or None.
+
+        The previous (seq, term) has matched, so a record that does not continue the log is corrupt, not conflicting."""
         index = self.raft.index
         last_seq, last_term, checksum = append.prev_seq, append.prev_term, index.checksum_at(append.prev_seq)
         for record in append.records:
             if record.first_seq != last_seq + 1:
                 return f"seq {record.first_seq} follows {last_seq}"
             if not last_term <= record.term <= append.term:
-                return f"term {record.term} of seq {record.first_seq} after term {last_term}"
+                return f"seq {record.first_seq} has invalid term {record.term} after term {last_term}"
             if record.prev_checksum != checksum:
                 return f"seq {record.first_seq} does not continue the chain of checksums"
             last_seq, last_term, checksum = record.last_seq, record.term, record.checksum
             is_here = record.last_seq <= index.last_seq and index.has(record.last_seq, record.term)
             if is_here and index.checksum_at(record.last_seq) != checksum:
-                return f"the record up to seq {record.last_seq} of term {record.term} has another checksum here"
+                return f"the record ending at seq {record.last_seq} in term {record.term} has a different checksum here"
         if last_seq != append.last_seq:
             return f"the records end at seq {last_seq}, not at {append.last_seq}"
         return None
@@ -163,32 +169,33 @@ class Follower:
         self._round_seen = max(self._round_seen, heartbeat.round)
         raft.emit(sender, m.HeartbeatReply(raft.term, heartbeat.round, raft.may_vote, raft.has_disk_space))
         self._has_rejected = False
-        # Below the commit seq that it is told, it has forgotten what matched: it doubted its leader for a moment.
+        # The heartbeat's commit index never exceeds what this node acknowledged. If `matched_seq` is lower, an election
+        # timeout has reset it. Reporting the position makes the leader send an Append, which restores it.
         has_forgotten = self.matched_seq < heartbeat.commit_seq
         is_due = raft.now_ms - self._told_ms >= raft.options.election_timeout_max_ms
         if heartbeat.probe or self._strange_hints or (has_forgotten and is_due):
             self._told_ms = raft.now_ms
             self._tell_position(sender, raft.index.last_seq, raft.index.last_term)
         if self._asked_ms is not None and raft.now_ms - self._asked_ms > raft.options.heartbeat_ms:
-            self._question_unsent = True  # the question or its answer was lost
+            self._question_unsent = True  # resend, because the ReadIndex request or its reply may have been lost
 
     def on_room(self) -> None:
-        """At once, since until it hears the leader takes writes that may have no room anywhere."""
+        """Notify the leader immediately, so that it stops accepting writes that no quorum has the space to store."""
         raft = self.raft
         if self.leader is not None and self._round_seen >= 0:
             raft.emit(self.leader, m.HeartbeatReply(raft.term, self._round_seen, raft.may_vote, raft.has_disk_space))
 
     def _has_other_checksum(self, heartbeat: m.Heartbeat) -> bool:
-        """Whether the logs match by (seq, term) where they must be equal, and are not: one of them is corrupt."""
+        """Whether the logs match by (seq, term) at the heartbeat's commit index, but differ in their checksums."""
         index, seq = self.raft.index, heartbeat.commit_seq
         return seq <= self.matched_seq and index.ends_at(seq) and index.checksum_at(seq) != heartbeat.checksum
 
     def _has_checksum_beyond(self, seq: int, heartbeat: m.Heartbeat) -> bool:
-        """Whether the logs are known to be equal up to `seq`, for their checksums are there or further on."""
+        """Whether the heartbeat's checksum, which the caller has compared, proves the logs equal through `seq`."""
         return seq <= heartbeat.commit_seq <= self.matched_seq and self.raft.index.ends_at(heartbeat.commit_seq)
 
     def _confirm_round(self, sender: str, round_number: int) -> None:
-        """At once: never behind an append or an fsync."""
+        """Confirm a new read round immediately, without waiting for a log write or fsync."""
         if round_number > self._round_seen:
             self._round_seen = round_number
             raft = self.raft
@@ -198,7 +205,7 @@ class Follower:
         raft = self.raft
         end = raft.index.end_at_or_before(back_up.at_or_before, back_up.term_there)
         if end < raft.commit_seq:
-            # Late; or, if it goes on, disks were lost: in no other way can a leader lack what is committed here.
+            # The hint is probably stale. If it keeps recurring, the leader has lost entries that are committed here.
             self._strange_hints += 1
             if self._strange_hints >= STRANGE_HINTS_MAX:
                 self._stray(sender, end)
@@ -207,11 +214,11 @@ class Follower:
 
     def _tell_position(self, leader: str, at_or_before: int, term_max: int) -> None:
         raft, index = self.raft, self.raft.index
-        # What is committed here is the leader's too, so there is never a reason to go back further.
+        # The leader must have every committed entry, so never report a position below the commit index.
         end = max(index.end_at_or_before(at_or_before, term_max), raft.commit_seq)
         raft.emit(leader, m.LogPosition(raft.term, end, index.term_at(end), index.checksum_at(end), raft.may_vote))
 
-    # Acknowledging
+    # Acknowledgments
 
     @property
     def acknowledged_seq(self) -> int:
@@ -221,12 +228,15 @@ class Follower:
         self._acknowledge(always=False)
 
     def _acknowledge(self, *, always: bool) -> None:
-        """Safety: Only what is durable here and known to be the leader's."""
+        """Send an AppendReply if one is due.
+
+        Safety: It covers only records that are durable here and known to match the leader's, because the leader counts
+        it toward a commit."""
         raft = self.raft
         match_seq = self.acknowledged_seq
         if self.leader is None or match_seq < self._acknowledged_seq:
             return
-        # A repetition is an answer to a leader that did not get the first; new records are answered when durable.
+        # Repeat an acknowledgment in case the first was lost, unless a pending write is about to trigger a new one.
         if match_seq > self._acknowledged_seq or (always and self.matched_seq <= raft.durable_seq):
             self._acknowledged_seq = match_seq
             raft.emit(self.leader, m.AppendReply(raft.term, match_seq, raft.may_vote))
@@ -234,7 +244,7 @@ class Follower:
     # Reads (dissertation 6.4)
 
     def read(self) -> int | None:
-        """One question is on its way at a time; reads that arrive meanwhile share the next."""
+        """Return a read ticket. One ReadIndex request is in flight at a time, and later reads share the next one."""
         if self.leader is None or self.leader not in self.raft.links:
             return None
         if self._question is None:
@@ -247,8 +257,11 @@ class Follower:
         return self._question + 1
 
     def _on_read_answer(self, answer: m.ReadIndexReply) -> None:
-        """Safety: The answer says how far the leader's log must have been applied here, not that it is what was
-        applied: that is known when all that is committed here has matched. In a new term the first Append shows it."""
+        """Handle the leader's reply to a ReadIndex request.
+
+        Safety: The reply says how far to apply the log, but does not prove that the entries already applied here are
+        the leader's. It is held until the log has matched through the local commit index, which in a new term takes an
+        Append. Otherwise a diverged follower could serve data that the cluster does not have."""
         if self.matched_seq < self.raft.commit_seq or self.raft.divergence is not None:
             self._early_answer = answer
             return
@@ -256,7 +269,7 @@ class Follower:
         raft = self.raft
         if self._question is None or answer.question != self._question:
             return
-        self._answered_seq = answer.seq  # which may have overtaken the records
+        self._answered_seq = answer.seq  # the records up to this seq may not have arrived yet
         raft.advance_commit(self._end_within(min(answer.seq, self.matched_seq)))
         raft.output.reads_ready.append((answer.question, answer.seq))
         self._question = self._asked_ms = None
@@ -297,9 +310,9 @@ class Follower:
         self._deadline_ms = self.raft.election_deadline_ms()
 
     def on_hard_state_saved(self) -> None:
-        """Answers that waited for it have left already."""
+        """Do nothing. `Raft` has already released the held replies."""
 
     def on_link(self, peer: str, *, up: bool) -> None:
-        """The leader asks where we are when it reaches us; when we reach it, what was lost on the way is said anew."""
+        """Repeat the last acknowledgment after reconnecting to the leader, in case it was lost with the old link."""
         if up and peer == self.leader:
             self._acknowledge(always=True)

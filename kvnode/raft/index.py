@@ -1,7 +1,7 @@
-"""Where the records of the log end, in which terms, with which checksums: all that consensus knows of the log.
+"""An in-memory index of the log's records. Raft uses only this index and never reads the entries.
 
-Three parallel columns with one row per record (last seq, checksum, bytes up to its end) and the runs of terms. 20 bytes
-per record: a log of a million records costs 20 MB.
+Three parallel arrays hold each record's last seq, checksum and cumulative size. Terms are run-length encoded. The index
+takes 20 bytes per record, or 20 MB for a million records.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from kvnode.invariant import InvariantError
 from kvnode.record_head import RecordHead
 
 NEWEST_ROWS: Final = 8
-"""Most questions are about the newest records: they are looked at one by one before anything is searched for. (Of the
-instructions that a record took at the leader a tenth were searches, at a follower a sixth.)"""
+"""How many of the newest records are scanned before a binary search. Most lookups hit one of them."""
 
 
 class LogIndex:
-    """The positions of a log. Its `base` (seq, term, checksum) is what stands before its first record: 0, 0, 0 where it
-    begins with the entry 1."""
+    """The seq, term, checksum and size of each record in a log.
+
+    The base is the (seq, term, checksum) just before the first record. It is (0, 0, 0) if the log starts at seq 1."""
 
     def __init__(
         self,
@@ -31,11 +31,11 @@ class LogIndex:
         terms: Sequence[tuple[int, int]] = (),
         base: tuple[int, int, int] = (0, 0, 0),
     ) -> None:
-        """`terms`: runs as (first seq, term), ascending. The other columns have a row per record."""
+        """`terms` lists runs as (first seq, term) in ascending order. The other sequences have one item per record."""
         self.base_seq, _, self._base_checksum = base
         self._ends = array("Q", last_seqs)
         self._checksums = array("I", checksums)
-        self._bytes = array("q")  # counted from where the log began when it was read
+        self._bytes = array("q")  # cumulative, relative to the start of the log when it was loaded
         self._base_bytes = total = 0
         for size in sizes:
             total += size
@@ -59,7 +59,7 @@ class LogIndex:
     def append(self, record: RecordHead) -> None:
         term = record.term
         if record.first_seq != self.last_seq + 1 or term < self.last_term or record.prev_checksum != self.last_checksum:
-            raise InvariantError(f"{record!r} does not continue a log that ends {self!r}")
+            raise InvariantError(f"{record!r} does not continue the log ({self!r})")
         if term != self.last_term:
             self._run_starts.append(record.first_seq)
             self._run_terms.append(term)
@@ -71,7 +71,7 @@ class LogIndex:
         self._bytes.append(self._last_bytes)
 
     def truncate_suffix(self, after_seq: int) -> None:
-        """Forget every record after `after_seq`, which must be the end of one."""
+        """Remove all records after `after_seq`, which must be the end of a record."""
         keep = self._row(after_seq) + 1
         del self._ends[keep:], self._checksums[keep:], self._bytes[keep:]
         while self._run_starts[-1] > after_seq:
@@ -80,7 +80,7 @@ class LogIndex:
         self._note_last()
 
     def truncate_prefix(self, to_seq: int) -> None:
-        """Forget every record up to `to_seq`, which must be the end of one: what stands there is the base now."""
+        """Remove all records through `to_seq`, which must be the end of a record and becomes the new base."""
         term, checksum, size = self.term_at(to_seq), self.checksum_at(to_seq), self.bytes_until(to_seq)
         gone = self._row(to_seq) + 1
         del self._ends[:gone], self._checksums[:gone], self._bytes[:gone]
@@ -97,7 +97,7 @@ class LogIndex:
         terms: Sequence[tuple[int, int]],
         base: tuple[int, int, int],
     ) -> None:
-        """Records that lead to the base, with what stands before them; the columns are those of `__init__`."""
+        """Insert older records that end at the current base. The arguments are the same as for `__init__`."""
         size = self._base_bytes = self._base_bytes - sum(sizes)
         ends = array("q")
         for each in sizes:
@@ -115,11 +115,11 @@ class LogIndex:
 
     @property
     def bytes(self) -> int:
-        """The size of all records."""
+        """The total size of all records."""
         return self._last_bytes - self._base_bytes
 
     def _row(self, end_seq: int) -> int:
-        """The row of the record that ends at `end_seq`; -1 for the base."""
+        """Return the row of the record that ends at `end_seq`, or -1 for the base. Raise if there is no such record."""
         if end_seq == self.base_seq:
             return -1
         row = self._find(end_seq)
@@ -128,7 +128,7 @@ class LogIndex:
         return row
 
     def _find(self, end_seq: int) -> int:
-        """The row of the record that ends at `end_seq`, -1 where none does."""
+        """Return the row of the record that ends at `end_seq`, or -1 if there is none."""
         if end_seq == self.last_seq:
             return len(self._ends) - 1
         ends = self._ends
@@ -149,7 +149,7 @@ class LogIndex:
         return self.ends_at(seq) and self.term_at(seq) == term
 
     def term_at(self, seq: int) -> int:
-        """The term of the entry `seq`, which must be in the log, or be the base."""
+        """Return the term of the entry at `seq`, which must be in the log or be the base."""
         if self._last_run_start <= seq <= self.last_seq:
             return self.last_term
         if not self.base_seq <= seq <= self.last_seq:
@@ -163,8 +163,9 @@ class LogIndex:
         return self._checksums[row] if row >= 0 else self._base_checksum
 
     def bytes_until(self, end_seq: int) -> int:
-        """The size of all records up to the one that ends at `end_seq`, counted from any place: only differences tell
-        something. What is before the base has no size."""
+        """Return the cumulative size through the record that ends at `end_seq`.
+
+        The origin is arbitrary, so only differences are meaningful. Seqs before the base are treated as the base."""
         if end_seq == self.last_seq:
             return self._last_bytes
         if end_seq <= self.base_seq:
@@ -172,8 +173,7 @@ class LogIndex:
         return self._bytes[self._row(end_seq)]
 
     def end_at_or_before(self, seq: int, term_max: int) -> int:
-        """The last end of a record at or before `seq` whose term is at most `term_max`; the base if there is
-        none."""
+        """Return the last record end at or before `seq` with a term of at most `term_max`, or else the base."""
         run = bisect_right(self._run_terms, term_max)
         if run < len(self._run_starts):
             seq = min(seq, self._run_starts[run] - 1)
@@ -181,15 +181,16 @@ class LogIndex:
         return self._ends[row] if row >= 0 else self.base_seq
 
     def ends_back_from(self, seq: int, count_max: int) -> list[int]:
-        """The first end of a record at or after `seq`, or the last of all, and ends before that: half of them one after
-        the other, the rest ever further apart. Nothing where there is no record."""
+        """Return up to `count_max` record ends, going backward from the first one at or after `seq` (or the log's end).
+
+        The first half are consecutive, and the rest are exponentially spaced. An empty log yields an empty list."""
         last = min(bisect_left(self._ends, seq), len(self._ends) - 1)
         near = count_max // 2
         steps = [*range(near), *(near << k for k in range(count_max - near))]
         return [self._ends[last - step] for step in steps if step <= last]
 
     def end_of_chunk(self, after_seq: int, bytes_max: int) -> int:
-        """The end of a run of records after `after_seq`: at most `bytes_max` bytes, but at least one record."""
+        """Return the last seq of the longest chunk after `after_seq` that fits in `bytes_max` (at least one record)."""
         row = self._row(after_seq) + 1
         start = self._bytes[row - 1] if row else self._base_bytes
         if self._last_bytes - start <= bytes_max:
@@ -198,7 +199,7 @@ class LogIndex:
         return self._ends[max(end, row)]
 
     def records_after(self, after_seq: int, bytes_max: int) -> list[tuple[int, int]]:
-        """(last seq, checksum) of each record of a chunk: see `end_of_chunk`; nothing at the log's end."""
+        """Return (last seq, checksum) for each record in a chunk (see `end_of_chunk`), or [] at the end of the log."""
         first = self._row(after_seq) + 1
         if first == len(self._ends):
             return []

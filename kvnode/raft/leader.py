@@ -1,9 +1,11 @@
-"""Leading a term: send records to each member in a window, count what is durable, hand over. Reads: read_index.py.
+"""The leader role: replicate records, advance the commit index and transfer leadership. Reads are in read_index.py.
 
-The state of leadership lives and ends with this object. Two numbers per member tell all of replication: `match_seq`,
-what it has acknowledged in this term, and `sent_seq`, what is on its way. A member that is not `streaming` is asked
-where it is (`probe`); its LogPosition, or a rejected Append, chooses where to send from. The bytes of (match_seq,
-sent_seq] exceed the window by one chunk at most.
+A `Leader` holds all leader-only state and is discarded when the node steps down. For each follower it tracks
+`match_seq`, the highest seq acknowledged in this term, and `sent_seq`, the highest seq sent. The records in (match_seq,
+sent_seq] exceed `window_bytes` by at most one chunk.
+
+The leader probes a follower that is not `streaming`. The follower answers a probe, or rejects an Append, with a
+LogPosition, which determines where replication resumes.
 """
 
 from __future__ import annotations
@@ -17,10 +19,10 @@ from kvnode.raft.read_index import ReadIndex
 from kvnode.raft.state import Follow, State
 
 ROUND_CARRIER_BYTES_MAX: Final = 64 * 1024
-"""An Append up to this size carries a read round as quickly as a heartbeat would; a larger one would delay it."""
+"""The largest Append that can replace a heartbeat for a read round. A larger one would delay the confirmation."""
 PROBE_BACKOFF_MAX_MS: Final = 8000.0
 CONFLICT_HINTS_MAX: Final = 10
-"""Told so often in a row to back up, a member has done so, unless what it has there is committed."""
+"""A follower that still conflicts after this many consecutive hints must have committed the conflicting entries."""
 
 
 class Leader:
@@ -29,7 +31,7 @@ class Leader:
         self.leader: str | None = raft.id
         self.acknowledged_seq = 0
         self.noop_seq = raft.index.last_seq + 1
-        """The seq of the no-op that the node proposes at once. Safety: Until it is committed no read is confirmed."""
+        """The seq of this term's first entry, a no-op. Safety: No read is confirmed until it is committed."""
         self.progress = {peer: Progress(peer, raft) for peer in raft.peers}
         self._heartbeat_due_ms = raft.now_ms
         self._quorum_due_ms = raft.now_ms + raft.options.election_timeout_max_ms
@@ -46,12 +48,12 @@ class Leader:
 
     @property
     def is_handing_over(self) -> bool:
-        """Proposals must wait: a successor is being made."""
+        """Whether a leadership transfer is in progress. New commands must wait."""
         return self._transfer_to is not None
 
     @property
     def has_named_successor(self) -> bool:
-        """The successor has been told to take over. What is logged now would make its log too short to be elected."""
+        """Whether TimeoutNow has been sent. Another record now could make the successor lose the election."""
         return self._transfer_to is not None and self._transfer_sent
 
     # Messages
@@ -71,16 +73,16 @@ class Leader:
             progress.streaming = False
             self.raft.output.suspect_after.append(message.after_seq)
         elif isinstance(message, (m.Append, m.Heartbeat)):
-            reason = f"claims to lead term {self.raft.term}, which this node leads"
+            reason = f"claims to be the leader of term {self.raft.term}, but this node is"
             self.raft.output.drop_links.append((sender, reason))
 
     def note_without_right(self, peer: str) -> None:
-        """The member may not vote: what it has acknowledged may be forgotten."""
+        """Mark `peer` as a non-voter. It may have lost the records that it acknowledged."""
         self._note_voting(self.progress[peer], voting=False)
 
     def _note_voting(self, progress: Progress, voting: bool) -> None:
         if progress.voting and not voting:
-            # Its disk is another one: what the old one acknowledged is gone.
+            # The follower may have lost its disk, so its earlier acknowledgments no longer count.
             progress.match_seq = 0
             progress.streaming = False
         gained = voting and not progress.voting
@@ -92,9 +94,9 @@ class Leader:
         raft = self.raft
         self._note_voting(progress, appended.voting)
         if appended.match_seq < raft.index.base_seq:
-            return  # it is behind, or was when it said so
+            return  # the acknowledged position has been compacted
         if not raft.index.ends_at(appended.match_seq):
-            reason = f"acknowledges seq {appended.match_seq}, where no record of this log ends"
+            reason = f"acknowledged seq {appended.match_seq}, which is not the end of a record in this log"
             raft.output.drop_links.append((progress.peer, reason))
             return
         if appended.match_seq > progress.match_seq:
@@ -111,8 +113,11 @@ class Leader:
             self._maybe_commit()
 
     def _maybe_commit(self) -> None:
-        """Safety: What a majority of *all* members holds durably, and only through an entry of this term (pitfall
-        1)."""
+        """Advance the commit index to the highest seq that is durable on a quorum.
+
+        Safety: The quorum is a majority of all members, and non-voters count as having nothing. Only an entry of the
+        current term is committed by counting replicas, because a later leader could still overwrite an older entry that
+        is on a quorum. Older entries are committed along with it."""
         raft = self.raft
         matches = [progress.match_seq if progress.voting else 0 for progress in self.progress.values()]
         matches.append(raft.durable_seq if raft.may_vote else 0)
@@ -123,7 +128,7 @@ class Leader:
             if self.has_committed:
                 self.read_index.take_early_questions()
 
-    # Where a member is
+    # Finding a follower's position
 
     def _on_position(self, progress: Progress, position: m.LogPosition) -> None:
         raft, index = self.raft, self.raft.index
@@ -131,13 +136,14 @@ class Leader:
         seq = position.last_seq
         is_here = seq <= index.last_seq and index.has(seq, position.last_term)
         if is_here and index.checksum_at(seq) != position.last_checksum:
-            # Safety: The checksum is evidence of corruption, never of agreement: nothing is cut because of it here.
+            # Safety: Checksums only detect corruption; (seq, term) decides whether logs match. A mismatch does not show
+            # which log is wrong, so it is reported and nothing is truncated here.
             progress.streaming = False
             raft.output.differences.append((progress.peer, seq))
             return
         waited_ms = raft.now_ms - progress.progress_ms
         if progress.streaming and progress.is_positioned and waited_ms < raft.options.election_timeout_ms:
-            return  # what it lacks is on its way: an answer to an older question
+            return  # a stale reply: the missing records are already in flight
         if not is_here and seq <= index.base_seq != 0:
             progress.streaming = False
             raft.output.behind.append(progress.peer)
@@ -146,9 +152,9 @@ class Leader:
             progress.conflict_hints += 1
             if progress.conflict_hints > CONFLICT_HINTS_MAX:
                 progress.stray_seq = seq
-                progress.streaming = False  # whatever is sent to it would be in vain
+                progress.streaming = False  # the follower would reject any records
                 if waited_ms < raft.options.heartbeat_ms / 2:
-                    return  # it asks without a pause, as members of earlier versions may
+                    return  # rate-limit the hints, because older releases retry without a delay
                 progress.progress_ms = raft.now_ms
             end = index.end_at_or_before(seq, position.last_term)
             raft.emit(progress.peer, m.ConflictHint(raft.term, end, index.term_at(end)))
@@ -184,11 +190,12 @@ class Leader:
         if progress.has_disk_space != reply.has_disk_space:
             progress.has_disk_space = reply.has_disk_space
             self.raft.output.has_heard_of_room = True
-        if reply.voting and reply.round > progress.round:  # what it says without a vote must not count when it has one
+        # Ignore a non-voter's reply. If it were recorded, it would count once the node became a voter.
+        if reply.voting and reply.round > progress.round:
             progress.round = reply.round
             self.read_index.maybe_confirm()
 
-    # Handing over (dissertation 3.10)
+    # Leadership transfer (dissertation 3.10)
 
     def transfer(self, *, for_room: bool, for_speed: bool) -> str | None:
         raft = self.raft
@@ -222,8 +229,9 @@ class Leader:
             raft.emit(self._transfer_to, m.TimeoutNow(raft.term))
 
     def decisively_full(self) -> list[str]:
-        """The members, this one included, whose disks are full, if without them there is no majority to hold a record.
-        Who has not said yet is trusted to have room; who is silent holds nothing."""
+        """Return the members with full disks, possibly including this one, but only if the rest cannot form a quorum.
+
+        A follower that has not reported its disk space is assumed to have some. Unresponsive followers do not count."""
         raft = self.raft
         oldest_ms = raft.now_ms - raft.options.election_timeout_max_ms
         counting = [p for p in self.progress.values() if p.voting and p.heard_ms >= oldest_ms]
@@ -258,7 +266,7 @@ class Leader:
         self.read_index.sent()
 
     def _replicate(self, progress: Progress) -> bool:
-        """Send what the window allows; whether an Append left that carries the round quickly."""
+        """Send as many records as the window allows. Return whether a small enough Append carried the read round."""
         raft, index = self.raft, self.raft.index
         if not progress.streaming:
             return False
@@ -273,7 +281,7 @@ class Leader:
             last_seq = prev_seq
             if prev_seq < index.last_seq:
                 if progress.match_seq == prev_seq:
-                    progress.progress_ms = raft.now_ms  # the wait for an answer begins now
+                    progress.progress_ms = raft.now_ms  # the wait for a reply starts now
                 last_seq = index.end_of_chunk(prev_seq, raft.options.chunk_bytes)
             catch_up_to = progress.catch_up_to if prev_seq < progress.catch_up_to else 0
             raft.emit(progress.peer, self._make_append(prev_seq, last_seq, catch_up_to))
@@ -292,10 +300,11 @@ class Leader:
         probe = not progress.streaming
         is_late = raft.now_ms - progress.progress_ms >= progress.probe_after_ms
         if is_late and not probe and progress.sent_seq > progress.match_seq:
-            # Something was lost, or it is slow: ask, ever more rarely (pitfall 30). The question follows what was sent,
-            # so that what is merely slow is not sent again: it would hold up itself.
+            # Records were lost or the follower is slow, so probe with exponential backoff. The probe is an empty Append
+            # that queues behind the records already sent. Records that are merely delayed are therefore not resent,
+            # which would delay them further.
             raft.emit(progress.peer, self._make_append(progress.sent_seq, progress.sent_seq, progress.catch_up_to))
-            progress.is_positioned = False  # its answer counts
+            progress.is_positioned = False  # do not discard the reply as stale
             progress.progress_ms = raft.now_ms
             progress.probe_after_ms = min(2 * progress.probe_after_ms, PROBE_BACKOFF_MAX_MS)
         commit_seq = min(raft.commit_seq, progress.match_seq)
@@ -308,7 +317,7 @@ class Leader:
         raft.emit(progress.peer, m.Heartbeat(raft.term, commit_seq, self.read_index.number, probe, checksum))
 
     def compact(self, to_seq: int) -> None:
-        """The log begins later now. Who has not that much is asked where it is."""
+        """Stop streaming to followers whose next records have been compacted, so that they are probed instead."""
         for progress in self.progress.values():
             if progress.sent_seq < to_seq:
                 progress.streaming = False
@@ -316,11 +325,14 @@ class Leader:
     # Time and links
 
     def deadline_ms(self) -> float:
-        # Two at a time: mypyc compiles that; the min of three is a call, and these were 8 % of what a record costs.
+        # mypyc inlines a two-argument `min`. With three arguments it makes a call, which is slow on this hot path.
         return min(min(self._heartbeat_due_ms, self._quorum_due_ms), self._commit_notice_due_ms)
 
     def tick(self) -> Follow | None:
-        """Safety: Check-quorum: who has not heard from a majority for an election timeout leads no more (6.2)."""
+        """Run the check-quorum test (dissertation 6.2).
+
+        Safety: The leader steps down if it has not heard from a quorum within an election timeout. Otherwise a
+        partitioned leader would keep accepting writes that it cannot commit."""
         raft = self.raft
         if raft.now_ms < self._quorum_due_ms:
             return None
@@ -343,7 +355,7 @@ class Leader:
         return True
 
     def on_vote_granted(self) -> None:
-        """A leader has voted for itself."""
+        """Do nothing. A leader has already voted for itself in this term."""
 
     def on_hard_state_saved(self) -> None:
-        """It was durable before the election was won."""
+        """Do nothing. The hard state was durable before this node won the election."""

@@ -1,8 +1,8 @@
-"""What nodes say to each other about terms, logs and reads. Each docstring is the promise that the sender makes.
+"""Raft messages. Each docstring states what the sender guarantees.
 
-Every message names the sender's term. A receiver that knows a higher one answers `HigherTerm` and does nothing else.
+Every message carries a term. A receiver with a higher term rejects the message and may reply with its own term.
 
-Those that come with each record or read are not frozen: to make a frozen one takes six times as long.
+Messages on the hot path are not frozen, because a frozen dataclass takes six times as long to construct.
 """
 
 from __future__ import annotations
@@ -15,14 +15,15 @@ from kvnode.record_head import RecordHead
 
 @dataclass(frozen=True, slots=True)
 class HigherTerm:
-    """My term is `term`, newer than yours: what you sent had no effect."""
+    """Rejects a message from an older term. `term` is the sender's current term."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class PreVoteRequest:
-    """I would campaign in `term`, which I have not adopted; my log ends at `last_seq` with `last_term`."""
+    """Asks whether the receiver would vote for the sender in `term`, which the sender has not adopted yet. The sender's
+    log ends at (`last_seq`, `last_term`)."""
 
     term: int
     last_seq: int
@@ -31,7 +32,7 @@ class PreVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteReply:
-    """Whether I would vote for you in `term`. Binds me to nothing."""
+    """Reports whether the sender would grant its vote. The reply is not binding."""
 
     term: int
     granted: bool
@@ -39,7 +40,8 @@ class PreVoteReply:
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """I campaign in `term`, durably mine. `transfer`: the leader of the term before asked me to."""
+    """Requests a vote in `term`, which is durable on the sender. `transfer` is set if the previous term's leader asked
+    the sender to campaign."""
 
     term: int
     last_seq: int
@@ -49,7 +51,7 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteReply:
-    """If granted, my vote of `term` is yours, durably."""
+    """If `granted` is set, the sender has durably recorded its vote for the receiver in `term`."""
 
     term: int
     granted: bool
@@ -57,9 +59,11 @@ class VoteReply:
 
 @dataclass(slots=True)
 class Heartbeat:
-    """I lead `term`. `commit_seq` is committed and within what you have acknowledged; a record of my log ends there,
-    with `checksum`. Confirm `round` at once. With `probe`, tell me your LogPosition as well. Tell me the one at
-    `commit_seq` if our logs match there and your checksum is another."""
+    """Asserts leadership of `term`. The receiver must confirm the read round `round` immediately.
+
+    `commit_seq` is committed and is no higher than what the receiver has acknowledged. The leader's record that ends
+    there has `checksum`. If the receiver's log matches at that seq but has a different checksum, it replies with its
+    LogPosition at `commit_seq`. If `probe` is set, it also reports the LogPosition at the end of its log."""
 
     term: int
     commit_seq: int
@@ -70,8 +74,8 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class HeartbeatReply:
-    """At the time of your `round`, or later, I knew of no leader or term newer than yours. `has_disk_space`: what you
-    send me can be written, as far as my disk's room goes."""
+    """Confirms that, at some point after `round` began, the sender knew of no newer term or leader. `has_disk_space`
+    reports whether the sender has free disk space for more records."""
 
     term: int
     round: int
@@ -81,11 +85,12 @@ class HeartbeatReply:
 
 @dataclass(slots=True)
 class Append:
-    """I lead `term`. My log has the record ending at `prev_seq` in `prev_term`, and after it these records, up to
-    `last_seq`. `commit_seq` is committed. Entries up to `catch_up_to` are ones that you missed (0: none).
+    """Replicates the leader's records in (`prev_seq`, `last_seq`], which follow a record of `prev_term`.
 
-    The sender's core leaves `records` empty: the node puts the bytes of [prev_seq + 1, last_seq] on the wire. At the
-    receiver `records` holds them decoded, and `damage` says what was wrong with them, if anything was."""
+    `commit_seq` is committed. `catch_up_to` is the last seq that the receiver missed, or 0 if it is not catching up.
+
+    Raft leaves `records` empty when sending, and the node puts the records' bytes on the wire. At the receiver,
+    `records` holds the decoded records, and `damage` describes any corruption found while decoding them."""
 
     term: int
     prev_seq: int
@@ -100,7 +105,7 @@ class Append:
 
 @dataclass(slots=True)
 class AppendReply:
-    """My log is durable and, in your `term`, the same as yours up to `match_seq`, the end of a record."""
+    """Acknowledges that the sender's log is durable and matches the leader's through `match_seq`, a record's end."""
 
     term: int
     match_seq: int
@@ -109,8 +114,9 @@ class AppendReply:
 
 @dataclass(frozen=True, slots=True)
 class LogPosition:
-    """A record of my log ends at `last_seq`, of `last_term`, with `last_checksum`. Send me what comes after, or tell
-    me to back up. Chooses where to send from; acknowledges nothing."""
+    """Reports that the sender has a record that ends at `last_seq`, with `last_term` and `last_checksum`.
+
+    The leader resumes replication from there or replies with a ConflictHint. This message is not an acknowledgment."""
 
     term: int
     last_seq: int
@@ -121,8 +127,10 @@ class LogPosition:
 
 @dataclass(frozen=True, slots=True)
 class ConflictHint:
-    """Our histories differ where you are. Name your last record that ends at or before `at_or_before` with a term of
-    at most `term_there`."""
+    """Rejects a LogPosition that is not in the leader's log.
+
+    The receiver replies with its last record whose seq is at most `at_or_before` and whose term is at most
+    `term_there`."""
 
     term: int
     at_or_before: int
@@ -131,7 +139,7 @@ class ConflictHint:
 
 @dataclass(frozen=True, slots=True)
 class Damaged:
-    """The records that you sent after `after_seq` do not verify, though what stands before them matched."""
+    """Reports that the logs match at `after_seq`, but the records received after it failed verification."""
 
     term: int
     after_seq: int
@@ -139,7 +147,7 @@ class Damaged:
 
 @dataclass(slots=True)
 class ReadIndexRequest:
-    """Up to where must I have applied the log to answer reads that have arrived by now?"""
+    """Asks the leader which seq the sender must apply before it serves the reads that have arrived so far."""
 
     term: int
     question: int
@@ -147,7 +155,8 @@ class ReadIndexRequest:
 
 @dataclass(slots=True)
 class ReadIndexReply:
-    """I led `term` at a moment after your question, and `seq` was my commit seq when it reached me."""
+    """Confirms that the sender was the leader of `term` at some point after the request `question` was sent. `seq` is
+    the sender's commit index when the request arrived."""
 
     term: int
     question: int
@@ -156,7 +165,7 @@ class ReadIndexReply:
 
 @dataclass(frozen=True, slots=True)
 class TimeoutNow:
-    """Campaign at once: you hold all of my log, and I make way."""
+    """Transfers leadership. The receiver has the leader's entire log and must start an election immediately."""
 
     term: int
 

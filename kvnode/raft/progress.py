@@ -1,4 +1,4 @@
-"""What a leader knows of one member."""
+"""The leader's view of each follower."""
 
 from __future__ import annotations
 
@@ -6,42 +6,46 @@ from kvnode.raft.state import State
 
 
 class Progress:
-    """Two numbers tell all of replication, `match_seq` and `sent_seq`. Neither is ever beyond the leader's log.
+    """Replication progress of one follower. Neither `match_seq` nor `sent_seq` ever exceeds the leader's last seq.
 
-    It begins hopeful: most members have all of that, and a rejected Append says where they are instead."""
+    The leader starts by assuming that the follower is up to date, which is usually true. If it is not, the follower
+    rejects the first Append and reports its position."""
 
     def __init__(self, peer: str, raft: State) -> None:
         self.peer = peer
         self.match_seq = 0
-        """Up to here it has acknowledged this log in this term, durably. Grows with each AppendReply; back to 0 only
-        when the member says that it may not vote, for then its disk is another one. Safety: This alone is counted."""
+        """The highest seq that the follower has acknowledged as durable in this term. It only increases, except that it
+        is reset to 0 when the follower becomes a non-voter, because its disk may have been replaced.
+
+        Safety: Only this seq counts toward a commit. Records that were merely sent may not be durable."""
         self.sent_seq = raft.index.last_seq
-        """Up to here records are on their way, or there. Set back where a LogPosition says that some were lost."""
+        """The highest seq that has been sent. It moves back when a LogPosition shows that records were lost."""
         self.streaming = peer in raft.links
-        """Whether records may be sent after `sent_seq`. If not, heartbeats ask where the member is (a probe), until its
-        LogPosition matches. False when its link is gone, it reports damage, or it has what this log does not have."""
+        """Whether the leader may send records after `sent_seq`. If not, heartbeats probe the follower until its
+        LogPosition matches. It is cleared when, for example, the link drops, the follower reports corruption or the
+        logs diverge."""
         self.must_append = self.streaming
-        """Whether an Append is due though it may be empty: its answer tells what the member has. Until one is sent."""
+        """Whether the leader must send an Append, even an empty one, to learn from the reply what the follower has."""
         self.is_positioned = False
-        """Whether `sent_seq` comes from a LogPosition of this link: another one then answers an older question."""
+        """Whether `sent_seq` came from a LogPosition on the current link. If so, further ones are probably stale."""
         self.voting = True
-        """Whether it may vote, as it said last. What it acknowledges without that right is not counted."""
+        """Whether the follower last reported being a voter. A non-voter's acknowledgments do not count."""
         self.has_disk_space: bool | None = None
-        """Whether its disk has room, as it said last; None until it has said so."""
+        """Whether the follower last reported free disk space. None until its first report."""
         self.heard_ms = raft.now_ms
-        """When it last said anything in this term."""
+        """When the last message from the follower arrived in this term."""
         self.progress_ms = raft.now_ms
-        """When it last acknowledged more or was asked where it is, or when the wait for an answer began."""
+        """When `match_seq` last advanced, the follower was last probed, or the leader began waiting for a reply."""
         self.probe_after_ms = raft.options.election_timeout_max_ms
-        """So long after `progress_ms` it is asked again: each time twice as long, until it acknowledges more."""
+        """The delay from `progress_ms` to the next probe. It doubles with each probe until `match_seq` advances."""
         self.round = 0
-        """The latest read round that it has answered with the right to vote. Only grows."""
+        """The latest read round that the follower has confirmed as a voter. It never decreases."""
         self.commit_told = 0
-        """The commit seq that it was told last, as far as it has the records. Only grows."""
+        """The highest commit index sent to the follower, capped at the records sent to it. It never decreases."""
         self.catch_up_from = self.catch_up_to = 0
-        """What it had missed when it came back: (from, to]. Both 0 when it has all of that."""
+        """The range (from, to] that the follower was missing when it rejoined. Both are 0 once it has caught up."""
         self.catch_up_started_ms = raft.now_ms
         self.conflict_hints = 0
-        """So often in a row it was told that this log does not have its last record. 0 once a position matches."""
+        """The number of consecutive LogPositions that were not in the leader's log. Reset when one matches."""
         self.stray_seq = 0
-        """A record of its log ends there that this leader does not have, and that it does not give up; 0 for none."""
+        """The last seq of a record that the leader lacks and that the follower refuses to truncate, or 0."""

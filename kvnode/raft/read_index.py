@@ -1,8 +1,10 @@
-"""Reads at the leader: a round of heartbeats that were sent after they arrived (dissertation 6.4).
+"""ReadIndex: the leader confirms its leadership before it serves a read (dissertation 6.4).
 
-Safety: A round is confirmed when a majority, this node included, has answered it. One is on its way at a time; what
-arrives meanwhile shares the next. Every Append and every heartbeat carries the number of the latest round, and whoever
-answers counts.
+A confirmation is a numbered round. Every Append and heartbeat carries the latest round number, and a voter's reply to
+either counts. One round is in flight at a time, and reads that arrive meanwhile share the next one.
+
+Safety: A read waits until a quorum, including this node, has answered a round that was sent after the read arrived.
+Otherwise a deposed leader could serve stale data.
 """
 
 from __future__ import annotations
@@ -13,21 +15,26 @@ from kvnode.raft.state import State
 
 
 class ReadIndex:
-    """`number`: the latest round. `is_unsent`: the members are to be asked at the end of this turn."""
+    """Tracks the leader's read rounds and the followers' ReadIndex requests.
+
+    `number` is the latest round. `is_unsent` means that this round will be sent at the end of the current turn."""
 
     def __init__(self, raft: State, progress: dict[str, Progress], noop_seq: int) -> None:
-        """`noop_seq`: of the first entry of this leader's term."""
+        """`noop_seq` is the seq of the first entry in this leader's term."""
         self.raft = raft
         self._progress = progress
         self._noop_seq = noop_seq
         self.number = self.raft.next_ticket()
         self.is_unsent = False
         self._in_flight = self._is_wanted = False
-        self._questions: dict[str, tuple[int, int, int]] = {}  # member -> (question, commit seq on arrival, round)
+        self._questions: dict[str, tuple[int, int, int]] = {}  # member -> (request, commit index on arrival, round)
         self._early_questions: dict[str, int] = {}
 
     def read(self) -> int | None:
-        """The round that confirms a read which arrives now. Safety: None until an entry of this term is committed."""
+        """Return the round that will confirm a read that arrives now.
+
+        Safety: Return None until an entry of this term is committed. Before that, the leader's commit index may be
+        behind writes that an earlier leader acknowledged."""
         if self.raft.commit_seq < self._noop_seq:
             return None
         if not self._in_flight:
@@ -41,7 +48,7 @@ class ReadIndex:
         self.number = self.raft.next_ticket()
         self._in_flight = self.is_unsent = True
 
-    # A follower's reads: its question is worth as much as its answer to a round.
+    # ReadIndex requests from followers
 
     def on_question(self, peer: str, question: int) -> None:
         if self.raft.commit_seq >= self._noop_seq:
@@ -50,7 +57,7 @@ class ReadIndex:
             self._early_questions[peer] = question
 
     def take_early_questions(self) -> None:
-        """An entry of this term is committed now."""
+        """Handle the requests that arrived before the first entry of this term was committed."""
         if self._early_questions:
             early, self._early_questions = self._early_questions, {}
             for peer, question in early.items():
@@ -59,25 +66,26 @@ class ReadIndex:
     def _take_question(self, peer: str, question: int) -> None:
         raft = self.raft
         if raft.quorum <= 2 and self._progress[peer].voting:
-            # Safety: Who asks had no newer term when it did: with this node a majority, so nobody else can have
-            # committed anything before the question. (Without the right to vote it may have forgotten a newer term.)
+            # Safety: The follower knew of no newer term when it sent the request, and the two nodes form a quorum. No
+            # other leader can have committed anything before the request, so no round is needed. This does not hold for
+            # a non-voter, which may have forgotten a newer term.
             raft.emit(peer, m.ReadIndexReply(raft.term, question, raft.commit_seq))
             return
         asked = self._questions.get(peer)
         if asked is not None and asked[0] == question:
-            return  # asked again: the round is under way
+            return  # a retry of a request that is already waiting for its round
         round_number = self.read()
         if round_number is not None:
             self._questions[peer] = (question, raft.commit_seq, round_number)
 
     def sent(self) -> None:
-        """Whom to ask has been asked."""
+        """Record that the latest round has been sent to the followers."""
         if self.is_unsent:
             self.is_unsent = False
-            self.maybe_confirm()  # a cluster of one has confirmed by asking itself
+            self.maybe_confirm()  # a single-node cluster needs no replies
 
     def maybe_confirm(self) -> None:
-        """A member has answered the latest round, or so it may be."""
+        """Complete the round in flight if a quorum has answered it."""
         if not self._in_flight or self.is_unsent:
             return
         raft, number = self.raft, self.number

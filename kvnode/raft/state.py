@@ -1,9 +1,8 @@
-"""What a node knows whatever its role: the hard state, the positions of its log, what is durable, what is committed;
-and what is to be done.
+"""Raft state that all roles share, and the output that the node must act on.
 
-"No acknowledgement before fsync" is a matter of where messages come from. AppendReply is made from `durable_seq`, which
-only a completion of the disk moves. A message of a term whose hard state is not on disk yet waits in `_held`, the
-second outbox, until that is (dissertation 3.8).
+Safety: A node never sends a promise that a crash could undo. AppendReply is built from `durable_seq`, which advances
+only when the disk completes a write. While the hard state (term and vote) is not durable, outgoing messages wait in a
+second outbox, `_held` (dissertation 3.8).
 """
 
 from __future__ import annotations
@@ -19,8 +18,8 @@ from kvnode.raft.index import LogIndex
 from kvnode.record_head import RecordHead
 
 TERMS_AHEAD_MAX: Final = 2**33
-"""How far a member's term may be ahead of one's own: an election each half second for a century. Who claims more is
-wrong, and not believed: the last term that there is would be the end of all elections."""
+"""How far a peer's term may be ahead of this node's. It allows two elections per second for a century. A larger jump is
+rejected as a bug, because no election would be possible once the term reached its maximum value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,16 +28,16 @@ class Options:
     election_timeout_ms: float = 500
     election_timeout_max_ms: float = 1000
     window_bytes: int = 4 * 1024 * 1024
-    """Most bytes of records on their way to one member, not yet acknowledged."""
+    """Maximum bytes of unacknowledged records in flight to one follower."""
     chunk_bytes: int = 256 * 1024
-    """Most bytes of records in one Append, unless one record alone is larger."""
+    """Maximum bytes of records in one Append. A single record may exceed it."""
     commit_notice_ms: float = 5
-    """How long a commit may wait for an Append to tell of it, before a heartbeat does."""
+    """How long a new commit index waits for an Append to carry it before the leader sends a heartbeat instead."""
 
 
 @dataclass(frozen=True, slots=True)
 class SaveHardState:
-    """Make term and vote durable, then call `hard_state_saved`."""
+    """Tells the node to make the term and vote durable and then call `hard_state_saved`."""
 
     term: int
     vote: str | None
@@ -46,34 +45,33 @@ class SaveHardState:
 
 @dataclass(frozen=True, slots=True)
 class TruncateSuffix:
-    """Cut every record after `after_seq`, durably, before anything that follows in the list."""
+    """Tells the node to durably truncate the log after `after_seq` before it starts any later disk operation."""
 
     after_seq: int
 
 
 class Output:
-    """What is to be done. `disk` in its order; `messages` may leave at once."""
+    """Work for the node to carry out. `disk` operations must run in order. `messages` may be sent immediately."""
 
     def __init__(self) -> None:
         self.disk: list[SaveHardState | TruncateSuffix | RecordHead] = []
         self.messages: list[tuple[str, m.Message]] = []
         self.reads_ready: list[tuple[int, int]] = []
-        """(ticket, seq): reads with this ticket or a lower one may be answered by who has applied seq."""
+        """(ticket, seq): reads with this ticket or a lower one may be served once seq has been applied."""
         self.reads_void = False
-        """The tickets given out so far will not be answered: ask again."""
+        """Whether all outstanding tickets are canceled. Their reads must request new ones."""
         self.drop_links: list[tuple[str, str]] = []
-        """(member, reason): what came from there cannot be trusted."""
+        """(member, reason): links to close because the member sent something invalid."""
         self.suspect_after: list[int] = []
-        """Seqs after which a member found our records damaged: verify them on the disk."""
+        """Seqs after which a follower received corrupt records from this node. The node must scrub them on disk."""
         self.differences: list[tuple[str, int]] = []
-        """(member, seq): there this leader's log and the member's have a record of the same term, with other checksums.
-        """
+        """(member, seq): both logs have a record with this seq and the same term, but the checksums differ."""
         self.behind: list[str] = []
-        """Members whose logs end before this leader's begins."""
+        """Followers that need entries that the leader has already compacted."""
         self.has_heard_of_room = False
-        """A member says for the first time, or other than before, whether its disk has room."""
+        """Whether a follower reported its disk space status for the first time, or reported a change."""
         self.log_events: list[tuple[str, str, dict[str, object]]] = []
-        """For the operator's log: (level, event, fields)."""
+        """(level, event, fields): lines for the server log."""
 
     @property
     def is_empty(self) -> bool:
@@ -85,7 +83,8 @@ class Output:
 
 @dataclass(frozen=True, slots=True)
 class Divergence:
-    """Up to `commit_seq` this log is committed, and `leader` does not have what follows `leader_seq`, or less."""
+    """Evidence that the logs have diverged. This log is committed through `commit_seq`, but `leader` lacks the entries
+    after `leader_seq`, and possibly earlier ones."""
 
     leader: str
     leader_seq: int
@@ -93,14 +92,14 @@ class Divergence:
 
     def __str__(self) -> str:
         return (
-            f"entries up to seq {self.commit_seq} are committed here, and {self.leader}, which leads, has other ones "
-            f"or none after seq {self.leader_seq}"
+            f"this node has committed entries up to seq {self.commit_seq}, but leader {self.leader} has different "
+            f"or no entries after seq {self.leader_seq}"
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Follow:
-    """`held_back`: election timeouts in a row that have passed without a campaign."""
+    """Transition to follower. `held_back` counts consecutive election timeouts skipped because of a stalled disk."""
 
     leader: str | None = None
     held_back: int = 0
@@ -108,7 +107,7 @@ class Follow:
 
 @dataclass(frozen=True, slots=True)
 class Campaign:
-    """`real`: without asking first whether it could be won. `transfer`: the leader itself wants to be replaced."""
+    """Transition to candidate. `real` skips the pre-vote. `transfer` means that the leader requested the election."""
 
     transfer: bool = False
     real: bool = False
@@ -116,15 +115,17 @@ class Campaign:
 
 @dataclass(frozen=True, slots=True)
 class Lead:
-    """A majority has voted for this node."""
+    """Transition to leader, after a quorum has voted for this node."""
 
 
 NextRole = Follow | Campaign | Lead
-"""What a role returns when its time is over. The term is the present one."""
+"""A role returns one of these to request a role change. The request carries no term; it starts from the current one."""
 
 
 class State:
-    """`index`: the recovered log, all of it durable. Times are monotonic milliseconds."""
+    """The Raft state that survives role changes.
+
+    `index` describes the recovered log, all of which must be durable. Times are in monotonic milliseconds."""
 
     def __init__(
         self,
@@ -141,8 +142,8 @@ class State:
         now_ms: float,
     ) -> None:
         invariant(node_id in members, f"{node_id} is not one of the members {', '.join(members)}")
-        invariant(term >= index.last_term, f"the ballot's term {term} is older than the log's {index.last_term}")
-        invariant(commit_seq <= index.last_seq, f"commit seq {commit_seq} is beyond the log's end {index.last_seq}")
+        invariant(term >= index.last_term, f"saved term {term} is older than the log's last term {index.last_term}")
+        invariant(commit_seq <= index.last_seq, f"commit index {commit_seq} is beyond the last seq {index.last_seq}")
         self.id = node_id
         self.members = members
         self.peers = tuple(member for member in members if member != node_id)
@@ -158,52 +159,57 @@ class State:
         self.now_ms = now_ms
         self.links: set[str] = set()
         self.has_disk_space = True
-        """Whether the disk has room for records; see `set_disk_space`. For hard states it always has."""
+        """Whether the disk has space for records (see `set_disk_space`). The hard state can be saved even if not."""
         self.is_leaving = False
-        """The process is about to end: it does not campaign, unless it is told to."""
+        """Whether the node is shutting down. If so, only a TimeoutNow makes it campaign."""
         self.is_unfit = False
-        """Set by the node: this log holds what cannot be read, and nobody else has. It does not campaign either."""
+        """Set by the node if its log has a corrupt record that no peer can supply. Such a node does not campaign."""
         self.is_disk_stalled = False
-        """Set by the node: whether an append has been on its way to the disk for longer than an election timeout."""
+        """Set by the node while a log write has been in progress for longer than an election timeout."""
         self.divergence: Divergence | None = None
-        """What is committed here is not the leader's: this log is another one, or the leader's is. Then nothing that is
-        applied here is to be told to anybody. Stays until a leader is known to have all that is committed here."""
+        """Set if the leader lacks entries that are committed here. Either log may be the wrong one, so the node must
+        not serve its applied state. Cleared once a leader is known to have all of this node's committed entries."""
         self._let_campaign: dict[str, int] = {}
-        """Member -> the latest term in which it may have campaigned by this node's leave."""
+        """Member -> the latest term in which this node allowed it to campaign, by pre-vote or leadership transfer."""
         self.hard_state_is_durable = True
-        """Until it is nothing that this node says leaves, so it would ask for votes in vain: with slow disks, for ever
-        in vain, since each new term needs another hard state."""
+        """While False, outgoing messages are held and the election timeout starts no election. Otherwise a node with a
+        slow disk could keep starting new terms, each needing another write, and never send a vote request."""
         self._held: list[tuple[str, m.Message]] = []
         self._pending_cuts: deque[int] = deque()
-        # A ticket of an earlier incarnation of this process must never answer a read of this one (pitfall 19).
+        # Tickets start at a random number so that a reply meant for an earlier run cannot confirm a read in this one.
         self._last_ticket = random.getrandbits(48)
         self.output = Output()
         self.begin()
 
     def begin(self) -> None:
-        """Take the first role, when all of this is set."""
+        """Enter the initial role. Called at the end of `__init__`."""
 
     @property
     def may_campaign(self) -> bool:
         return self.may_vote and not (self.is_leaving or self.is_unfit)
 
     def term_for(self, member: str) -> int:
-        """No term that this node knows is later, nor one in which the member may have voted for itself unheard: who
-        campaigns has been let to, by this node or by another."""
+        """Return the current term, or the latest term in which this node allowed `member` to campaign, if higher.
+
+        The member may have voted for itself in that term even if none of its vote requests arrived. Every campaign is
+        allowed by some peer, so a member that lost its disk can bound its old terms by asking all peers."""
         return max(self.term, self._let_campaign.get(member, 0))
 
     def log_event(self, level: str, event: str, **fields: object) -> None:
         self.output.log_events.append((level, event, fields))
 
     def emit(self, to: str, message: m.Message) -> None:
-        """Safety: A message of a term leaves only when the hard state of that term is durable (pitfall 4)."""
+        """Queue a message for sending.
+
+        Safety: The message is held until the hard state is durable. Otherwise the node could crash, forget its term or
+        vote, and vote twice in one term."""
         if self.hard_state_is_durable:
             self.output.messages.append((to, message))
         else:
             self._held.append((to, message))
 
     def let_campaign(self, member: str, term: int) -> None:
-        """The member is told that it may campaign in that term."""
+        """Record that this node allowed `member` to campaign in `term`."""
         self._let_campaign[member] = max(term, self._let_campaign.get(member, 0))
 
     def next_ticket(self) -> int:
@@ -211,7 +217,7 @@ class State:
         return self._last_ticket
 
     def election_deadline_ms(self) -> float:
-        """A new random one each time, so that candidates part (dissertation 3.4)."""
+        """Return a new election deadline, randomized to avoid repeated split votes (dissertation 3.4)."""
         least_ms, most_ms = self.options.election_timeout_ms, self.options.election_timeout_max_ms
         return self.now_ms + least_ms + (most_ms - least_ms) * self.random.random()
 
@@ -233,10 +239,12 @@ class State:
         self.output.disk.append(record)
 
     def cut(self, after_seq: int) -> None:
-        """Safety: Never below the commit seq (pitfall 13)."""
+        """Truncate the log after `after_seq`.
+
+        Safety: Committed entries are never truncated, because clients may already have seen their effects."""
         invariant(
             after_seq >= self.commit_seq,
-            f"asked to cut after seq {after_seq}, but {self.commit_seq} is committed: the logs of the members differ",
+            f"cannot truncate after seq {after_seq} because seq {self.commit_seq} is committed: the logs have diverged",
         )
         self.index.truncate_suffix(after_seq)
         self.durable_seq = min(self.durable_seq, after_seq)
@@ -245,13 +253,13 @@ class State:
 
     def advance_commit(self, seq: int) -> None:
         if seq > self.commit_seq:
-            invariant(self.index.ends_at(seq), "a commit seq that is not the end of a record")
+            invariant(self.index.ends_at(seq), "the commit index is not the end of a record")
             self.commit_seq = seq
 
     def is_plausible_term(self, sender: str, term: int) -> bool:
-        """Whether a member can have come to that term; else its link is dropped."""
+        """Whether `term` is at most `TERMS_AHEAD_MAX` ahead of this node's. If not, drop the link to `sender`."""
         if term - self.term <= TERMS_AHEAD_MAX:
             return True
-        reason = f"speaks of term {term}, which no cluster reaches; this node is in term {self.term}"
+        reason = f"sent implausibly high term {term}; this node is in term {self.term}"
         self.output.drop_links.append((sender, reason))
         return False
