@@ -1,8 +1,8 @@
-"""The batches of a leader: what it has evaluated becomes a record, and who asked is answered when that is safe.
+"""Group commit on the leader: turn evaluated commands into records and release their replies on commit.
 
-Safety: On loss of leadership nothing is answered that was not committed: what was never logged is run again, what was
-logged stays pending (in doubt) until its (seq, term) is committed, or cannot be any more because a newer term has
-committed without it; at its deadline it is answered -UNKNOWN.
+Safety: After losing leadership, a node never acknowledges an uncommitted command and never retries one that may still
+take effect. A command that was not logged is retried. A logged command waits until its (seq, term) commits. It is
+retried only if a newer term commits without it. If the request times out first, the reply is -UNKNOWN.
 """
 
 from __future__ import annotations
@@ -21,33 +21,32 @@ from kvnode.store.effects import Entry
 from kvnode.store.evaluation import OPEN
 
 RECORDS_IN_FLIGHT_MAX = 1
-"""Records on their way to a majority at once. Measured with three nodes and the load on two cores, 50 clients: 2 cost a
-fifth more CPU time per SET than 1, since batches get smaller and each costs a write, a send per member and two
-answers."""
+"""Maximum uncommitted records in flight. A higher limit makes batches smaller, and every record costs a write, a send
+per follower and their replies. With 3 nodes and 50 clients on 2 cores, a limit of 2 used 20% more CPU time per SET."""
 LARGE_BATCH_BYTES: Final = 32 * 1024
-"""A batch of this size waits for no company, and follows a record that is under way: members and their disks work on
-one while the next is made. (50 clients with pipelines of 16: a twentieth more. With 8 KiB it was less, not more.)"""
+"""A batch of this size skips the group commit delay and may be a second record in flight, so that replication overlaps
+with building the next batch. This gained 5% with 50 clients and pipelines of 16. A threshold of 8 KiB was a loss."""
 LINGER_MS: Final = 2.0
-"""How long a batch waits for company at most."""
+"""Maximum time a batch waits for more writes before it is proposed."""
 HOPE_PAUSE_MAX: Final = 64
-"""Records that are not waited for after company did not come; fewer the first times. Were it many more, one pause of
-the clients would cost them the larger batches for long."""
+"""Maximum number of batches that skip the delay after it has timed out. The backoff grows up to this limit. A much
+higher limit would keep batches small for a long time after one brief pause by the clients."""
 
 
 class GroupCommitDelay:
-    """Clients that wait for each reply part into two cohorts, one under way and one waiting, and records have half the
-    size that they could. So a batch waits a moment for those who were answered together. (Measured with 50 clients: see
-    PERFORMANCE.)"""
+    """Delays a batch briefly so that the clients that just received replies can join it.
+
+    Without the delay, clients that do not pipeline split into two alternating groups, one in flight and one waiting.
+    Records are then half as large as they could be."""
 
     def __init__(self, turn: Turn) -> None:
         self._turn = turn
-        self._expected = 0  # pending replies that the batch should have before it is proposed …
-        self._until_ms = 0.0  # … unless it is later than this
-        self._backoff_batches = self._pause = 0  # records that are not waited for; how many the last time
+        self._expected = 0  # the batch waits until it has this many pending replies
+        self._until_ms = 0.0  # or until this time
+        self._backoff_batches = self._pause = 0  # batches left that skip the delay; length of the last backoff
 
     def expect(self, answered: int, waiting: int) -> None:
-        """So many pending replies were answered together, and their clients may ask again together. `waiting`: already
-        there."""
+        """Start a delay after a commit. `answered` replies were just released, and `waiting` are in the open batch."""
         if self._backoff_batches:
             self._backoff_batches -= 1
         elif answered > 1:
@@ -55,11 +54,11 @@ class GroupCommitDelay:
             self._until_ms = self._turn.now_ms + LINGER_MS
 
     def is_awaited(self, pending_replies: int, *, is_large: bool) -> bool:
-        """Whether a batch of so many waits on; one that is large does not. If not, nobody is expected any more."""
+        """Whether a batch with this many pending replies should keep waiting. If not, end the delay."""
         if pending_replies < self._expected and not is_large:
             if self._turn.now_ms < self._until_ms:
                 return True
-            # They did not come: these clients do not ask again at once. Do not wait for a while.
+            # The clients did not send their next commands in time, so back off.
             self._pause = min(2 * self._pause + 8, HOPE_PAUSE_MAX)
             self._backoff_batches = self._pause
         elif self._expected:
@@ -68,17 +67,19 @@ class GroupCommitDelay:
         return False
 
     def forget(self) -> None:
-        """Nobody is expected."""
+        """Cancel the current delay."""
         self._expected = 0
 
     def deadline_ms(self) -> float:
-        """Until when it is waited."""
+        """Return when the current delay ends, or infinity if there is none."""
         return self._until_ms if self._expected else inf
 
 
 class Batches:
-    """`open`: who waits for the batch that is being made. `below_uncommitted_limit`: not too much is logged and not
-    committed."""
+    """Tracks the open batch and the uncommitted records, with the replies that wait for each.
+
+    `open` holds the replies that wait for the batch being built. `below_uncommitted_limit` is True while the
+    uncommitted records total less than `uncommitted_bytes_max`."""
 
     def __init__(self, sessions: Sessions, time: ClusterTime) -> None:
         self._sessions = sessions
@@ -96,7 +97,7 @@ class Batches:
         self._in_doubt: list[CommitWaiters] = []
 
     def add(self, pending: PendingReply, seen: int) -> None:
-        """The pending reply waits for the batch that it has seen, unless that is committed, or for the open one."""
+        """Make `pending` wait until seq `seen` is committed. `OPEN` stands for the open batch."""
         if seen == OPEN:
             pending.is_logged = True
             self.open.add(pending)
@@ -106,7 +107,7 @@ class Batches:
     # Logging
 
     def maybe_propose(self) -> None:
-        """At the end of a turn: log what has been evaluated, unless a record is under way, or company is expected."""
+        """Propose the open batch at the end of a turn, subject to the in-flight limit and the group commit delay."""
         is_large = self.open_bytes >= LARGE_BATCH_BYTES
         in_flight_max = RECORDS_IN_FLIGHT_MAX + 1 if is_large else RECORDS_IN_FLIGHT_MAX
         if not self._evaluation.effects or len(self._logged) >= in_flight_max:
@@ -114,18 +115,18 @@ class Batches:
         leader = self._raft.leading
         if leader is not None and leader.has_named_successor:
             self._delay.forget()
-            return  # it is not logged yet, so the next leader can have it
+            return  # keep the batch unlogged so that its commands can be retried on the next leader
         if not self._delay.is_awaited(len(self.open.pending_replies), is_large=is_large):
             self.propose()
 
     def deadline_ms(self) -> float:
-        """When the open batch is to be looked at again. Where it waits for a commit, that brings the next turn."""
+        """Return when to check the open batch again. A batch that waits for a commit needs no timer."""
         if not self._evaluation.effects or len(self._logged) >= RECORDS_IN_FLIGHT_MAX:
             return inf
         return self._delay.deadline_ms()
 
     def propose(self) -> None:
-        """Make the open batch a record, and propose it."""
+        """Encode the open batch as a record and propose it."""
         raft, evaluation = self._raft, self._evaluation
         first_seq = raft.index.last_seq + 1
         waiters, self.open = self.open, CommitWaiters()
@@ -140,8 +141,9 @@ class Batches:
         self._note_room()
 
     def roll_back(self) -> None:
-        """Safety: Nothing of the open batch is in a record, so it certainly has no effect: it is run again, as soon as
-        it can be."""
+        """Undo the open batch and requeue its commands.
+
+        Safety: The batch was never logged, so it cannot take effect and a retry cannot apply a command twice."""
         waiters, self.open = self.open, CommitWaiters()
         self._evaluation.roll_back()
         self.open_bytes = 0
@@ -157,15 +159,16 @@ class Batches:
             session.last_write_seq = min(session.last_write_seq, newest_seq)
 
     def propose_alone(self, entry: Entry) -> None:
-        """A record of this entry, which has no effect on any key: the no-op that is the first of a term, a checkpoint.
-        It has no pending replies: nobody waits for it."""
+        """Propose `entry` in a record of its own, with no replies waiting for it.
+
+        The entry must not affect any key. Examples are a term's no-op and a checkpoint entry."""
         if self._evaluation.effects:
             self.propose()
         self._evaluation.effects.append(entry)
         self.propose()
 
     def _note_room(self) -> None:
-        """While too much is logged and not committed, commands wait, and are refused at their deadline."""
+        """Update `below_uncommitted_limit`. While it is False, writes wait and are refused when they time out."""
         index = self._raft.index
         uncommitted = index.bytes_until(index.last_seq) - index.bytes_until(self._raft.commit_seq)
         was_below_limit, self.below_uncommitted_limit = (
@@ -175,10 +178,10 @@ class Batches:
         if self.below_uncommitted_limit and not was_below_limit:
             self._sessions.retry_waiting()
 
-    # Resolving
+    # Commits, leader changes and timeouts
 
     def on_commit(self) -> None:
-        """The commit seq has moved."""
+        """Release the replies whose records are now committed."""
         commit_seq = self._raft.commit_seq
         logged = self._logged
         answered = 0
@@ -199,7 +202,7 @@ class Batches:
                 pending.conditions -= 1
                 if pending.conditions == 0:
                     sessions.release(pending.session)
-        waiters.pending_replies.clear()  # they refer to each other: nothing is left for the garbage collector
+        waiters.pending_replies.clear()  # break the reference cycle, so that no garbage collection is needed
 
     def _resolve_in_doubt(self) -> None:
         index, commit_seq = self._raft.index, self._raft.commit_seq
@@ -211,14 +214,16 @@ class Batches:
             if is_in_log and waiters.last_seq <= commit_seq:
                 self._fulfil(waiters)
             elif not is_in_log and commit_term > waiters.term:
-                lost.append(waiters)  # terms only grow along a log: it cannot come back
+                lost.append(waiters)  # terms never decrease along a log, so this record can never commit
             else:
                 unknown.append(waiters)
         self._in_doubt = unknown
         self._run_lost_again(lost)
 
     def _run_lost_again(self, lost: list[CommitWaiters]) -> Iterable[Session]:
-        """Of each session all from its first lost pending reply on: what was logged after it is lost too."""
+        """Retry each session's commands from its first lost reply onward, and return the affected sessions.
+
+        Anything logged after a lost record is lost too."""
         waiting = [pending for waiters in lost for pending in waiters.pending_replies if pending.conditions]
         sessions = {id(pending.session): pending.session for pending in waiting}.values()
         for session in sessions:
@@ -232,7 +237,10 @@ class Batches:
         return sessions
 
     def lose_leadership(self) -> None:
-        """Safety: Take back all that is not committed; run again what was never logged; keep pending what was."""
+        """Roll back the effects of all uncommitted commands.
+
+        Safety: Only commands that were never logged are retried. Logged ones stay pending, because the next leader may
+        still commit them."""
         self._applier.follow(self._raft.commit_seq)
         self._delay.forget()
         open_waiters, self.open = self.open, CommitWaiters()
@@ -243,12 +251,13 @@ class Batches:
             self._sort_out(session, open_waiters)
 
     def _sort_out(self, session: Session, open_waiters: CommitWaiters) -> None:
-        """Safety: All that follows the session's newest logged pending reply runs again, finished or not: it was not
-        logged.
+        """Decide which of a session's pending replies to retry and which to keep after losing leadership.
 
-        What stands before that pending reply was evaluated before it, so should that very record be committed, then
-        what a read saw was the truth just before. (That a record which a read has seen is committed proves nothing: a
-        newer leader may have committed more before the read began.)"""
+        Safety: Everything after the newest logged reply was not logged, so it is retried even if its reply is ready.
+
+        Safety: An unconfirmed read that precedes a logged reply must wait for that reply's record. The read was
+        evaluated first, so if that record commits, the read's result was valid just before it. The commit of a record
+        that the read merely saw is not enough, because a newer leader may have committed more before the read began."""
         session.told_seq = 0
         pending_replies = session.pending_replies
         kept = len(pending_replies)
@@ -273,7 +282,7 @@ class Batches:
             self._sessions.release(session)
 
     def expire(self) -> None:
-        """Answer what has reached its deadline while its record is neither committed nor lost."""
+        """Fail the requests that timed out while their records were neither committed nor known to be lost."""
         now_ms = self._turn.now_ms
         for waiters in (*self._logged, *self._in_doubt, self.open):
             if waiters.deadline_ms > now_ms:

@@ -1,13 +1,15 @@
-"""What a node does with commands while it does not lead: forward writes to the leader, ask it about reads, answer those
-itself.
+"""Command execution on a follower: forward writes to the leader and serve reads locally after a ReadIndex request.
 
-A session has one pending reply under way at a time. A run that begins with a read is made of reads alone: one question
-to the leader for all of a turn, then they are evaluated here. A run that begins with a write is forwarded, with the
-reads that follow it, since the leader evaluates them in order anyway; the cursors of SCAN and other reads of the whole
-key space stay here.
+A leader that cannot currently evaluate commands also uses this path.
 
-Safety: A forward names the leader and term that it is meant for. Refused, it certainly had no effect and is run again;
-sent and not refused, its outcome is unknown when the link breaks or its time is up, and it is never sent again.
+A session has one pending reply at a time, which covers a run of consecutive commands. A run that starts with a read
+contains only reads, and all reads in a turn share one ReadIndex request. A run that starts with a write is forwarded
+along with the reads that follow it, because the leader evaluates them in order. SCAN, whose cursors are local to a
+node, and other reads of the whole keyspace are never forwarded.
+
+Safety: A forwarded request is addressed to one leader and term. If it is refused, it had no effect and is retried. If
+the link breaks or the request times out first, the outcome is unknown. Its writes are then never resent, because they
+could be applied twice.
 """
 
 from __future__ import annotations
@@ -33,13 +35,13 @@ from kvnode.store.commands.spec import CommandSpec, Kind
 from kvnode.store.commands.table import resolve
 
 FORWARD_BYTES_MAX = 1024 * 1024
-"""A Forward is closed at this size, or at one request."""
+"""A Forward message is sent once it reaches this size. A single request may exceed it."""
 NOT_APPLIED: Final = "The command was not applied"
 TOO_LONG: Final = f"ERR the request and its scripts are too long to forward to the leader. {NOT_APPLIED}"
 WORD_BYTES: Final = 5
-"""The most that msgpack adds to an argument."""
+"""Maximum msgpack overhead per argument."""
 LEFT_MS_MAX: Final = 2**40
-"""What `milliseconds left` says of a request without a deadline."""
+"""The remaining time that is sent for a request without a timeout."""
 
 
 class FollowerService:
@@ -54,7 +56,7 @@ class FollowerService:
         session_commands: NodeCommands,
         transactions: Transactions,
     ) -> None:
-        """`free`: run a command that makes room, as LeaderService has it."""
+        """`free` is `LeaderService.free`, which runs commands that free space when the disk is full."""
         self.raft = sessions.raft
         self._sessions = sessions
         self._turn = sessions.turn
@@ -65,16 +67,16 @@ class FollowerService:
         self._peers = peers
         self._free = free
         self._scripts = ForwardedScripts(sessions.turn, sessions.applier.evaluation)
-        # An outcome for an earlier incarnation of this process must never be taken for one of this.
+        # Ids start at a random number so that a reply meant for an earlier run cannot match a request from this one.
         self._request_id = first_request_id
         self._forwards: dict[int, tuple[str, PendingReply]] = {}  # request id -> (leader, pending reply)
-        self._requests: list[list[Any]] = []  # of this turn
+        self._requests: list[list[Any]] = []  # requests from this turn that have not been sent yet
         self._requests_bytes = 0
 
     # Running commands
 
     def run(self, session: Session) -> None:
-        """Run what has arrived until something has to be waited for."""
+        """Run the session's queued commands until one has to wait."""
         while (batch := session.batch) is not None and not session.pending_replies and not session.is_backed_up:
             if self._sessions.should_yield(session):
                 self._sessions.run_next_turn(session)
@@ -93,12 +95,12 @@ class FollowerService:
                 self._transactions.run(session, batch)
                 continue
             if self.raft.divergence is not None and (spec.kind is not Kind.SESSION or spec.name == "WAIT"):
-                # Safety: What is applied here is not the cluster's. Writes would be; but who writes here reads here,
-                # too.
+                # Safety: This log has diverged from the leader's, so reads could return wrong data. Forwarding writes
+                # would be safe, but they are refused too because the client could not read them back here.
                 if batch.deadline_ms > self._turn.now_ms:
-                    self._sessions.wait(session)  # it may well have healed by then
+                    self._sessions.wait(session)  # the divergence may be resolved before the request times out
                     return
-                refusal = f"CLUSTERDOWN {self.raft.divergence}: this node does not serve. {NOT_APPLIED}"
+                refusal = f"CLUSTERDOWN {self.raft.divergence}, so this node is not serving requests. {NOT_APPLIED}"
                 self._sessions.answer(self._sessions.start(session, batch), CommandError(refusal))
                 continue
             if self._sessions.refuse_expired(session, batch, spec):
@@ -108,7 +110,7 @@ class FollowerService:
                 return
 
     def _run(self, session: Session, batch: RequestBatch, command: Command, spec: CommandSpec) -> bool:
-        """Begin a run of commands of one kind. False: it has to wait for a leader."""
+        """Start a run of commands of one kind. Return False if it must wait for a leader."""
         if spec.kind is Kind.SESSION and spec.name != "WAIT":
             is_version_known = self._sessions.applier.applied_seq > 0
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
@@ -131,16 +133,16 @@ class FollowerService:
         return True
 
     def _end_of_wait_ms(self, command: Command) -> float:
-        """When the leader has certainly answered a WAIT; inf where it may take for ever."""
+        """Return the time by which the leader must have replied to a WAIT, or infinity if it has no timeout."""
         if not command[2].isdigit():
-            return 0.0  # which the leader refuses
+            return 0.0  # the leader will reject the invalid timeout
         timeout_ms = min(int(command[2][:20]), LEFT_MS_MAX)
         return self._turn.now_ms + timeout_ms + self._sessions.config.request_timeout_ms if timeout_ms else inf
 
     def _lead_for_reads(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
-        """At a leader that cannot log. False: it may be able to soon."""
+        """Handle a command on a leader that cannot write to its log. Return False if the command should wait."""
         refusal = self._sessions.disk.refusal
-        if refusal is None or spec.kind is Kind.READ:  # of a key that has to go first
+        if refusal is None or spec.kind is Kind.READ:  # a read here is waiting for an expired key to be deleted
             return False
         if spec.kind is Kind.WRITE and self._free(session, batch, spec):
             return True
@@ -215,7 +217,7 @@ class FollowerService:
             self.flush()
 
     def flush(self) -> None:
-        """Send the requests of this turn. The leader cannot have changed since they were made: see `on_change`."""
+        """Send this turn's requests to the leader. If the leader changed, `on_change` has already requeued them."""
         if not self._requests:
             return
         if self.raft.leader is not None:
@@ -227,7 +229,7 @@ class FollowerService:
         for request_id, done, data, last_write_seq in replies.outcomes:
             leader, pending = self._forwards.get(request_id, (None, None))
             if pending is None or leader != peer:
-                continue  # too late: it has been answered -UNKNOWN
+                continue  # too late: the client has already received -UNKNOWN
             del self._forwards[request_id]
             if pending.conditions == 0:
                 continue
@@ -240,9 +242,10 @@ class FollowerService:
                 pending.conditions = 0
                 if (rest := pending.commands[done:]) and not session.is_gone:
                     session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))
-                self._sessions.release(session)  # after that: else a client that sends no more would be closed
+                # Requeue the rest before releasing, or a half-closed connection would be closed too early.
+                self._sessions.release(session)
             if done == 0:
-                self._sessions.wait(session)  # refused: not again at once, but when something has changed
+                self._sessions.wait(session)  # refused, so retry later rather than immediately
             else:
                 self._sessions.enqueue(session)
 
@@ -257,7 +260,7 @@ class FollowerService:
                 self._sessions.run_again(pending)
 
     def on_change(self) -> None:
-        """Another term or leader: requests that have not left yet go to nobody."""
+        """Requeue the unsent requests after a change of term or leader."""
         self._scripts.reset()
         for request in self._requests:
             _, pending = self._forwards.pop(request[0])
@@ -267,7 +270,9 @@ class FollowerService:
         self._requests_bytes = 0
 
     def on_link_down(self, peer: str) -> None:
-        """Safety: What was sent may have been applied, and nobody will tell. Reads are asked again."""
+        """Give up on the requests forwarded to `peer`, whose replies can no longer arrive.
+
+        Safety: Their writes may have been applied, so they fail with -UNKNOWN. Requests without writes are retried."""
         self._give_up(lambda leader, _: leader == peer, reads_again=True)
 
     def expire(self) -> None:
@@ -284,11 +289,13 @@ class FollowerService:
                 else:
                     self._sessions.answer_unknown(pending)
 
-    # Requests that others forward to this node
+    # Requests forwarded to this node
 
     def on_forward(self, peer: str, forward: Forward) -> None:
-        """Safety: Only the leader of that very term takes them: any other node's refusal proves that nothing
-        happened."""
+        """Accept or refuse the requests that `peer` forwarded.
+
+        Safety: Only the leader of the request's term accepts it. Any other node refuses it without running it, so the
+        sender can safely retry."""
         if self.raft.leading is None or forward.term != self.raft.term:
             for request in forward.requests:
                 self._sessions.outcome(peer, [request[0], 0, b"", 0])
@@ -314,7 +321,7 @@ def _is_repeatable(command: Command) -> bool:
 
 
 def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, Command], bool]) -> int:
-    """How many commands of the batch can be run together, from its position on: as long as they fit."""
+    """Return how many consecutive commands, starting at the batch's position, satisfy `fits` and can run together."""
     if session.skips_reply:
         return 1
     commands = batch.commands

@@ -1,9 +1,11 @@
-"""What a leader does with commands: evaluate on arrival, log the effects in batches, answer when it is safe.
+"""Command execution on the leader: evaluate on arrival, log the effects in batches and reply when it is safe.
 
-Safety: A command is evaluated against the key space with the effects of all that came before it. What it changed, or
-read from the open batch, is answered when that batch's record is committed; what it read from a record that is not
-committed yet, when that is; any other read when a round sent after it has confirmed leadership. A commit in this term
-of a record proposed after a read confirms as much as a round.
+Safety: A command sees the effects of all earlier commands, including uncommitted ones, so its reply is held. Otherwise
+a client could see a write that is later rolled back, or stale data from a deposed leader.
+
+  * A command that wrote, or that read from the open batch, waits until that batch's record commits. The record is
+    proposed after the read, so its commit in this term also confirms leadership.
+  * Any other read waits for a ReadIndex round sent after it, and for the commit of any uncommitted record that it saw.
 """
 
 from __future__ import annotations
@@ -42,10 +44,10 @@ from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.evaluation import OPEN, NotYet, TakesLong
 
 FREE_ROOM: Final = frozenset(("DEL", "UNLINK", "HDEL", "FLUSHALL", "FLUSHDB"))
-"""Commands that are taken where the disk is full."""
+"""Commands that are accepted even when the disk is full."""
 
 EXPIRED_KEYS_MAX: Final = 100
-"""In one turn: nobody notices so few."""
+"""Maximum keys to expire in one turn, small enough not to delay clients."""
 
 READ: Final = Kind.READ
 SESSION: Final = Kind.SESSION
@@ -76,31 +78,31 @@ class LeaderService:
         self._session_commands = session_commands
         self._transactions = transactions
         self._slow_log = slow_log
-        # Of the last read or write. No other row is kept: CLIENT ID and CLIENT BOGUS have the same name and length.
+        # Cache the last data command only. Name and length do not identify others (CLIENT ID vs. CLIENT BOGUS).
         self._last_spec: CommandSpec | None = None
         self._last_name = b""
-        self._last_count = 0  # words
+        self._last_count = 0  # arguments, including the name
         self._last_calls = Calls()
         self._batch_bytes_max = sessions.config.batch_bytes_max
         self._reply_bytes_max = REPLY_BYTES_MAX
         self._wide: list[PendingReply] = []
-        self._wide_ended_in = 0  # the number of a turn
+        self._wide_ended_in = 0  # the turn in which the last large write finished
         self._has_freed = False
-        self._takes_long = False  # the next command: it was begun, and has to be run in slices
+        self._takes_long = False  # whether the next command was started and must be rerun in slices
         self.halfway: Reading | None = None
-        """A write on very many keys that is half evaluated. Safety: Meanwhile nothing else is, and nothing is
-        logged."""
+        """The large write in progress, if any. Safety: Until it ends, nothing else is evaluated and nothing is logged,
+        because that would expose a partial write."""
 
     # Running commands
 
     def can_serve(self) -> bool:
-        """Not a leader that could not log."""
+        """Whether this node is a leader that can evaluate commands and write to its log."""
         return self.raft.has_disk_space and self._sessions.disk.refusal is None and self._can_evaluate()
 
     def _can_evaluate(self) -> bool:
-        """Safety: A new leader evaluates nothing until the no-op of its term is committed and applied.
+        """Safety: A new leader evaluates nothing until its no-op is committed and applied, as its state may be stale.
 
-        Safety: it also waits for a quorum's clock readings, because any command may set or check an expiry time."""
+        Safety: It also waits for a quorum's clock readings, because any command may set or check an expiry time."""
         leader = self.raft.leading
         return (
             leader is not None
@@ -113,35 +115,36 @@ class LeaderService:
         )
 
     def free(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
-        """Run a command that makes room, at a leader that has none for others: False where it is no such one, or cannot
-        be evaluated now. Its record is short, and there is a reserve for that (runtime/log_writer.py)."""
+        """Run a command that frees space although the disk is full. Return False if it is not one or cannot run now.
+
+        Its record is small enough for the reserved disk space (see runtime/log_writer.py)."""
         if spec.name not in FREE_ROOM or spec.is_wide(batch.commands[batch.position]) or not self._can_evaluate():
             return False
         if not self._run_data_commands(session, batch, 1):
-            return False  # too much is logged, and it cannot be committed
+            return False  # too much of the log is uncommitted
         self._has_freed = True
         return True
 
     def take_freed(self) -> bool:
-        """Whether such a command has run since this was last asked."""
+        """Return whether keys were deleted on a full disk since the last call."""
         has_freed, self._has_freed = self._has_freed, False
         return has_freed
 
     def run(self, session: Session) -> None:
-        """Run what has arrived, as far as it goes; the rest waits for the node to call again."""
+        """Run the session's queued commands until one has to wait. The scheduler calls this again later."""
         sessions = self._sessions
         if self._stats.is_due():
             self._stats.sample(self.run, session)
             return
         while (batch := session.batch) is not None and not session.is_blocked and not session.is_backed_up:
             if session.pending_bytes > self._reply_bytes_max:
-                return  # it goes on when these have left
+                return  # resumes once these replies are sent
             if sessions.should_yield(session):
                 sessions.run_next_turn(session)
                 return
             if session.queue is not None:
                 if not self._transactions.run(session, batch):
-                    return  # as below
+                    return  # resumes once the pending replies are sent
                 continue
             if batch.deadline_ms <= self._turn.now_ms and sessions.refuse_expired(session, batch):
                 continue
@@ -149,12 +152,12 @@ class LeaderService:
                 sessions.wait(session)
                 return
             if session.batch is batch and not self._run_special(session, batch):
-                return  # it goes on when what is pending has been answered
+                return  # resumes once the pending replies are sent
 
     def _run_data_commands(self, session: Session, batch: RequestBatch, count_max: int = 1 << 30) -> bool:
-        """Run the reads and writes of single keys that come next: one pending reply, one answer.
+        """Run the next consecutive reads and writes that need no slicing. They share one pending reply.
 
-        False: a write is next, and too much is logged and not committed; or it may be possible in a moment."""
+        Return False if the next command must wait, because too much of the log is uncommitted or it raised `NotYet`."""
         evaluation, keyspace, batches = self.evaluation, self.evaluation.keyspace, self._batches
         commands = batch.commands
         start = position = uncounted = batch.position
@@ -166,7 +169,7 @@ class LeaderService:
         measures = not below_limit or batch.size + batches.open_bytes > self._batch_bytes_max
         is_full = is_stuck = reads = wrote = self._takes_long = False
         reply_bytes = misses = 0
-        effects = evaluation.effects  # a new list only when a batch is proposed
+        effects = evaluation.effects  # this list is replaced only when a batch is proposed
         evaluation.seen = 0
         evaluation.caller_scripts = session.scripts
         skips_reply = session.skips_reply  # CLIENT REPLY SKIP: the next command is run alone
@@ -178,8 +181,8 @@ class LeaderService:
             command = commands[i]
             reply: Reply
             try:
-                # Most commands are like the one before. And what clients send most is called without a detour by way of
-                # its row: of 2 microseconds that a GET in a pipeline takes at the leader, these two save 0.3.
+                # Hot path: reuse the previous command's spec if possible, and call GET and SET directly rather than
+                # through their specs. Together these save about 15% of the time of a pipelined GET.
                 if spec is None or command[0] != name or len(command) != count:
                     self._last_calls.calls += i - uncounted
                     uncounted = i
@@ -208,7 +211,7 @@ class LeaderService:
                         if is_full:
                             break
                         batches.open_bytes += size
-                    reads = True  # what has no effect is a read
+                    reads = True  # a write that changes nothing is confirmed like a read
                     bookmark = len(effects)
                     try:
                         reply = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore
@@ -219,12 +222,12 @@ class LeaderService:
                         wrote = evaluation.finish(bookmark)
                         if evaluation.bytes > self._batch_bytes_max:
                             is_full = True
-                            reply_bytes_max = -1  # the last of this pending reply
+                            reply_bytes_max = -1  # end the loop after this command
                 elif spec.kind is READ and reads_through:
-                    reads = True  # an error, too, tells what the key holds
+                    reads = True  # even an error reveals what the key holds
                     answer: Any = spec.evaluate(evaluation, command)  # type: ignore[misc]
                     is_string = type(answer) is bytes
-                    if not is_string and isinstance(answer, Generator):  # which takes a long look
+                    if not is_string and isinstance(answer, Generator):  # slow check, so strings skip it
                         self._takes_long = True
                         break
                     reply = answer
@@ -273,9 +276,9 @@ class LeaderService:
         return not is_stuck
 
     def _seq_of_reply(self, session: Session, wrote: bool) -> int:
-        """A seq at which the reply just evaluated is the truth, and not before what the session has done so far.
+        """Return a seq at which the reply just evaluated is valid. It is never below the session's earlier replies.
 
-        One of the open batch only if the pending reply waits for that to be committed; nothing else may tell of it."""
+        A seq in the open batch is returned only if the reply waits for that batch to commit."""
         evaluation = self.evaluation
         last_seq = self.raft.index.last_seq + len(evaluation.effects)
         if wrote or evaluation.seen == OPEN:
@@ -284,13 +287,13 @@ class LeaderService:
             evaluation.seen = OPEN
             session.told_seq = last_seq
         else:
-            # Safety: What is told waits for that seq to be committed, as if the read had seen what is there.
+            # Safety: The reported seq could still be lost, so wait for its commit as if the read had seen it.
             evaluation.seen = max(evaluation.seen, session.told_seq)
             session.told_seq = max(evaluation.seen, self.raft.commit_seq)
         return session.told_seq
 
     def _await_conditions(self, pending: PendingReply, wrote: bool, reads: bool) -> None:
-        """Safety: What has to come true before the pending reply is answered."""
+        """Safety: Hold the reply until the data that it depends on is committed and leadership is confirmed."""
         seen = OPEN if wrote else self.evaluation.seen
         self._batches.add(pending, seen)
         if reads and seen != OPEN:
@@ -299,18 +302,18 @@ class LeaderService:
     def _ticket(self) -> int:
         ticket = self.raft.read()
         if ticket is None:
-            raise InvariantError("a leader that has committed can always confirm a read")
+            raise InvariantError("no read ticket although the leader has committed in its term")
         return ticket
 
     def _run_special(self, session: Session, batch: RequestBatch) -> bool:
-        """Run one command that is no read or write of some keys; none if the batch is full.
+        """Run the next command if `_run_data_commands` does not handle it.
 
-        False: it changes how the session is answered, and earlier commands, which may have to run again, are not."""
+        Return False if it must wait for earlier replies, as when it would change the mode in which they are retried."""
         command = batch.commands[batch.position]
         try:
             spec = resolve(command)
         except CommandError:
-            return True  # the next pending reply begins with it
+            return True  # `_run_data_commands` reports the error
         is_long = self._takes_long or spec.is_wide(command)
         if not is_long and (spec.kind is WRITE or (spec.kind is READ and not spec.whole and not session.reads_locally)):
             return True
@@ -329,14 +332,14 @@ class LeaderService:
         elif session.reads_locally:
             self._reads.read_locally(pending)
         elif spec.is_wide(command) and any(map(self.evaluation.keyspace.is_past, spec.keys_of(command))):
-            self._wide.append(pending)  # these go first, so it writes
+            self._wide.append(pending)  # the expired keys must be deleted first, which is a write
         else:
-            # It reads what is committed, so all that is logged or evaluated so far must be.
+            # This read uses the committed state, so it waits until all writes evaluated so far are applied.
             self._reads.add(pending, self._ticket(), self.raft.index.last_seq + len(self.evaluation.effects))
         return True
 
     def expire_keys(self) -> None:
-        """Some of those whose time is up: nobody need ask for them. On full disks, too, a record at a time."""
+        """Actively delete some expired keys. If the disk is full, keep at most one such record in flight."""
         keyspace, raft = self.evaluation.keyspace, self.raft
         if not keyspace.deadlines.count or not self._batches.below_uncommitted_limit or not self._can_evaluate():
             return
@@ -351,10 +354,10 @@ class LeaderService:
         if left <= 0 or not keyspace.deadlines.is_indexed(keyspace.now_ms):
             self._turn.outputs.wants_turn = True
 
-    # Writes on very many keys, and long transactions
+    # Large writes and long transactions
 
     def run_wide(self) -> None:
-        """Some slices of the one that is under way, or of the next. Each has a batch of its own."""
+        """Run some slices of the current or next large write. Each large write gets its own batch."""
         turn, evaluation = self._turn, self.evaluation
         while self._wide:
             pending = self._wide[0]
@@ -363,7 +366,7 @@ class LeaderService:
             turn.outputs.wants_turn = True
             if self.halfway is None:
                 if self._wide_ended_in == turn.number:
-                    return  # those who have waited for the last one come first
+                    return  # let the commands that waited for the previous large write run first
                 if evaluation.effects:
                     self._batches.propose()
                 evaluation.seen = 0
@@ -398,17 +401,17 @@ class LeaderService:
         if wrote:
             session.last_write_seq = self.raft.index.last_seq + len(evaluation.effects)
         self._await_conditions(pending, wrote, reads=True)
-        if wrote and self.can_serve():  # else it is taken back, or logged when a successor was not to be had
+        if wrote and self.can_serve():  # otherwise it is rolled back, or logged if the leadership transfer fails
             self._batches.propose()
         self._sessions.retry_waiting()
 
     def expire(self) -> None:
-        """Of those that have not begun."""
+        """If the oldest queued large write times out before starting, return all queued ones to their sessions."""
         if self._wide and self.halfway is None and self._wide[0].deadline_ms <= self._turn.now_ms:
-            self._take_back_wide()  # and so refused, or tried once more
+            self._take_back_wide()  # each is then refused or retried
 
     def _take_back_wide(self) -> None:
-        """Nothing of them is in a record."""
+        """Return all queued large writes to their sessions. None has been logged, so they are safe to retry."""
         wide, self._wide = self._wide, []
         self.halfway = None
         for pending in wide:
@@ -421,8 +424,9 @@ class LeaderService:
             self._batches.maybe_propose()
 
     def roll_back(self) -> None:
-        """Safety: What is not in a record certainly has no effect: it is run again, as soon as it can be. The writes on
-        very many keys first, since they came last."""
+        """Undo and retry all commands that have not been logged. Large writes are newest, so they are requeued first.
+
+        Safety: A command that was never logged cannot take effect, so the retry cannot apply it twice."""
         self._take_back_wide()
         self._batches.roll_back()
 

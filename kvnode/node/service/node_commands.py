@@ -1,4 +1,4 @@
-"""The session commands of a node that takes part: told from its parts, counted, timed, and answered in their order."""
+"""Session commands on a running node. Adds the handlers that need node state, statistics and reply ordering."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kvnode.store.commands.spec import CommandSpec, Reading
 from kvnode.store.digest import digest
 
 COSTS: Final = {"CLIENT|KILL": 250, "CLIENT|LIST": 250, "COMMAND|INFO": 250, "CONFIG|GET": 1_000, "INFO": 25}
-"""At most, as parts of a turn's budget (session.py). What makes long replies is bounded by these."""
+"""Worst-case costs, charged to the turn's budget (see sessions/session.py). They limit the long replies per turn."""
 
 
 class NodeCommands(SessionCommands):
@@ -84,7 +84,7 @@ class NodeCommands(SessionCommands):
             raise syntax_error()
         reason = self._status.checkpoints.want()
         if reason is not None:
-            raise CommandError(f"CLUSTERDOWN {reason}; none was made")
+            raise CommandError(f"CLUSTERDOWN {reason}; no checkpoint was created")
         return Status("Background saving started")
 
     def _config_set(self, session: Session, args: Command) -> Reply:
@@ -93,7 +93,7 @@ class NodeCommands(SessionCommands):
         return reply
 
     def _memory_stats(self, session: Session, args: Command) -> Reply:
-        """Of what Redis tells there, what is known here."""
+        """MEMORY STATS, with the subset of Redis's fields that kvnode tracks."""
         memory: dict[str, Any] = dict(info.memory())
         return {
             "peak.allocated": memory["used_memory_peak"],

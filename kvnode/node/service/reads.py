@@ -1,7 +1,8 @@
-"""Reads that wait: for the leader to be confirmed, for the log to be applied, for their turn when they are long.
+"""Reads that wait for leadership confirmation, for the log to be applied, or for their next slice of time.
 
-At the leader, reads of single keys are evaluated on arrival and wait here for a round alone. All others (at a follower,
-or of the whole key space) are evaluated at the end: a ticket of consensus names the seq that must be applied before.
+The leader evaluates ordinary reads on arrival, and they wait here only for a ReadIndex round. Other reads, such as
+those on a follower or of the whole keyspace, are deferred. They are evaluated once Raft has confirmed their ticket and
+the seq that it returned has been applied.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ from kvnode.store.committed import Committed
 
 EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
 BLOCKED: Final = "blocked"
-"""What a long read yields when it cannot continue in this turn."""
+"""Yielded by a long read that cannot continue in this turn."""
 
 
 class Ticket:
-    """Of consensus, and who waits for it."""
+    """A ReadIndex request and the replies waiting for its confirmation."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -46,7 +47,7 @@ class Ticket:
 
 
 class Reads:
-    """Also what reads of the whole key space see."""
+    """Queues waiting reads and evaluates the deferred ones against `committed`, a view of the committed state."""
 
     def __init__(self, sessions: Sessions, late_applier: LateApplier, slow_log: SlowLog, time: ClusterTime) -> None:
         applier = late_applier.applier
@@ -59,7 +60,7 @@ class Reads:
         self._applier = late_applier.applier
         self._slow_log = slow_log
         self._time = time
-        self._tickets: list[Ticket] = []  # as they were asked for
+        self._tickets: list[Ticket] = []  # in request order
         self._applying: list[tuple[int, int, PendingReply]] = []  # a heap by seq
         self._order = count()
         self._long: deque[PendingReply] = deque()
@@ -67,12 +68,11 @@ class Reads:
     # Confirming
 
     def add(self, pending: PendingReply, ticket: int, seq: int = 0) -> None:
-        """Let the pending reply wait for `ticket`; if it is still to be evaluated, also until `seq` at least is
-        applied."""
+        """Make `pending` wait for `ticket`. A deferred read also waits until at least `seq` is applied."""
         if pending.replies:
             pending.conditions += 1  # evaluated on arrival
         pending.read_seq = seq
-        # Most wait for the same as the one before; looking it up by its number took 4 % of a GET's instructions.
+        # Most reads share the previous read's ticket. Checking the last one is cheaper than a dict lookup.
         if not self._tickets or self._tickets[-1].number != ticket:
             self._tickets.append(Ticket(ticket))
         self._tickets[-1].pending_replies.append(pending)
@@ -84,7 +84,7 @@ class Reads:
         for waiting in ready:
             for pending in waiting.pending_replies:
                 if pending.conditions == 0:
-                    continue  # it was refused, or has run again
+                    continue  # already refused or requeued
                 if pending.replies:
                     pending.conditions -= 1
                     if pending.conditions == 0:
@@ -95,9 +95,9 @@ class Reads:
                     heappush(self._applying, (max(seq, pending.read_seq), next(self._order), pending))
 
     def void(self) -> None:
-        """No ticket will be answered: pending replies that wait for one to be evaluated are run again.
+        """Cancel all tickets and retry the deferred reads that were waiting for them.
 
-        Where leadership was lost that has been sorted out before, and no condition is left here."""
+        Reads that were evaluated on arrival have already been handled by `Batches.lose_leadership`."""
         tickets, self._tickets = self._tickets, []
         for waiting in tickets:
             for pending in waiting.pending_replies:
@@ -107,8 +107,11 @@ class Reads:
     # Evaluating
 
     def is_for_leader(self, session: Session, spec: CommandSpec, command: Command) -> bool:
-        """Safety: A key goes when the leader says so: it answers where that may be about to happen, or overdue. A
-        leader that reads what is committed, because it cannot evaluate now, waits until an overdue key has gone."""
+        """Whether this read must be evaluated by the leader because one of its keys may have expired.
+
+        Safety: Only the leader expires keys, so that all nodes agree on whether a key exists. A follower forwards reads
+        of keys that have expired or are about to. A leader that cannot evaluate commands, and so reads the committed
+        state, waits until the expired key has been deleted."""
         keyspace = self._applier.keyspace
         if spec.whole or session.reads_locally:
             return False
@@ -120,7 +123,7 @@ class Reads:
 
     @property
     def waits_for_applying(self) -> bool:
-        """Whether a read needs what is committed to be applied."""
+        """Whether any read is waiting for the log to be applied."""
         return bool(self._applying)
 
     def on_applied(self, applied_seq: int) -> None:
@@ -131,11 +134,13 @@ class Reads:
             self._evaluate(heappop(self._applying)[2])
 
     def _may_evaluate(self) -> bool:
-        """Safety: Nobody sees a record of which a part is applied. Nor does a turn last for ever."""
+        """Whether the turn has budget left to evaluate a read, and the state is safe to read.
+
+        Safety: Reads wait while a record is partly applied, because they would see a partial write."""
         return self._turn.budget > 0 and not self._applier.is_halfway
 
     def read_locally(self, pending: PendingReply) -> None:
-        """Reads that asked for no more than what is known here to be committed."""
+        """Serve READONLY reads from this node's committed state, without confirmation from the leader."""
         self._late_applier.apply()
         if self._may_evaluate():
             self._evaluate(pending)
@@ -143,7 +148,7 @@ class Reads:
             heappush(self._applying, (self._applier.applied_seq, next(self._order), pending))
 
     def start_long(self, pending: PendingReply, reading: Reading, *, sees_keys: bool = True) -> None:
-        """What sees no keys does not wait for their index."""
+        """Queue a command that runs in slices. If `sees_keys` is False, it does not wait for the key index."""
         command = pending.commands[len(pending.replies)]
         answering = self._answer_in_slices(pending, reading, sees_keys, resolve(command).name)
         pending.reading = self._slow_log.timed(pending.session, command, answering)
@@ -153,7 +158,7 @@ class Reads:
     def _answer_in_slices(
         self, pending: PendingReply, reading: Reading, sees_keys: bool, name: str
     ) -> Generator[Any, None, bytes]:
-        """Let a long read go on to its end and encode its reply, all of it in slices; returns the bytes."""
+        """Run a long read and encode its reply, both in slices. Return the encoded reply."""
         session = pending.session
         if name in LISTS_KEYS and not session.reads_locally:
             yield from self._wait_for_expiry(pending)
@@ -183,7 +188,7 @@ class Reads:
             yield BLOCKED if keyspace.deadlines.is_indexed(time_ms) else True
 
     def _evaluate(self, pending: PendingReply) -> None:
-        """Evaluate the commands that have no reply yet, up to one that takes long."""
+        """Evaluate the commands that have no reply yet, stopping at the first long read."""
         session, applied_seq = pending.session, self._applier.applied_seq
         if pending.conditions == 0 or session.is_gone:
             return
@@ -198,7 +203,7 @@ class Reads:
             try:
                 spec = resolve(command)
                 is_enough = reply_bytes > REPLY_BYTES_MAX or (spec is not GET and not self._turn.has_time())
-                # What was applied since it was asked for may have brought a key that is to go.
+                # Check expiry again, because entries applied since the read arrived may have added an expiring key.
                 if (is_enough and pending.replies) or self.is_for_leader(session, spec, command):
                     rest = RequestBatch(pending.commands[len(pending.replies) :], pending.deadline_ms, 0)
                     session.batches.insert(0, rest)
@@ -235,8 +240,9 @@ class Reads:
         self._sessions.release(session)
 
     def run_long(self) -> None:
-        """Some slices of the long reads, in turns: one at least. One that has read nothing yet may have to wait for a
-        commit, and then asks for no turn."""
+        """Run slices of the long reads in round-robin order, at least one slice even if the budget is spent.
+
+        A read that is blocked, for example on a commit, does not request another turn."""
         turn = self._turn
         waiting: list[PendingReply] = []
         while self._long and not self._applier.is_halfway:
@@ -269,7 +275,7 @@ class Reads:
         self._evaluate(pending)
 
     def expire(self) -> None:
-        """Refuse what has reached its deadline: a read has no effect, so it is never in doubt."""
+        """Refuse the reads that have timed out. A read has no effect, so its outcome is never unknown."""
         waiting = [pending for ticket in self._tickets for pending in ticket.pending_replies]
         waiting += [pending for _, _, pending in self._applying]
         waiting += self._long

@@ -1,4 +1,4 @@
-"""Who runs the commands of a session that can go on: this node as the leader, or the one that it forwards to."""
+"""Dispatches each runnable session to the leader service or the follower service."""
 
 from __future__ import annotations
 
@@ -37,15 +37,17 @@ class Scheduler:
                     sessions.maybe_resume(session)
 
     def _is_current(self, session: RemoteSession) -> bool:
-        """Whether a forward was meant for this node as the leader of the present term."""
+        """Whether this node is still the leader of the term that the forwarded request was sent in."""
         return session.term == self._raft.term and self._raft.leading is not None
 
     def _run_remote(self, session: RemoteSession) -> None:
-        """A forward that this node cannot run now: hold it while this term may still serve, else it is not done."""
+        """Handle a forwarded request that cannot run now.
+
+        Hold it while this leader may still serve it. Otherwise report its remaining commands as not run."""
         leader = self._raft.leading
         is_late = session.batch is not None and session.batch.deadline_ms <= self._sessions.turn.now_ms
         if self._is_current(session) and leader and not leader.is_handing_over and not is_late:
-            self._following.run(session)  # which refuses its writes, or waits
+            self._following.run(session)  # refuses the writes or makes the session wait
         elif not session.pending_replies:
             self._sessions.finish(session)
 

@@ -1,7 +1,7 @@
-"""The commands that a node answers by itself: about the connection, the node and the table of commands.
+"""Commands that a node answers locally: those about the connection, the node and the command table.
 
-One handler per row of the command table whose kind is SESSION (WAIT is the leader's: leader.py). A handler
-takes (session, arguments) and returns a reply, or a Reading where that may take long; it raises CommandError to refuse.
+Each command of kind SESSION has a handler, except those in waits.py and transactions.py. A handler takes (session,
+arguments) and returns a reply, or a `Reading` if the work may take long. It raises CommandError to reject the command.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ from kvnode.store.commands.table import resolve
 from kvnode.store.glob import matcher
 
 PONG: Final = Status("PONG")
-NOTHING: Final = Status("CLIENT REPLY has silenced this one")
+NOTHING: Final = Status("reply suppressed by CLIENT REPLY")
 NAME_BYTES_MAX: Final = 256
 WORDS_MAX: Final = 256
-"""Of one of these commands: more than there are commands or settings to ask for."""
+"""Maximum arguments of a session command. It exceeds the number of commands or settings that a client could ask for."""
 OPTION_BYTES_MAX: Final = 32
-"""More than any option has."""
+"""Longer than any valid option."""
 SESSIONS_PER_SLICE: Final = 500
-"""A millisecond or two."""
+"""Connections to process in one slice, which takes 1 to 2 ms."""
 CLIENT_TYPES: Final = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
 
 MODE_COMMANDS: Final = frozenset(("CLIENT|REPLY", "CLIENT|REPLYSEQ", "HELLO", "READONLY", "READWRITE", "RESET"))
-"""They change how what follows is run and answered, and only that."""
+"""Commands whose only effect is to change how later commands are run and answered."""
 
 Handler = Callable[[Any, Session, Command], Reply | Reading]
 
 
 @dataclass(frozen=True, slots=True)
 class CommandContext:
-    """What handlers go by. `now_ms` is monotonic, `wall_ms` the wall clock."""
+    """The node state that handlers need. `now_ms` is monotonic time, and `wall_ms` is wall-clock time."""
 
     config: Config
     now_ms: float
@@ -49,25 +49,27 @@ class CommandContext:
 
 
 class SessionCommands(ABC):
-    """The handlers, for every incarnation of the process: what they need is told by a node (node_commands.py), or,
-    while there is none, in its place (kvnode.runtime.loading)."""
+    """Session command handlers that work in every phase of the process.
+
+    Subclasses supply the state, either from a running node (node_commands.py) or while the node is still loading
+    (runtime/loading.py)."""
 
     @abstractmethod
     def here(self) -> CommandContext: ...
 
     @abstractmethod
     def sessions(self) -> Mapping[int, Session]:
-        """All connections, by their ids."""
+        """Return all connections by id."""
 
     @abstractmethod
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
-        """Of INFO, by title. `wanted`: as asked for. Raises CommandError where one cannot be told yet."""
+        """Return the INFO sections by title. Raises CommandError if a section in `wanted` is not available yet."""
 
     @abstractmethod
     def close_when_answered(self, session: Session) -> None: ...
 
     def reply(self, session: Session, spec: CommandSpec, command: Command) -> Reply | Reading:
-        """The reply to a command of the session, or NOTHING. Raises CommandError."""
+        """Run a session command and return its reply, or `NOTHING` if no reply is sent. Raises CommandError."""
         if len(command) > WORDS_MAX:
             text = (
                 f"ERR too many arguments for '{spec.name.lower()}' command ({len(command)}, the limit is {WORDS_MAX})"
@@ -169,7 +171,7 @@ class SessionCommands(ABC):
     # All connections
 
     def _client_list(self, session: Session, args: Command) -> Reading:
-        """CLIENT LIST [TYPE type] [ID id …]. (Redis 7.0 takes one of the two.)"""
+        """CLIENT LIST [TYPE type] [ID id ...]. Redis 7.0 accepts only one of the two filters."""
         here, options = self.here(), args[2:]
         chosen = list(self.sessions().values())
         if len(options) > 1 and _word(options[0]) == b"TYPE":
@@ -187,7 +189,7 @@ class SessionCommands(ABC):
         return Verbatim("".join(lines))
 
     def _client_kill(self, session: Session, args: Command) -> Reading:
-        """CLIENT KILL address, or CLIENT KILL option value [option value …]: whom all of them fit."""
+        """CLIENT KILL address, or CLIENT KILL filter value [filter value ...]. A client must match every filter."""
         here, is_old = self.here(), len(args) == 3
         options = [b"ADDR", args[2], b"SKIPME", b"NO"] if is_old else args[2:]
         if len(options) % 2:
@@ -213,7 +215,7 @@ class SessionCommands(ABC):
         here = self.here()
         size, limit = sum(map(len, args[2:])), here.config.pattern_bytes_max
         if size > limit:
-            text = f"ERR the patterns are too long ({size} bytes together, the limit is {limit}: pattern_bytes_max)"
+            text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
             raise CommandError(text)
         settings = info.settings(here.config)
         wanted = {pattern.lower() for pattern in args[2:]}
@@ -223,7 +225,7 @@ class SessionCommands(ABC):
         }
 
     def _config_set(self, session: Session, args: Command) -> Reply:
-        """Settings of Redis that are what they are here may be set to just that."""
+        """CONFIG SET. An immutable setting is accepted only if the new value equals its current value."""
         if len(args) % 2:
             raise CommandError("ERR wrong number of arguments for 'config|set' command")
         config = self.here().config
@@ -294,7 +296,7 @@ class SessionCommands(ABC):
 
 
 def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here: CommandContext) -> list[Session]:
-    """Whom an option of CLIENT KILL fits."""
+    """Return the sessions in `among` that match one CLIENT KILL filter."""
     match option:
         case b"ID":
             number = _number(value, wrong := "ERR client-id should be greater than 0")
@@ -324,7 +326,7 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here
 
 
 def _describe(session: Session, here: CommandContext) -> str:
-    """A line of CLIENT LIST: what Redis 7.0 tells there, as far as it is known here, in its order."""
+    """Return one line of CLIENT LIST, with the supported Redis 7.0 fields in Redis's order."""
     library = session.library
     age_s, idle_s = (int((here.now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
     unanswered = session.queued_bytes + session.requests.buffered_bytes
@@ -348,7 +350,7 @@ def _command_under_way(session: Session) -> str:
 
 
 def _is_normal(client_type: bytes) -> bool:
-    """Whether this type of clients is the one that there is here."""
+    """Whether `client_type` is NORMAL, the only type that kvnode has. Raises CommandError if it is unknown."""
     word = _word(client_type)
     if word not in CLIENT_TYPES:
         raise CommandError(f"ERR Unknown client type '{printable(client_type)}'")
@@ -356,7 +358,7 @@ def _is_normal(client_type: bytes) -> bool:
 
 
 def _number(value: bytes, error: str) -> int:
-    """Raises CommandError with that text."""
+    """Parse an integer, or raise CommandError with the text `error`."""
     try:
         return parse_int64(value)
     except CommandError:
@@ -364,7 +366,7 @@ def _number(value: bytes, error: str) -> int:
 
 
 def _word(value: bytes) -> bytes:
-    """An option in upper case. Of what is longer than any option, so much that it is none."""
+    """Return an option in upper case. Overlong input is truncated to a length that still matches no option."""
     return value[: OPTION_BYTES_MAX + 1].upper()
 
 

@@ -1,10 +1,11 @@
-"""MULTI: what a client sends is collected, and asked of the leader as one command when EXEC comes.
+"""Transactions. The client's node queues the commands and passes them to the leader as one command on EXEC.
 
-    MULTI            from now on commands are not run, but queued
-    EXEC, DISCARD    run them all as one entry, or forget them
-    WATCH            have the leader remember some keys: EXEC does nothing if one has changed
+    MULTI            start queuing commands instead of running them
+    EXEC, DISCARD    run the queued commands as one log entry, or drop them
+    WATCH            make the leader track keys; EXEC does nothing if one of them has changed
 
-Safety: None of these is looked at before all that came earlier is answered: else that might be run again, within them.
+Safety: These commands wait until all earlier commands of the session have been answered. Otherwise an earlier command
+could be retried and end up inside the transaction.
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ WORDS_MAX: Final = 1024 * 1024
 
 
 class Queue:
-    """`fault`: why EXEC will refuse it. `needs_node`: some of it is not for the leader as it stands."""
+    """The commands queued since MULTI.
+
+    `fault` is the error that EXEC will return, if any. `needs_node` is set if this node must run or rewrite some of the
+    commands before they go to the leader."""
 
     def __init__(self) -> None:
         self.commands: list[Command] = []
@@ -51,19 +55,19 @@ class Queue:
         self.needs_node = False
 
     def add(self, command: Command, bytes_max: int) -> Reply:
-        """Returns what the client is told at once."""
+        """Queue `command` and return the immediate reply, QUEUED or an error."""
         reply: Reply = QUEUED
         try:
             spec = resolve(command)
             if spec.name in REFUSED:
-                raise CommandError(f"ERR {spec.name.replace('|', ' ')} is not possible within a transaction")
+                raise CommandError(f"ERR {spec.name.replace('|', ' ')} is not allowed inside a transaction")
             if spec.kind is Kind.SESSION or spec.group == "scripting":
                 self.needs_node = True
             self.words += len(command) + 1
-            for word in command:  # compiled, `sum(map(…))` takes many times as long
+            for word in command:  # under mypyc, this loop is much faster than `sum(map(...))`
                 self.size += len(word)
             if self.words > WORDS_MAX or self.size > bytes_max:
-                limits = f"the limits are {WORDS_MAX} words and {bytes_max} bytes"
+                limits = f"the limits are {WORDS_MAX} arguments and {bytes_max} bytes"
                 raise CommandError(f"ERR the transaction is too long ({limits})")
         except CommandError as error:
             reply = CommandError(command.text) if isinstance(command, Refused) else error
@@ -74,7 +78,7 @@ class Queue:
 
 class Transactions:
     def __init__(self, sessions: Sessions, session_commands: NodeCommands, nonce: int) -> None:
-        """`nonce`: new with each start of the node, so that its watches are not taken for older ones."""
+        """`nonce` differs on every start, so that watch ids never collide with those of an earlier run."""
         self._sessions = sessions
         self._session_commands = session_commands
         self._prefix = f"{sessions.config.id}.{nonce}.".encode()
@@ -82,8 +86,9 @@ class Transactions:
         self._store = sessions.applier.evaluation
 
     def run(self, session: Session, batch: RequestBatch) -> bool:
-        """Take what comes next: one of COMMANDS, or anything where there is a queue. False: not before what is pending
-        has been answered."""
+        """Handle the next command, which is one of `COMMANDS` or any command inside MULTI.
+
+        Return False if it must wait for earlier replies."""
         if session.pending_replies:
             return False
         replies: list[Reply] = []
@@ -112,13 +117,13 @@ class Transactions:
         pending.replies = [session.encode(reply, self._sessions.known_seq) for reply in replies]
         pending.conditions = 0
         if name == "EXEC" and session.batch is batch:
-            session.kept_back = session.take_replies()  # one message with what comes of it
+            session.kept_back = session.take_replies()  # send these in one write with the reply to EXEC
         else:
             self._sessions.release(session)
         return True
 
     def _take(self, session: Session, batch: RequestBatch) -> None:
-        """One that is not queued. Some are changed into commands for the leader, which take their place."""
+        """Handle a command that is not queued. WATCH and EXEC are replaced in the batch by commands for the leader."""
         command, queue = batch.commands[batch.position], session.queue
         name = _name(command)
         reply: Reply = OK
@@ -217,6 +222,6 @@ class Transactions:
 
 
 def _name(command: Command) -> str:
-    """Of a subcommand that of its container."""
+    """Return the command's name without any subcommand, or "" if it is unknown."""
     spec = None if isinstance(command, Refused) else find(command[0])
     return "" if spec is None else spec.name

@@ -1,4 +1,4 @@
-"""WAIT at the leader: how many members have what the client has written."""
+"""WAIT on the leader: count the followers that have acknowledged the client's last write."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ class Waits:
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self._turn = sessions.turn
-        self._pending: list[tuple[PendingReply, int, int]] = []  # how many members, which seq
+        self._pending: list[tuple[PendingReply, int, int]] = []  # (reply, followers required, seq)
 
     def start(self, pending: PendingReply) -> None:
-        """WAIT numreplicas timeout, in milliseconds; 0: for as long as it takes."""
+        """Start `WAIT numreplicas timeout`. The timeout is in milliseconds, and 0 means no timeout."""
         self._sessions.stats.of("WAIT").calls += 1
         (command,) = pending.commands
         try:
@@ -32,11 +32,11 @@ class Waits:
         self.check()
 
     def check(self) -> None:
-        """Answer each whose count is reached, or whose time is up."""
+        """Reply to each WAIT that has reached its count or timed out."""
         leader = self._sessions.raft.leading
         waiting, self._pending = self._pending, []
         if leader is None:
-            return  # all of them have run again
+            return  # they were requeued when this node lost leadership
         for pending, count_wanted, seq in waiting:
             if pending.conditions == 0 or pending.session.is_gone:
                 continue

@@ -1,1 +1,1 @@
-"""Clients: their connections, whose commands run next, and the commands that a node answers by itself."""
+"""Client connections and their state: incoming requests, queued commands and pending replies."""

@@ -1,4 +1,4 @@
-"""What arrives from clients: connections, and the bytes of their requests."""
+"""Client input: accept connections, parse requests and enforce the limits on incomplete requests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kvnode.node.sessions.session import RequestBatch, Session
 from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
 
 PARTIAL_SWEEP_MS: Final = 1000.0
-"""How often it is looked who has begun a request long ago, and how many commands came since."""
+"""How often to check for incomplete requests that have timed out and to update `commands_per_second`."""
 TOO_MANY_CLIENTS: Final = "ERR max number of clients reached"
 
 
@@ -25,12 +25,13 @@ class Clients:
         self._sessions = sessions
         self._turn = sessions.turn
         self.on_gone = sessions.forget_client
-        self._partial_bytes = 0  # of requests that have not wholly arrived: this or less
-        self._partial_since: dict[int, tuple[int, float]] = {}  # session -> (which of its requests, seen since)
+        self._partial_bytes = 0  # upper bound on the bytes buffered for incomplete requests
+        self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
         self._sweep_due_ms = self._turn.now_ms
 
     def on_client(self, session_id: int, address: str, session: Session | None = None) -> None:
-        """`session`: of a connection that was made while there was no node, with all that it has set since."""
+        """Accept or reject a connection. `session` is its existing state if it was opened while the node was
+        loading."""
         self.connections_received += 1
         sessions, outputs = self._sessions, self._turn.outputs
         if session is None:
@@ -53,7 +54,7 @@ class Clients:
         commands = session.requests.feed(data)
         fault = session.requests.fault
         if fault is not None:
-            # The last command: answered in its place, and what is before it in its own time.
+            # Queue the error as the last command, so that the earlier commands are answered first.
             turn.log_event("info", "client dropped", {"address": session.address, "reason": fault})
             commands = [*commands, Refused(fault)]
             session.is_ending = True
@@ -75,13 +76,13 @@ class Clients:
                 self._sessions.pause(session)
 
     def on_taken(self, session_id: int) -> None:
-        """All that was read from it has been looked at, and it is not read from until it hears so."""
+        """Resume reading after a large chunk of input has been parsed. The runtime pauses the connection until then."""
         session = self._sessions.clients.get(session_id)
         if session is not None and not session.is_paused and not session.is_backed_up:
             self._turn.outputs.client_resumes += (session_id,)
 
     def on_eof(self, session_id: int) -> None:
-        """The client sends no more, but may still read: answer what it has asked, then close."""
+        """Handle a half-close: answer the commands already received, then close the connection."""
         session = self._sessions.clients.get(session_id)
         if session is not None and not session.is_ending:
             session.is_ending = True
@@ -89,7 +90,7 @@ class Clients:
                 self._turn.outputs.client_closes.append(session_id)
 
     def on_backed_up(self, session_id: int, is_backed_up: bool) -> None:
-        """Whether the client leaves its replies unread: if so nothing more of it is run."""
+        """Record whether the client has too many unread replies. While it does, none of its commands run."""
         session = self._sessions.clients.get(session_id)
         if session is not None:
             session.is_backed_up = is_backed_up
@@ -97,17 +98,17 @@ class Clients:
                 self._sessions.enqueue(session)
 
     def sweep(self) -> None:
-        """To be called every now and then."""
+        """Time out incomplete requests and update the command rate. The node calls this periodically."""
         if self._turn.now_ms >= self._sweep_due_ms:
             self._sweep_due_ms = self._turn.now_ms + PARTIAL_SWEEP_MS
             self._end_old_partial_requests()
             self.commands_per_second = self.commands_received - self._commands_before
             self._commands_before = self.commands_received
 
-    # Requests that have no end yet
+    # Incomplete requests
 
     def _limit_partial_requests(self) -> None:
-        """Who has sent most of one is cut off, until the others are within the limit."""
+        """Disconnect the clients with the largest incomplete requests until the total is within the limit."""
         bytes_max = self.config.partial_requests_bytes_max
         clients = self._sessions.clients
         held = sorted((session.requests.buffered_bytes, id) for id, session in clients.items())
@@ -115,7 +116,7 @@ class Clients:
         while self._partial_bytes > bytes_max:
             size, session_id = held.pop()
             self._partial_bytes -= size
-            text = f"ERR too much of unfinished requests (the limit is {bytes_max} bytes: partial_requests_bytes_max)"
+            text = f"ERR too much incomplete request data (the limit is {bytes_max} bytes: partial_requests_bytes_max)"
             self._end_partial(clients[session_id], text)
 
     def _end_old_partial_requests(self) -> None:
@@ -123,15 +124,13 @@ class Clients:
         for session in list(self._sessions.clients.values()):
             requests = session.requests
             if not requests.is_partial or session.is_ending or session.is_paused or session.is_backed_up:
-                continue  # one that is not read from cannot finish
+                continue  # a client cannot finish its request while reading is paused
             number, since_ms = since.get(session.id, (0, 0.0))
             if number != requests.number:
                 since_ms = self._turn.now_ms
             elif self._turn.now_ms - since_ms >= self.config.partial_request_ms:
                 limit_ms = self.config.partial_request_ms
-                self._end_partial(
-                    session, f"ERR the request takes too long to arrive ({limit_ms} ms: partial_request_ms)"
-                )
+                self._end_partial(session, f"ERR timed out reading the request ({limit_ms} ms: partial_request_ms)")
                 continue
             self._partial_since[session.id] = (requests.number, since_ms)
 

@@ -1,12 +1,11 @@
-"""A client's connection, and the pieces in which its commands are worked on.
+"""The state of one client connection, and the units in which its commands are processed.
 
-    RequestBatch    commands that came in together, waiting to be run in order; they share a deadline
-    PendingReply    commands that are run and answered together, when all their conditions have come true
-    CommitWaiters   the pending replies that depend on one record of the log: answered when it is committed
+    RequestBatch    commands that arrived together; they run in order and share a deadline
+    PendingReply    commands that run together and are answered once all their conditions are met
+    CommitWaiters   the pending replies that wait for one log record to commit
 
-Replies leave in the order of the pending replies. At the leader several pending replies of a session may be under way,
-since they are logged in order; everywhere else a pending reply is a *blocker*: nothing later of the session is run
-before it is resolved.
+Replies are sent in the order of the pending replies. On the leader, a session may have several in flight, because they
+are logged in order. Otherwise a pending reply is a *blocker*: the session runs nothing else until it is resolved.
 """
 
 from __future__ import annotations
@@ -22,31 +21,33 @@ from kvnode.store.script_sources import RecentScripts
 Command = list[bytes]
 
 REPLY_BYTES_MAX = 1024 * 1024
-"""What a session may be answered in one turn, unless one reply alone is larger: a client that does not read what it
-asked for must not fill the memory."""
+"""Maximum reply bytes per session and turn, so that a client that does not read its replies cannot exhaust memory. A
+single reply may exceed it."""
 OUTCOMES_BYTES_MAX = 4 * 1024 * 1024
-"""With so many bytes of replies, what a member has forwarded is answered as far as it is done."""
+"""Once the replies to a forwarded request exceed this size, they are sent and the remaining commands are not run."""
 
-# What a turn's budget counts is commands on one key, some four microseconds each. Other things cost as much as so many:
+# The unit of a turn's budget is one single-key command, about 4 microseconds. Other work is charged as follows.
 SLICE_COST: Final = 1_000
-"""A slice of what takes long."""
+"""The cost of one slice of a long-running command."""
 COPY_COST_SHIFT: Final = 12
-"""Copying bytes: one for each 4 KiB."""
+"""Copying costs one unit per 4 KiB."""
 WORDS_COST_SHIFT: Final = 8
-"""Commands that arrive with many short words: one for each 256 bytes."""
+"""Incoming requests cost one unit per 256 bytes, because they may have many short arguments."""
 
 
 def take_first(waiting: list[Any]) -> Any:
     first = waiting[0]
     if len(waiting) == 1:
-        waiting.clear()  # pop() would keep room for nothing, at six times the instructions
+        waiting.clear()  # pop() takes six times as many instructions here
     else:
         del waiting[0]
     return first
 
 
 class RequestBatch:
-    """`commands[position:]` are still to be run; after `deadline_ms` they are refused. `size`: bytes, about."""
+    """Commands that arrived together.
+
+    `commands[position:]` have not run yet and are refused after `deadline_ms`. `size` is the approximate byte count."""
 
     def __init__(self, commands: list[Command], deadline_ms: float, size: int) -> None:
         self.commands = commands
@@ -56,7 +57,7 @@ class RequestBatch:
 
 
 class CommitWaiters:
-    """`last_seq` and `term` name the record; both are 0 while its batch is open."""
+    """The replies that wait for one record, identified by `last_seq` and `term`. Both are 0 while its batch is open."""
 
     def __init__(self) -> None:
         self.pending_replies: list[PendingReply] = []
@@ -73,22 +74,24 @@ class CommitWaiters:
 
 
 class PendingReply:
-    """`commands` as they came, so that they can be run again if they certainly have not taken effect. `replies` are
-    encoded, and in order. `conditions`: how many conditions are still to come true. `waiters`: the record that it waits
-    for. What is rare has its default in the class, and costs a common one nothing."""
+    """Commands that are answered together once `conditions`, the number of outstanding conditions, reaches 0.
+
+    `commands` are kept so that they can be retried if they are known to have had no effect. `replies` holds the encoded
+    replies in order. `waiters` identifies the record whose commit is awaited. Rarely used fields have class-level
+    defaults, which keeps construction cheap."""
 
     is_blocker = False
     is_logged = False
-    """It may have taken effect: it is part of the record that `waiters` names (or will, while the batch is open),
-    having written or read what that holds; or it was forwarded."""
+    """Whether the commands may take effect. True if they were forwarded, or if they wrote to or read from the batch of
+    `waiters` while it was open."""
     skips_reply = False
-    """CLIENT REPLY SKIP took its reply away, and would again."""
+    """Whether CLIENT REPLY SKIP suppressed the reply. It must be suppressed again on a retry."""
     reading: Generator[Any, None, bytes] | None = None
-    """The read of the whole key space that is under way, in slices; returns the encoded reply."""
+    """The long read in progress, if any. It yields between slices and returns the encoded reply."""
     timeout_error = ""
-    """The reply to a read that times out for another reason than a missing leader."""
+    """The error to return on a timeout if the cause is not a missing leader."""
     read_seq = 0
-    """Of a read that is evaluated at the end: what must have been applied by then at least."""
+    """The minimum seq that must be applied before a deferred read is evaluated."""
 
     def __init__(self, session: Session, commands: list[Command], deadline_ms: float) -> None:
         self.session = session
@@ -101,58 +104,63 @@ class PendingReply:
 
 
 class Session:
-    """One connection. `protocol` is 2 or 3; `is_readonly` after READONLY; `tells_seq` after CLIENT REPLYSEQ ON."""
+    """One client connection.
+
+    `protocol` is the RESP version, 2 or 3. READONLY sets `is_readonly`, and CLIENT REPLYSEQ ON sets `tells_seq`."""
 
     def __init__(self, session_id: int, address: str, requests: Requests, now_ms: float) -> None:
         self.id = session_id
         self.address = address
         self.requests = requests
-        self.started_ms = self.heard_ms = now_ms  # when the connection was made, and when something came last
-        self.batches: list[RequestBatch] = []  # what waits to be run
+        self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
+        self.batches: list[RequestBatch] = []  # commands that have not run yet
         self.queued_bytes = 0
-        self.pending_bytes = 0  # of replies that wait for their conditions
-        self.answered_turn = self.answered_bytes = 0  # the turn of the last answer, and its bytes
-        self.pending_replies: list[PendingReply] = []  # all that is under way, in order
-        self.kept_back: list[bytes] = []  # replies that leave with the next ones
-        self.done = 0  # commands that have been answered
+        self.pending_bytes = 0  # total size of the replies that are being held
+        self.answered_turn = self.answered_bytes = 0  # the last turn that sent replies, and their total size
+        self.pending_replies: list[PendingReply] = []  # commands in flight, in order
+        self.kept_back: list[bytes] = []  # replies to send together with the next ones
+        self.done = 0  # number of commands answered
         self.is_queued = self.is_paused = False
-        self.is_backed_up = False  # the client does not read its replies
+        self.is_backed_up = False  # the client is not reading its replies
         self.is_ending = False  # no more input: close when everything is answered
         self.is_gone = False
         self.pipelines = False  # the client has sent commands before earlier ones were answered
         self.last_write_seq = 0
-        self.told_seq = 0  # the highest that a reply of this term of leadership told of
+        self.told_seq = 0  # the highest seq reported in a reply during this leader's term
         self.name = b""
         self.library: dict[bytes, bytes] = {}
         self.scripts = RecentScripts()
         self.reset()
 
     def reset(self) -> None:
-        """What a new connection begins with, and RESET returns to."""
+        """Set the connection's modes to their defaults, for a new connection or for RESET."""
         self.protocol = RESP2
         self.is_readonly = self.tells_seq = False
         self.is_silent = self.skips_reply = False
-        self.queue: Any = None  # the transaction that is being collected
-        self.watch = b""  # the name of what it watches
+        self.queue: Any = None  # the commands queued since MULTI, or None
+        self.watch = b""  # the id of the active WATCH, if any
 
     @property
     def reads_locally(self) -> bool:
-        """Safety: Not while it watches: a local read may be older than the WATCH, and EXEC would not notice."""
+        """Whether reads use this node's committed state without confirmation (READONLY).
+
+        Safety: Local reads are disabled during a WATCH. A local read could return a value from before the WATCH, and
+        EXEC would not detect the change."""
         return self.is_readonly and not self.watch
 
     @property
     def is_plain(self) -> bool:
-        """Whether replies are nothing but encoded."""
+        """Whether replies are sent as they are, without a seq and without being suppressed."""
         return not (self.tells_seq or self.is_silent or self.skips_reply)
 
     @property
     def batch(self) -> RequestBatch | None:
-        """The first that waits: its commands are next."""
+        """The batch whose commands run next, if any."""
         return self.batches[0] if self.batches else None
 
     @property
     def is_blocked(self) -> bool:
-        """Whether nothing more is run before what is under way is answered."""
+        """Whether further commands must wait until the pending replies are resolved."""
         return bool(self.pending_replies) and self.pending_replies[-1].is_blocker
 
     @property
@@ -160,38 +168,38 @@ class Session:
         return not self.pending_replies and not self.batches
 
     def drops_reply(self) -> bool:
-        """Whether the next reply does not leave (CLIENT REPLY)."""
+        """Return whether CLIENT REPLY suppresses the next reply. This consumes a pending SKIP."""
         if self.skips_reply:
             self.skips_reply = False
             return True
         return self.is_silent
 
     def encode(self, reply: Reply, seq: int) -> bytes:
-        """A reply that took effect at `seq`, as this session gets it: perhaps not at all."""
+        """Encode the reply to a command that took effect at `seq`. Return b"" if the reply is suppressed."""
         if self.drops_reply():
             return b""
         data = encode(reply, self.protocol)
         return b"*2\r\n:%d\r\n%b" % (seq, data) if self.tells_seq else data
 
     def put_back(self, pending: PendingReply) -> None:
-        """Run the newest pending reply again: it has certainly not taken effect."""
+        """Requeue the commands of the newest pending reply, which must be known to have had no effect."""
         self.pending_replies.remove(pending)
         self.pending_bytes -= pending.reply_bytes
         if pending.skips_reply:
             self.skips_reply = True
-        pending.conditions = 0  # whatever still refers to it has nothing to open
+        pending.conditions = 0  # queues that still hold this reply will skip it
         pending.waiters = None
         self.batches.insert(0, RequestBatch(pending.commands, pending.deadline_ms, 0))
 
     def take_replies(self) -> list[bytes]:
-        """The replies that may leave now, in order: of the pending replies in front whose conditions are open."""
+        """Remove and return the replies that are ready, stopping at the first pending reply that is still waiting."""
         replies: list[bytes] | None = None
         while self.pending_replies and self.pending_replies[0].conditions == 0:
             pending: PendingReply = take_first(self.pending_replies)
             self.done += len(pending.commands)
             self.pending_bytes -= pending.reply_bytes
             if replies is None:
-                replies = pending.replies  # nearly always all there is: not copied
+                replies = pending.replies  # usually the only one, so avoid a copy
             else:
                 replies += pending.replies
         if replies and self.kept_back:
@@ -200,9 +208,9 @@ class Session:
 
 
 class RemoteSession(Session):
-    """Commands that another member forwarded: one batch, answered with one reply to that member.
+    """One request forwarded by a peer. It has a single batch of commands and gets a single response.
 
-    `done` counts the commands that are answered; those after them certainly had no effect and may be run again."""
+    `done` counts the commands that were answered. Later ones had no effect, so the peer may retry them."""
 
     def __init__(self, peer: str, request_id: int, term: int, now_ms: float) -> None:
         super().__init__(-request_id, f"member {peer}", Requests(), now_ms)
@@ -213,7 +221,9 @@ class RemoteSession(Session):
         self._collected_bytes = 0
 
     def take_replies(self) -> list[bytes]:
-        """Collected here until all of them are there, or enough for one message: its member forwards the rest anew."""
+        """Add ready replies to `collected` and return nothing.
+
+        If they exceed `OUTCOMES_BYTES_MAX`, drop the remaining commands. The peer forwards those again."""
         replies = super().take_replies()
         self.collected += replies
         for reply in replies:

@@ -1,6 +1,6 @@
-"""All sessions of a node: which can go on, which wait, and what leaves for them.
+"""The node's sessions: which are runnable, which are waiting, and how their replies are sent.
 
-A client has one for each connection, another member one for each request that it has forwarded.
+Each client connection has a session, and so does each request that a peer forwards.
 """
 
 from __future__ import annotations
@@ -31,19 +31,21 @@ from kvnode.store.commands.table import resolve
 from kvnode.store.commands.transactions import remember_scripts
 
 SESSION_QUEUE_BYTES_MAX = 1024 * 1024
-"""A client that has sent more than this ahead of its replies is not read from until they have caught up."""
+"""The node stops reading from a client that has more than this many bytes of commands queued."""
 LINGER_HEARTBEATS: Final = 2
-"""How long a node that is shutting down stays after it has handed over."""
+"""Heartbeat intervals for which a node that is shutting down keeps answering late requests."""
 
-NO_LEADER: Final = "CLUSTERDOWN no leader took it within the time of the request; the command was not applied"
-UNKNOWN: Final = "UNKNOWN the command may have been applied or not: the leader was lost before it was known"
+NO_LEADER: Final = "CLUSTERDOWN no leader accepted the request before it timed out; the command was not applied"
+UNKNOWN: Final = "UNKNOWN the command may or may not have been applied: the leader was lost or the request timed out"
 SHUTTING_DOWN: Final = "CLUSTERDOWN this node is shutting down; the command was not applied"
 
 
 class Sessions:
-    """`clients` by id. `runnable`: those whose commands are to be run in this turn. `waiting`: those that cannot go on
-    now, by the number of the object. `outcomes`: member -> what became of requests that it has forwarded, to be sent at
-    the end of the turn. `script_flushes`: those of the requests that ran SCRIPT FLUSH."""
+    """Owns all sessions, queues them for execution and releases their replies.
+
+    `clients` maps session ids to connections. `runnable` lists the sessions to run in this turn. `waiting` holds those
+    that cannot proceed yet, keyed by `id(session)`. `outcomes` maps each peer to the results of its forwarded requests,
+    which are sent at the end of the turn. `script_flushes` lists the forwarded requests that ran SCRIPT FLUSH."""
 
     def __init__(
         self, config: Config, turn: Turn, raft: Raft, applier: Applier, disk: DiskHealth, stats: CommandStats
@@ -73,14 +75,15 @@ class Sessions:
 
     @property
     def known_seq(self) -> int:
-        """A seq at which what this node says of itself is true, and which never goes back."""
+        """The seq to report with replies that this node produces itself. It never decreases."""
         return self.raft.commit_seq if self.raft.leading else self.applier.applied_seq
 
-    # Who goes on
+    # Scheduling
 
     def begin_turn(self) -> None:
-        """What the turn before had no time for, before anything new: first those who had no turn at all. Else who sends
-        without end would always be first."""
+        """Queue the work left over from the previous turn ahead of new work.
+
+        Sessions that did not run at all go first, so that a client that never stops sending cannot starve them."""
         if self._late_answers:
             answers, self._late_answers = self._late_answers, []
             for pending, error_of in answers:
@@ -93,17 +96,17 @@ class Sessions:
 
     @property
     def want_turn(self) -> bool:
-        """Whether something is left for the next one."""
+        """Whether work is left for another turn."""
         return bool(self.runnable or self._late_answers)
 
     def enqueue(self, session: Session) -> None:
-        """Run it in this turn."""
+        """Schedule the session to run in this turn if it has queued commands."""
         if not session.is_queued and session.batches:
             session.is_queued = True
             self.runnable.append(session)
 
     def wait(self, session: Session) -> None:
-        """It cannot go on now: try again when something has changed, until its deadline."""
+        """Park a session that cannot proceed until the next `retry_waiting`."""
         self.waiting[id(session)] = session
 
     def retry_waiting(self) -> None:
@@ -112,7 +115,7 @@ class Sessions:
             self.enqueue(session)
 
     def should_yield(self, session: Session) -> bool:
-        """Whether this turn has been long enough, or what the session was answered in it should leave first."""
+        """Whether the session must pause because the turn's budget or its own reply limit is used up."""
         if self.turn.budget <= 0:
             return True
         return session.answered_turn == self.turn.number and session.answered_bytes > REPLY_BYTES_MAX
@@ -122,8 +125,9 @@ class Sessions:
         self.turn.outputs.wants_turn = True
 
     def take(self, session: Session, batch: RequestBatch, count: int) -> None:
-        """Commands of a session are about to be run, or answered. To be called before they are: one of them may end the
-        session, or put commands back in front."""
+        """Consume `count` commands from `batch` and charge them to the turn's budget.
+
+        Call this before running or answering them, because a command may end the session or requeue other commands."""
         turn = self.turn
         if batch.position == 0:
             turn.budget -= batch.size >> WORDS_COST_SHIFT
@@ -134,7 +138,7 @@ class Sessions:
         turn.budget -= count
 
     def start(self, session: Session, batch: RequestBatch, count: int = 1) -> PendingReply:
-        """Take commands whose reply is to come. Nothing later of the session is run before that."""
+        """Consume `count` commands and return their pending reply, which blocks the session until it is resolved."""
         pending = PendingReply(session, batch.commands[batch.position : batch.position + count], batch.deadline_ms)
         self.take(session, batch, count)
         pending.conditions = 1
@@ -143,17 +147,17 @@ class Sessions:
         return pending
 
     def run_again(self, pending: PendingReply) -> None:
-        """It has certainly not taken effect, so it goes back to where it came from. Newest first."""
+        """Requeue commands that are known to have had no effect. To preserve their order, requeue the newest first."""
         session = pending.session
         if session.is_gone:
             return
         session.put_back(pending)
         self.enqueue(session)
 
-    # What leaves
+    # Replies
 
     def release(self, session: Session) -> None:
-        """Send what may be sent of a session's replies, and let it go on."""
+        """Send the session's ready replies, then schedule its next commands or close it if it has ended."""
         replies = session.take_replies()
         is_here = session.id > 0 and not session.is_gone
         if replies and is_here:
@@ -179,7 +183,7 @@ class Sessions:
                     self.turn.outputs.client_ends += (session.id,)
 
     def answer(self, pending: PendingReply, reply: Reply) -> None:
-        """Complete a pending reply of one command."""
+        """Complete a pending reply that has a single command."""
         if isinstance(reply, CommandError):
             remember_scripts(self.applier.evaluation, pending.session.scripts, pending.commands[0])
         pending.replies = [pending.session.encode(reply, self.known_seq)]
@@ -194,7 +198,7 @@ class Sessions:
             self._late_answers.append((pending, error_of))
             return
         self.turn.budget -= len(pending.commands)
-        if pending.skips_reply:  # its session may have taken note of that already, when the command was evaluated
+        if pending.skips_reply:  # the session may already have consumed the SKIP when the command was evaluated
             session.skips_reply = False
             pending.replies = [b""]
         else:
@@ -204,15 +208,18 @@ class Sessions:
         self.release(session)
 
     def answer_unknown(self, pending: PendingReply) -> None:
-        """Safety: It was logged or sent, and it is not known what became of it. Its reads certainly changed nothing."""
-        pending.session.told_seq = 0  # it was told nothing about this
+        """Fail commands that were logged or forwarded and whose outcome is unknown.
+
+        Safety: Writes get -UNKNOWN, because they may still take effect. Only the other commands, which change nothing,
+        are reported as not applied."""
+        pending.session.told_seq = 0  # the client never received that seq
         self._answer_all(pending, lambda command: UNKNOWN if may_write(command) else NO_LEADER)
 
     def answer_refused(self, pending: PendingReply, error: str = NO_LEADER) -> None:
         self._answer_all(pending, lambda command: error)
 
     def refuse_expired(self, session: Session, batch: RequestBatch, spec: CommandSpec | None = None) -> bool:
-        """Refuse the next command if its time is up and it needs a leader; it was never logged or sent."""
+        """Refuse the next command if it needs a leader and timed out while still queued. Return whether it did."""
         if batch.deadline_ms > self.turn.now_ms:
             return False
         command = batch.commands[batch.position]
@@ -230,15 +237,15 @@ class Sessions:
         return True
 
     def answer_for_good(self, session: Session, refusal: str) -> None:
-        """Nothing of it is run any more, here."""
+        """Fail all of a session's commands because this node will run no more of them."""
         for pending in list(session.pending_replies):
             self.answer_unknown(pending)
         if isinstance(session, RemoteSession):
-            self.finish(session)  # its member runs what is not done at the next leader
+            self.finish(session)  # the peer retries the remaining commands on the next leader
         while (batch := session.batch) is not None:
             self.answer(self.start(session, batch), CommandError(refusal))
 
-    # Sessions end
+    # Closing and pausing sessions
 
     def close_when_answered(self, session: Session) -> None:
         session.is_ending = True
@@ -247,7 +254,7 @@ class Sessions:
             self.turn.outputs.client_closes.append(session.id)
 
     def forget_client(self, session_id: int) -> None:
-        """Its connection is gone."""
+        """Remove the session of a closed connection."""
         session = self.clients.pop(session_id, None)
         if session is not None:
             session.is_ending = session.is_gone = True
@@ -259,25 +266,27 @@ class Sessions:
         return self.drains_since_ms < inf
 
     def has_drained_long(self) -> bool:
-        """Who has not stopped asking by now is not read from any more."""
+        """Whether the shutdown grace period is over. After it, the node stops reading from clients."""
         return self.turn.now_ms - self.drains_since_ms >= LINGER_HEARTBEATS * self.config.heartbeat_ms
 
     def pause(self, session: Session) -> None:
-        """Read no more from this client."""
+        """Stop reading from this client."""
         session.is_paused = True
         self.turn.outputs.client_pauses += (session.id,)
 
     def maybe_resume(self, session: Session) -> None:
-        """Read on where its replies have caught up."""
+        """Resume reading from a paused client once its queue is below the limit."""
         if session.is_paused and session.queued_bytes < self.queue_bytes_max and not self.has_drained_long():
             session.is_paused = False
             self.turn.outputs.client_resumes += (session.id,)
 
-    # Shutting down: hand leadership over, answer what still comes, then end
+    # Graceful shutdown: transfer leadership, answer the remaining requests, then exit
 
     def drain(self) -> None:
-        """Who asks one thing at a time is closed together with the answer to it, and so knows before it asks again;
-        everybody else at the end."""
+        """Begin a graceful shutdown.
+
+        A client that does not pipeline is disconnected along with its next reply, so it sees the close before it sends
+        another command. Other clients are disconnected when the node exits."""
         self.raft.is_leaving = True
         self.drains_since_ms = self.turn.now_ms
         successor = self.raft.transfer()
@@ -290,22 +299,22 @@ class Sessions:
         leader = self.raft.leading
         if leader is not None and leader.is_handing_over:
             return False
-        # Members that have not heard of the new leader yet still forward to this one: they must be refused, not left
-        # in doubt by a broken connection.
+        # Peers that do not know the new leader yet still forward requests here. Stay up to refuse them, because a
+        # broken connection would leave their outcome unknown.
         if self.turn.now_ms - self.lost_leadership_ms < LINGER_HEARTBEATS * self.config.heartbeat_ms:
             return False
         if self.clients and not self.has_drained_long():
-            return False  # they may have asked something that has not arrived yet
+            return False  # a request may still be on its way
         return all(session.is_idle for session in self.all())
 
-    # What other members have forwarded
+    # Forwarded requests
 
     def take_remote(self, session: RemoteSession) -> None:
         self._remote[id(session)] = session
         self.enqueue(session)
 
     def drop_remote(self, peer: str) -> None:
-        """The member cannot be answered any more: what it forwarded and is not logged yet is not run."""
+        """Drop the requests forwarded by a disconnected peer. Commands that have not run yet are discarded."""
         for key, session in list(self._remote.items()):
             if session.peer == peer:
                 session.batches.clear()
@@ -314,7 +323,7 @@ class Sessions:
                 del self._remote[key]
 
     def finish(self, session: Session) -> None:
-        """Nothing of it is under way any more: tell the member what has been done, and so what has not."""
+        """End a forwarded request that has nothing in flight, and report to the peer how many of its commands ran."""
         remote = self._remote.pop(id(session), None)
         if remote is not None:
             remote.batches.clear()
@@ -325,7 +334,7 @@ class Sessions:
             )
 
     def outcome(self, peer: str, outcome: list[Any]) -> None:
-        """What became of a request that the member forwarded."""
+        """Queue the result of a forwarded request for sending to `peer`."""
         self.outcomes.setdefault(peer, []).append(outcome)
 
 
