@@ -1,7 +1,9 @@
-"""The write-ahead log of a node: record.py the format, recovery.py opening, wal.py writing.
+"""The write-ahead log (WAL) and the other files in a node's data directory.
 
-    healing/   damage: told from what a crash leaves behind, and written anew
-    viewing/   looking at a log from outside
+Start with record.py (the format), recovery.py (opening the log) and wal.py (writing to it).
 
-docs/LOG_FORMAT.md describes every file of a data directory.
+    repair/    detects corruption, distinguishes it from torn writes, and repairs it
+    viewing/   reads a log without locking it, for tools such as `kvnode inspect-log`
+
+docs/LOG_FORMAT.md describes every file in a data directory.
 """

@@ -1,9 +1,13 @@
-"""A backup is one file: a checkpoint (log/checkpoint.py) and nothing else; or, with its log,
+"""The format of a backup file.
 
-["kvnode backup", 1]                     so that one that was cut short is never taken for one without a log
-the frames of a checkpoint
-record record …                          as they stand in segments
-["kvnode backup ends", seq, term, checksum]         the end of the last record
+A backup without a log is a plain checkpoint file (checkpoint.py). A backup with a log has this layout:
+
+    ["kvnode backup", 1]                           header
+    checkpoint frames
+    record record …                                the same bytes as in the log segments
+    ["kvnode backup ends", seq, term, checksum]    trailer, which identifies the last record
+
+The header ensures that a truncated backup is never mistaken for a backup without a log.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ HEAD_BYTES_MAX: Final = 4096
 _packing: Final = Packing()
 HEAD: Final = frame(_packing.pack([MAGIC, VERSION]))[0]
 START: Final = len(HEAD)
-"""Where the checkpoint begins in a backup with a log."""
+"""The offset of the checkpoint in a backup with a log."""
 
 
 def trailer(end: RecordEnd) -> bytes:
@@ -39,7 +43,7 @@ def trailer(end: RecordEnd) -> bytes:
 
 
 def is_backup(files: Files, path: Path) -> bool:
-    """Whether a file begins like one, also like one of a later version. Raises OSError."""
+    """Whether the file starts with a backup or checkpoint header of any format version. Raises OSError."""
     try:
         head = msgpack.unpackb(unframe(read_piece(files, path, 0, HEAD_BYTES_MAX))[1])
     except (BadRecord, ValueError):
@@ -64,20 +68,23 @@ class Backup:
 
 
 def open_backup(files: Files, path: Path) -> Backup:
-    """Verify the checkpoint without reading the log. Raises the same errors as `read_backup`."""
+    """Verify the checkpoint without reading the log. Raises BadRecord, ForeignLogError or OSError."""
     start = _start_of(files, path)
     return Backup(read_checkpoint(files, path, start=start), start)
 
 
 def _start_of(files: Files, path: Path) -> int:
-    """Where its checkpoint begins."""
+    """Return the offset of the checkpoint in a backup file."""
     head = read_piece(files, path, 0, HEAD_BYTES_MAX)
     if head.startswith(HEAD):
         return START
     try:
         fields = msgpack.unpackb(unframe(head)[1])
     except (BadRecord, ValueError):
-        return 0  # what is wrong is said when the checkpoint is read
+        return 0  # Reading the checkpoint will report the corruption.
     if type(fields) is list and fields[:1] == [MAGIC]:
-        raise ForeignLogError(f"{path} has format version {fields[1:2]}; this program knows version {VERSION}.")
+        raise ForeignLogError(
+            f"{path} has format version {fields[1:2]}, but this release supports only version {VERSION}. "
+            "Use a newer release of kvnode."
+        )
     return 0

@@ -1,17 +1,25 @@
-"""A checkpoint: the state at one committed seq, as the shortest log that makes it. One file, written whole.
+"""Checkpoint (snapshot) files.
 
-    checkpoints/00000000000000000042.checkpoint       .received: it came from another member, and is not installed yet
+A checkpoint stores the state at one committed seq as the shortest list of entries that recreates it. It is a single
+file that is written atomically:
 
-    ["kvnode checkpoint", 1, cluster id, seq, term, checksum, time_ms]    seq … checksum: the end of a record
-    [entry, …] …                                                          each block ends with the entry that brings it
-                                                                          to BLOCK_BYTES; keys in order of their bytes
-    ["end", blocks, entries, digest]                                      BLAKE2b, 16 bytes, of all before
+    checkpoints/00000000000000000042.checkpoint
+    checkpoints/00000000000000000042.received      received from a peer and not yet installed
+
+The file is a sequence of frames (record.py):
+
+    ["kvnode checkpoint", 1, cluster id, seq, term, checksum, time_ms]    header
+    [entry, …] …                                                          blocks of entries
+    ["end", blocks, entries, digest]                                      trailer
+
+The header identifies the last record that the checkpoint covers. Keys are sorted bytewise, and a block ends as soon as
+it reaches BLOCK_BYTES. The digest is a 16-byte BLAKE2b hash of all bytes before the trailer.
 
 From cluster version 2 on, the format number is 2 and the header ends with the cluster version. Callers see that field
 as a first entry ["VERSION", version]. SCRIPTLOAD entries follow it, before the first key.
 
-Each is a frame of record.py. The bytes are a function of the log up to that seq: members compare digests, and one can
-go on with a file that another has begun to send.
+The bytes depend only on the log up to that seq. Nodes can therefore compare digests, and a transfer that started from
+one peer can resume from another.
 """
 
 from __future__ import annotations
@@ -49,7 +57,10 @@ _NAME: Final = re.compile(r"([0-9]{20})(\.[a-z]+)")
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """One that is whole. `end`: of the last record whose entries it holds; `time_ms`: that record's log time."""
+    """A complete, valid checkpoint file.
+
+    `end` identifies the last record that it covers, and `time_ms` is that record's cluster time.
+    """
 
     path: Path
     cluster_id: str
@@ -61,12 +72,12 @@ class Checkpoint:
 
 
 def checkpoint_path(directory: Path, seq: int, suffix: str = WHOLE) -> Path:
-    """Of the checkpoint at `seq` in a data directory."""
+    """Return the path of the checkpoint at `seq` in a data directory."""
     return directory / DIRECTORY / f"{seq:020d}{suffix}"
 
 
 def checkpoint_seqs(files: Files, directory: Path, suffix: str = WHOLE) -> list[int]:
-    """Of those in a data directory, by their names, in order."""
+    """Return the seqs of a data directory's checkpoints in ascending order, based only on the file names."""
     if files.kind(directory / DIRECTORY) is None:
         return []
     found = [_NAME.fullmatch(name) for name in files.listdir(directory / DIRECTORY)]
@@ -76,7 +87,7 @@ def checkpoint_seqs(files: Files, directory: Path, suffix: str = WHOLE) -> list[
 def write_checkpoint(
     files: Files, directory: Path, cluster_id: str, end: RecordEnd, time_ms: int, entries: Iterable[Sequence[Any]]
 ) -> Checkpoint:
-    """Write one into a data directory: durable when this returns. `entries`: the shortest log."""
+    """Durably write a checkpoint to a data directory. `entries` are the entries that recreate the state."""
     path = checkpoint_path(directory, end.seq)
     make_directories(files, path.parent)
     with replacing(files, path) as fd:
@@ -93,7 +104,7 @@ def write_state(
     entries: Iterable[Sequence[Any]],
     start: int = 0,
 ) -> Checkpoint:
-    """Write one into an open file, from the offset `start` on. If `fd` is None, only compute the result."""
+    """Write a checkpoint to an open file at offset `start`. If `fd` is None, only compute the result."""
     writer = _Writer(files, fd, start)
     fields = [cluster_id, end.seq, end.term, end.checksum, time_ms]
     rest = iter(entries)
@@ -113,7 +124,7 @@ def write_state(
 
 
 class _Writer:
-    """`size`: the bytes written. `digest`: of them."""
+    """Groups entries into blocks and writes them as frames. `size` and `digest` cover the bytes written so far."""
 
     def __init__(self, files: Files, fd: int | None, start: int) -> None:
         self.size = self.blocks = self.entries = 0
@@ -129,7 +140,7 @@ class _Writer:
         return self._packing.pack(value)
 
     def add(self, entry: Sequence[Any]) -> None:
-        """A block is packed at once, so what each takes in it is reckoned: its head, verb, keys and values."""
+        """Add an entry to the current block. Its size is estimated, because the block is only packed when it ends."""
         self._block.append(entry)
         self._block_bytes += 2 + len(entry[0])
         for each in entry[1:]:
@@ -153,15 +164,17 @@ class _Writer:
 
 
 def _packed_bytes(length: int) -> int:
-    """Of so many bytes, as msgpack has them."""
+    """Return the size of a msgpack binary with `length` bytes of data."""
     return length + (2 if length < 256 else 3 if length < 65536 else 5)
 
 
 def read_checkpoint(
     files: Files, path: Path, on_entries: Callable[[Sequence[Any]], None] | None = None, start: int = 0
 ) -> Checkpoint:
-    """Read and verify a whole one. `on_entries` is given each block, in order: an error may still follow. `start`, and
-    what it raises: as `blocks` has it."""
+    """Read and verify a checkpoint. See `blocks` for `start` and for the exceptions.
+
+    `on_entries` is called with each block in order, before the file as a whole has been verified.
+    """
     reading = blocks(files, path, start)
     while True:
         try:
@@ -174,21 +187,24 @@ def read_checkpoint(
 
 
 def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any], None, Checkpoint]:
-    """The entries of a checkpoint, block by block: only when the last has come it is known that they are right.
+    """Yield a checkpoint's entries block by block. The digest is only verified after the last block.
 
-    One that begins at an offset `start` above 0 is a part of its file: something may follow it.
-    Raises BadRecord where it is damaged, ForeignLogError for a later format, OSError.
+    If `start` is above 0, the checkpoint is embedded in a larger file at that offset, and other data may follow it.
+    Raises BadRecord if the checkpoint is corrupt, ForeignLogError if its format is newer, or OSError.
     """
     fd = files.open_read(path)
     try:
         head, data = _read_frame(files, fd, start)
         if head[0] != MAGIC:
-            raise BadRecord("this is not a checkpoint")
+            raise BadRecord("not a checkpoint file")
         if head[1:2] not in ((1,), (2,)):
-            raise ForeignLogError(f"{path} has format version {head[1:2]}; this program knows versions 1 and 2.")
+            raise ForeignLogError(
+                f"{path} has format version {head[1:2]}, but this release supports only versions 1 and 2. "
+                "Use a newer release of kvnode."
+            )
         types = HEADER_TYPES[head[1]]
         if [type(field) for field in head[2 : 2 + len(types)]] != types:
-            raise BadRecord("a field of the checkpoint's head is missing or has the wrong type")
+            raise BadRecord("a checkpoint header field is missing or has the wrong type")
         if head[1] == 2:
             if head[7] > versions.SUPPORTED:
                 raise ForeignLogError(f"{path} needs cluster version {head[7]}. Use a newer release of kvnode.")
@@ -205,10 +221,10 @@ def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any],
             entries += len(block)
             yield block
         if block != ("end", count, entries, digest.digest()):
-            raise BadRecord("the checkpoint's end speaks of other blocks", start + size)
+            raise BadRecord("digest or block count mismatch in the checkpoint trailer", start + size)
         size += len(data)
         if not start and files.size(fd) != size:
-            raise BadRecord("bytes follow the checkpoint's end", size)
+            raise BadRecord("unexpected data after the checkpoint trailer", size)
         cluster_id, seq, term, checksum, time_ms = head[2:7]
         return Checkpoint(path, cluster_id, RecordEnd(seq, term, checksum), time_ms, entries, size, digest.digest())
     finally:
@@ -221,7 +237,7 @@ def key_entries(entries: Iterable[Any]) -> Iterator[Any]:
 
 
 def log_time(files: Files, path: Path) -> int:
-    """Of the moment whose state it is, in milliseconds. Raises as `blocks` does."""
+    """Return the cluster time of a checkpoint in milliseconds, from its header. Raises BadRecord or OSError."""
     fd = files.open_read(path)
     try:
         head, _ = _read_frame(files, fd, 0)
@@ -232,7 +248,10 @@ def log_time(files: Files, path: Path) -> int:
 
 
 def find_key(files: Files, path: Path, key: bytes) -> list[Any]:
-    """The entries that make it, none where there is no such key. Raises as `blocks` does, as far as it has to read."""
+    """Return the entries that recreate `key`, or an empty list if the key does not exist.
+
+    Raises the same exceptions as `blocks`, but stops reading once it has passed the key.
+    """
     found: list[Any] = []
     for block in blocks(files, path):
         if block[-1][0] not in PREAMBLE and block[-1][1] >= key:
@@ -243,13 +262,16 @@ def find_key(files: Files, path: Path, key: bytes) -> list[Any]:
 
 
 def read_part(files: Files, directory: Path, seq: int, offset: int, bytes_max: int) -> tuple[int, int, bytes]:
-    """(seq, size, bytes from `offset` on) of the checkpoint at `seq`, 0: of the newest, 1: of the oldest. (0, 0, b"")
-    where it is not there, or cannot be read."""
+    """Return (seq, file size, data at `offset`) for the checkpoint at `seq`.
+
+    A `seq` of 0 selects the newest checkpoint, and 1 selects the oldest. Returns (0, 0, b"") if the checkpoint is
+    missing or unreadable.
+    """
     seqs = checkpoint_seqs(files, directory)
     found = {0: seqs[-1], 1: seqs[0]}.get(seq, seq) if seqs else seq
     if found in seqs:
         path = checkpoint_path(directory, found)
-        with suppress(OSError):  # it was removed meanwhile, or the disk is bad there
+        with suppress(OSError):  # The file has just been deleted, or the disk reports a read error.
             return found, file_size(files, path), read_piece(files, path, offset, bytes_max)
     return 0, 0, b""
 
@@ -266,13 +288,13 @@ def verify_checkpoint(files: Files, path: Path, rest: Callable[[], None]) -> Non
                 rest()
             offset = end
         if _read_frame(files, fd, offset)[0][-1] != digest.digest():
-            raise BadRecord("the digest does not match", offset)
+            raise BadRecord("digest mismatch", offset)
     finally:
         files.close(fd)
 
 
 def end_of_frames(files: Files, path: Path) -> int:
-    """Up to where the file consists of good frames; its last one does not count."""
+    """Return the offset at which the file's leading valid frames end, excluding the trailer."""
     fd = files.open_read(path)
     size = 0
     try:
@@ -288,7 +310,7 @@ def end_of_frames(files: Files, path: Path) -> int:
 
 
 def _read_frame(files: Files, fd: int, offset: int) -> tuple[tuple[Any, ...], bytes]:
-    """The array of the frame that begins at `offset`, at least one item long, and the frame. Raises BadRecord."""
+    """Return the non-empty array in the frame at `offset`, and the frame's raw bytes. Raises BadRecord."""
     try:
         head = files.pread(fd, HEADER_BYTES, offset)
         data = head + files.pread(fd, min(int.from_bytes(head[7:]), PAYLOAD_BYTES_MAX), offset + HEADER_BYTES)

@@ -1,4 +1,4 @@
-"""What is wrong with a data directory, as values."""
+"""Value types that describe corrupt or missing data in a data directory."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ FAILURE = "FAILURE"
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """One thing that is not as it should be, under the name of the check of `verify` that found it.
+    """One problem found in a data directory.
 
-    `severity`: WARNING for what a crash may leave behind and a start mends alone, FAILURE for the rest. `offset` is in
-    bytes, None when it is not about a place in the file; `first_seq` to `last_seq` are the entries concerned, None
-    where they are not known.
+    - `check`: the name of the `kvnode verify` check that reports it.
+    - `severity`: WARNING if the node fixes it by itself at startup, such as a torn write. Otherwise FAILURE.
+    - `offset`: the byte offset in `path`, or None if the problem has no particular position.
+    - `first_seq`, `last_seq`: the affected entries, or None if unknown.
     """
 
     check: str
@@ -37,12 +38,14 @@ class Damage:
 
 @dataclass(frozen=True, slots=True)
 class Hole(Damage):
-    """Records are missing, bad or of another history, with good records after them: other members can fill it.
+    """A gap in the log that peers can fill: missing, corrupt or diverged records that are followed by valid ones.
 
-    `before` is the end of the last good record before it, RecordEnd() at the log's beginning. The first good record
-    after it continues a record with `next_prev_checksum`, whose term is not above `next_term`; or there is no record,
-    but the header of a segment says so. It may hold no entry at all, and `last_seq` is then first_seq - 1: where a
-    segment's header alone is bad, or bad bytes stand between good records.
+    `before` identifies the last valid record before the gap, and is RecordEnd() at the start of the log. The last
+    record that fills the gap must have the checksum `next_prev_checksum` and a term of at most `next_term`. Both values
+    come from the first valid record after the gap, or from a segment header if no record follows.
+
+    A gap contains no entries if only a segment header is corrupt, or if there is garbage between two consecutive
+    records. In that case `last_seq` is `first_seq` - 1.
     """
 
     first_seq: int
@@ -57,9 +60,9 @@ class Hole(Damage):
 
 
 def entries(first_seq: int, last_seq: int | None) -> str:
-    """The range in words."""
+    """Format a range of entries for a message."""
     if last_seq is None:
         return f"entries from seq {first_seq} on"
     if last_seq < first_seq:
-        return f"no entry, before seq {first_seq}"
+        return f"no entries (before seq {first_seq})"
     return f"entry {first_seq}" if first_seq == last_seq else f"entries {first_seq} to {last_seq}"

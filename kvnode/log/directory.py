@@ -1,4 +1,4 @@
-"""A data directory as a whole: what belongs into it, its lock, the small files beside the log, and whose it is."""
+"""Operations on a whole data directory: recognizing its files, locking it, and reading its metadata and owner."""
 
 from __future__ import annotations
 
@@ -40,47 +40,54 @@ T = TypeVar("T")
 
 
 def is_ours(name: str) -> bool:
-    """Whether a file of that name in a data directory is one that kvnode makes."""
+    """Whether kvnode creates files with this name in a data directory."""
     plain = name.removesuffix(".tmp")
     return plain in _KINDS or first_seq_of(plain) is not None
 
 
 def is_harmless(name: str) -> bool:
-    """Whether it may stand in any directory, and says nothing of what that is."""
+    """Whether this name can appear in any directory and should be ignored."""
     return name.startswith(".") or name == "lost+found"
 
 
 def is_strange(name: str) -> bool:
-    """Whether somebody else put it there."""
+    """Whether this name is unexpected in a data directory."""
     return not (is_ours(name) or is_harmless(name))
 
 
 def refuse_strange_kinds(files: Files, directory: Path) -> None:
-    """Raise LogError where something has a name of ours and is not what it should be: a link, a directory, a pipe."""
+    """Raise LogError if one of kvnode's files has the wrong type, such as a symbolic link or a pipe."""
     for name in files.listdir(directory):
         wanted = _KINDS.get(name, "file")
         if not is_ours(name) or (kind := files.kind(directory / name)) in (wanted, None):
             continue
         if kind == "link":
-            raise LogError(f"{directory / name} is a symbolic link; kvnode does not follow links in a data directory.")
-        raise LogError(f"{directory / name} is not a {wanted}. Nothing was touched: move it away.")
+            raise LogError(
+                f"{directory / name} is a symbolic link, which is not allowed in a data directory. "
+                f"Replace it with the {wanted} that it points to."
+            )
+        raise LogError(f"{directory / name} is not a {wanted}. Nothing was changed. Move it out of the data directory.")
 
 
 def lock(files: Files, directory: Path) -> int:
-    """Take the lock. Raises LockedError."""
+    """Lock the data directory and return the lock's file descriptor. Raises LockedError."""
     try:
         return files.lock(directory / LOCK)
     except BlockingIOError:
         holder = read_file(files, directory / LOCK, 20).decode("ascii", "replace").strip()
         raise LockedError(
-            f"{directory} is in use by another process{f' (process id {holder})' if holder else ''}."
+            f"{directory} is in use by another process{f' (process id {holder})' if holder else ''}. "
+            "Stop that process or use a different data directory."
         ) from None
 
 
 @contextmanager
 def locking(files: Files, directory: Path, wanted: Identity, *, may_be_new: bool) -> Iterator[int]:
-    """The lock of a directory that is this node's, which is free again where the block raises. What is read before it
-    is taken is to be read once more: another process may have changed it. Raises LogError."""
+    """Check that the directory belongs to this node, lock it, and yield the lock's file descriptor. Raises LogError.
+
+    The lock is released only if the block raises. Anything that was read before locking must be read again, because
+    another process may have changed it.
+    """
     try:
         kind = files.kind(directory)
         if kind not in ("directory", "link") and (kind is not None or not may_be_new):
@@ -88,7 +95,7 @@ def locking(files: Files, directory: Path, wanted: Identity, *, may_be_new: bool
         if kind is not None:
             refuse_strange_kinds(files, directory)
             if identify(files, directory, wanted) is None and not may_be_new:
-                raise LogError(f"{directory} is not a kvnode data directory: nothing was recorded there.")
+                raise LogError(f"{directory} is not a kvnode data directory: it contains no data.")
         make_directories(files, directory)
         lock_fd = lock(files, directory)
         try:
@@ -99,12 +106,14 @@ def locking(files: Files, directory: Path, wanted: Identity, *, may_be_new: bool
     except OSError as error:
         failure = DiskError if error.errno in READ_ERRORS else LogError
         what = f"{error.filename or directory}: {error.strerror or error}"
-        raise failure(f"The data directory can not be used: {what}.") from error
+        raise failure(f"Cannot use the data directory: {what}.") from error
 
 
 def settle(files: Files, directory: Path) -> None:
-    """Let the disk hold, and the next reads show, the same bytes: a failed fsync may have left pages that look written
-    and are not."""
+    """Fsync the data files and evict them from the page cache, so that later reads return what is on disk.
+
+    After a failed fsync, the cache may hold pages that are marked clean but were never written.
+    """
     found = [directory / name for name in files.listdir(directory) if name not in _NOT_SETTLED and is_ours(name)]
     if files.kind(directory / CHECKPOINTS) is not None:
         found += [directory / CHECKPOINTS / name for name in files.listdir(directory / CHECKPOINTS)]
@@ -116,7 +125,7 @@ def settle(files: Files, directory: Path) -> None:
 
 
 def remove_temporary(files: Files, directory: Path) -> None:
-    """What an interrupted write left under a temporary name."""
+    """Delete the temporary files left by interrupted writes."""
     for place in (directory, directory / DISCARDED, directory / CHECKPOINTS):
         if files.kind(place) is None:
             continue
@@ -126,22 +135,22 @@ def remove_temporary(files: Files, directory: Path) -> None:
 
 
 def segment_paths(files: Files, directory: Path) -> list[tuple[int, Path]]:
-    """(first seq, path) of each segment, in order."""
+    """Return (first seq, path) for each segment, in ascending order."""
     return [(seq, directory / name) for name in files.listdir(directory) if (seq := first_seq_of(name)) is not None]
 
 
 def read_identity(files: Files, directory: Path) -> Identity:
-    """Raises BadRecord, also when it is missing; ForeignLogError for a later format."""
+    """Read the node metadata. Raises BadRecord if it is corrupt or missing, ForeignLogError if its format is newer."""
     return _read_note(files, directory / identities.NAME, decode_identity)
 
 
 def read_hard_state(files: Files, directory: Path) -> tuple[HardState, bool]:
-    """The ballot, and whether both copies are good. Raises as read_identity does."""
+    """Return the hard state and whether both of its copies are valid. Raises the same errors as `read_identity`."""
     return _read_note(files, directory / hard_states.NAME, decode_hard_state)
 
 
 def read_mark(files: Files, directory: Path) -> RecordEnd:
-    """Raises as read_identity does."""
+    """Read the durable marker. Raises the same errors as `read_identity`."""
     return _read_note(files, directory / marks.NAME, decode_mark)
 
 
@@ -154,40 +163,41 @@ def _read_note(files: Files, path: Path, decode: Callable[[bytes], T]) -> T:
         raise damage_of(error) from error
     except NewerNote as newer:
         raise ForeignLogError(
-            f"{path}: {newer.reason}. Nothing was touched. Use the version of kvnode that wrote it, or a later one."
+            f"{path}: {newer.reason}. Nothing was changed. Use the release of kvnode that wrote it, or a newer one."
         ) from None
 
 
 def identify(files: Files, directory: Path, wanted: Identity) -> Identity | None:
-    """Whose the directory is; None: nobody's yet.
+    """Return the node metadata of the directory's owner, or None if the directory is new. Writes nothing.
 
-    Without `identity` the headers of the segments must say it, and must agree with `wanted`: the identity that was
-    there is then taken to be that, without the right to vote. Writes nothing. Raises LogError when it belongs to
-    somebody else, or when nothing says to whom.
+    If the `identity` file is missing or corrupt, the segment headers must match `wanted`. The result is then `wanted`,
+    which is a non-voter. Raises LogError if the directory belongs to another node or its owner cannot be determined.
     """
     names = files.listdir(directory)
     try:
         found = read_identity(files, directory)
     except BadRecord as bad:
-        reason = f"the file identity can not be read ({bad.reason})"
+        reason = f"the identity file cannot be read ({bad.reason})"
     else:
         refuse_foreign(directory, found, wanted)
         return found
     if identities.NAME not in names:
         if UNFINISHED in names:
-            raise ForeignLogError(f"{directory} holds {UNFINISHED}: `kvnode restore` was interrupted, run it again.")
+            raise ForeignLogError(
+                f"{directory} contains {UNFINISHED}, so `kvnode restore` was interrupted. Run it again."
+            )
         strangers = [name for name in names if is_strange(name)]
         if strangers:
             raise ForeignLogError(
-                f"{directory} is not a kvnode data directory: it holds {strangers[0]!r} and no identity. Nothing was "
-                "touched. Name an empty or a new directory."
+                f"{directory} is not a kvnode data directory: it contains {strangers[0]!r} and no identity file. "
+                "Nothing was changed. Use an empty or new directory."
             )
         if not has_remains(files, directory, names):
             return None
-        reason = "the file identity is missing, though something was recorded in this directory"
+        reason = "the identity file is missing although the directory contains data"
     found_owners = sorted(set(owners(files, directory)))
     if not found_owners:
-        no_header = f"{reason}, and no header of a segment says to which node it belongs"
+        no_header = f"{reason}, and no segment header identifies the node that owns the directory"
         path = directory / identities.NAME
         raise DamageError(Damage(identities.NAME, FAILURE, path, None, None, None, no_header))
     for cluster_id, node_id in found_owners:
@@ -196,7 +206,7 @@ def identify(files: Files, directory: Path, wanted: Identity) -> Identity | None
 
 
 def has_remains(files: Files, directory: Path, names: Iterable[str]) -> bool:
-    """Whether there is more than what an interrupted making of a new directory leaves behind: anything recorded."""
+    """Whether the directory holds any data beyond the initial files that an interrupted creation can leave."""
     if any(place in names and files.listdir(directory / place) for place in (DISCARDED, CHECKPOINTS)):
         return True
     try:
@@ -210,7 +220,7 @@ def has_remains(files: Files, directory: Path, names: Iterable[str]) -> bool:
 
 
 def _holds_records(files: Files, path: Path) -> bool:
-    """Whether a segment is more than a header alone. Raises BadRecord."""
+    """Whether a segment contains anything after its header. Raises BadRecord."""
     fd = files.open_read(path)
     try:
         return written_size(files, fd) > read_header(files, fd)[1]
@@ -219,7 +229,7 @@ def _holds_records(files: Files, path: Path) -> bool:
 
 
 def owners(files: Files, directory: Path) -> Iterable[tuple[str, str]]:
-    """(cluster id, node id) by each header that can be read."""
+    """Yield (cluster id, node id) from each readable segment header."""
     for _, path in segment_paths(files, directory):
         header = _maybe_header(files, path)
         if header is not None:
@@ -228,7 +238,7 @@ def owners(files: Files, directory: Path) -> Iterable[tuple[str, str]]:
 
 
 def _maybe_header(files: Files, path: Path) -> SegmentHeader | None:
-    """None where the header is bad, or the disk does not give it."""
+    """Return a segment's header, or None if it is corrupt or unreadable."""
     fd = files.open_read(path)
     try:
         return read_header(files, fd)[0]

@@ -1,12 +1,16 @@
-"""Cutting the end off a log, durably, so that a crash at any moment leaves the whole of it or a shorter part of it.
+"""Crash-safe truncation of the end of the log. A crash at any point leaves the whole log or a prefix of it.
 
-What is cut is kept in the directory `discarded/` for people to look at; nothing reads it, and it may be deleted at any
-time. A whole segment is moved there under its name, part of one is copied as a segment file of its own; a number is
-put in where the name is taken: 00000000000000000042.1.log
+Truncated records are kept in `discarded/` for operators to inspect. The node never reads them, and they may be deleted
+at any time. A whole segment is moved there, and part of a segment is copied to a new segment file. If the name is
+already taken, a number is added: 00000000000000000042.1.log
 
-Order: the copy of the part is made durable, for that needs room; the mark is lowered durably by the caller; segments
-are moved away from back to front, each durably; the last one that stays is cut and fsynced. Where a move finds no room,
-those moved before are moved back.
+The steps run in this order:
+
+    1. Durably copy the end of the last remaining segment. This comes first because it needs free disk space.
+    2. Lower the durable marker and fsync it. The caller does this.
+    3. Move the later segments to `discarded/`, newest first, making each move durable. If the disk is full, the
+       segments that were already moved are moved back.
+    4. Truncate the last remaining segment and fsync it.
 """
 
 from __future__ import annotations
@@ -26,9 +30,10 @@ DISCARDED = "discarded"
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """What was cut off: from `offset` in the file `path`, and the segments after it; `size` bytes in all.
+    """The result of truncating the log at `offset` in the segment `path`.
 
-    The entries are those from `first_seq` on. `copy` is where the bytes from `offset` on are now, `copies` are all.
+    `size` is the number of bytes removed, including later segments, and `first_seq` is the first entry removed.
+    `copies` are the files in `discarded/` that hold the removed bytes, in log order. `copy` is the first of them.
     """
 
     path: Path
@@ -44,15 +49,15 @@ class Cut:
 
     def __str__(self) -> str:
         return (
-            f"{self.size} bytes from offset {self.offset} of {self.path} were cut off (from seq {self.first_seq} on): "
+            f"Truncated {self.size} bytes from offset {self.offset} of {self.path}, starting at seq {self.first_seq}: "
             f"{self.reason}. A copy is kept in {self.copy}."
         )
 
 
 def move_segments(files: Files, paths: Sequence[Path]) -> tuple[list[Path], int]:
-    """Move whole segments (in order of seq) to discarded/, back to front. Returns the new paths, and their bytes.
+    """Move whole segments to `discarded/`, newest first. Return their new paths and their total size.
 
-    On NoSpaceError none is moved.
+    `paths` must be in seq order. If this raises NoSpaceError, all segments are still in place.
     """
     moved: list[Path] = []
     size = 0
@@ -73,17 +78,17 @@ def move_segments(files: Files, paths: Sequence[Path]) -> tuple[list[Path], int]
 
 
 def _move_back(files: Files, moved: Sequence[Path], paths: Sequence[Path]) -> None:
-    """Front to back, so that the log has no gap at any moment."""
+    """Undo the moves, oldest segment first, so that the log never has a gap."""
     try:
         for source, path in zip(moved, paths, strict=True):
             files.rename(source, path)
             files.fsync_dir(path.parent)
     except NoSpaceError as error:
-        raise DiskError(f"A cut of the log could neither be finished nor be taken back. {error}") from error
+        raise DiskError(f"Could not complete or roll back a log truncation. {error}") from error
 
 
 def copy_end(files: Files, path: Path, offset: int, end: int, header: SegmentHeader) -> Path:
-    """Copy the bytes [offset, end) of a segment into a durable file in discarded/ that begins with `header`."""
+    """Durably copy the bytes [offset, end) of a segment to a new file in `discarded/` that starts with `header`."""
     directory = discarded(files, path.parent)
     target = free_name(files, directory, Path(segment_name(header.first_seq)).stem)
     encoded = encode_header(header)
@@ -101,7 +106,7 @@ def copy_end(files: Files, path: Path, offset: int, end: int, header: SegmentHea
 
 
 def discarded(files: Files, directory: Path) -> Path:
-    """The directory for what was cut; made again where somebody has removed it."""
+    """Return the path of `discarded/`, creating the directory if it is missing."""
     path = directory / DISCARDED
     if files.kind(path) is None:
         files.mkdir(path)
@@ -110,7 +115,7 @@ def discarded(files: Files, directory: Path) -> Path:
 
 
 def free_name(files: Files, directory: Path, stem: str) -> Path:
-    """A path in `directory` that is not taken: stem.log, stem.1.log, stem.2.log, …"""
+    """Return the first unused path in `directory` among stem.log, stem.1.log, stem.2.log and so on."""
     path = directory / f"{stem}.log"
     number = 0
     while files.kind(path) is not None:

@@ -1,12 +1,12 @@
-"""What can be wrong with a log. The text of each is a full sentence, or several, for the operator.
+"""Exceptions raised by the log. Their messages are complete sentences written for the operator.
 
 LogError
-+-- LockedError       another process has the directory open
-+-- ForeignLogError   the directory belongs to another node, another cluster or another set of members
-+-- DamageError       something that was durable here cannot be read any more
-+-- DoesNotFit        records that were offered to fill a hole are not those that are missing there
-+-- DiskError         a read, write or fsync failed. The process must end: a failed fsync is never retried
-    +-- NoSpaceError  there is no room on the disk. Nothing half-written stays, and the same call may be tried again
++-- LockedError       another process has locked the data directory
++-- ForeignLogError   the directory belongs to another node or cluster, or has a newer format
++-- DamageError       data that was durable is corrupt or missing
++-- DoesNotFit        the records offered for a gap are not the missing ones
++-- DiskError         a read, write or fsync failed; the process must exit, as a failed fsync is never retried
+    +-- NoSpaceError  the disk is full; the call was rolled back and may be retried
 """
 
 from __future__ import annotations
@@ -16,33 +16,33 @@ from typing import Literal
 from kvnode.log.damage import Damage, Hole
 
 ADVICE = (
-    "Nothing was changed. If the other members are in good order, move this directory away and start the node again: "
-    "it comes back empty and fetches everything from them. Otherwise restore the directory from a copy."
+    "Nothing was changed. If the other nodes are healthy, move this directory away and restart the node, which then "
+    "fetches all data from them. Otherwise, restore from a backup with `kvnode restore`."
 )
 
 
 class LogError(Exception):
-    """The log cannot be used; the text says why, and what to do."""
+    """The log cannot be used. The message gives the cause and what to do."""
 
 
 class LockedError(LogError):
-    """Another process has the directory open."""
+    """Another process has locked the data directory."""
 
 
 class ForeignLogError(LogError):
-    """The directory is not what this node was told that it is. Nothing in it was touched."""
+    """The directory does not match this node's configuration, or has a newer format. Nothing in it was changed."""
 
 
 class DiskError(LogError):
-    """The disk failed. What was written since the last success may or may not be there."""
+    """A disk operation failed. Data written since the last successful operation may or may not be on disk."""
 
 
 class NoSpaceError(DiskError):
-    """No room on the disk, or none left in a quota. What was there before the call is as it was; it may be repeated."""
+    """The disk is full or a quota is exhausted. Existing data is unchanged, and the call may be retried."""
 
 
 class DoesNotFit(LogError):
-    """The offered records do not chain: to what is before the hole, to what is after it, or to each other."""
+    """The records offered for a gap break the checksum chain before the gap, within it, or after it."""
 
     def __init__(self, side: Literal["before", "within", "after"], reason: str) -> None:
         self.side = side
@@ -50,13 +50,14 @@ class DoesNotFit(LogError):
 
 
 class DamageError(LogError):
-    """Something durable is missing or wrong: `damage`, and `more` like it. Nothing in the directory was changed.
+    """Data that was durable is corrupt or missing. Nothing in the directory was changed.
 
-    `holes` are what other members can fill record by record; empty when that is not enough.
+    `damage` is the first problem, and `more` is the number of others. `holes` lists the gaps that peers can fill, and
+    is empty if fetching records cannot repair the log.
     """
 
     def __init__(self, damage: Damage, *, more: int = 0, holes: tuple[Hole, ...] = (), advice: str = ADVICE) -> None:
         self.damage = damage
         self.holes = holes
-        others = f" There is more like this in {more} other place{'s' * (more > 1)}." if more else ""
-        super().__init__(f"Damage in {damage}{others} {advice}")
+        others = f" Found {more} more corrupt range{'s' * (more > 1)}." if more else ""
+        super().__init__(f"Corrupt or missing data in {damage}{others} {advice}")

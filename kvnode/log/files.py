@@ -1,7 +1,7 @@
-"""The disk port: the few calls of the file system that the log needs, so that a test can record them or let them fail.
+"""The file system interface that the log uses. Tests replace it to record calls or inject failures.
 
-Descriptors are ints, paths are Path. Every method raises OSError and retries nothing, short writes apart. Files are
-made 0600, directories 0700; symbolic links are not followed.
+Every method can raise OSError, and only short reads and writes are retried. Files are created with mode 0600 and
+directories with mode 0700. Symbolic links are not followed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _COMMON: Final = os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class Files(Protocol):
-    """What the log asks of a file system. `RealFiles` says what each does."""
+    """The file system calls that the log needs. `RealFiles` documents them."""
 
     def open_read(self, path: Path) -> int: ...
     def open_write(self, path: Path) -> int: ...
@@ -45,7 +45,7 @@ class Files(Protocol):
 
 
 class RealFiles:
-    """The file system of this machine."""
+    """The implementation of `Files` that calls the operating system."""
 
     def open_read(self, path: Path) -> int:
         return os.open(path, os.O_RDONLY | _COMMON)
@@ -55,13 +55,13 @@ class RealFiles:
         return os.open(path, os.O_RDWR | _COMMON)
 
     def create(self, path: Path) -> int:
-        """Open a new file, or an old one emptied, for reading and writing."""
+        """Create a file, or truncate an existing one, and open it for reading and writing."""
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | _COMMON, 0o600)
 
     def lock(self, path: Path) -> int:
-        """Take the lock, until the descriptor is closed or the process ends. Raises BlockingIOError when it is taken.
+        """Lock a file until the returned descriptor is closed or the process exits.
 
-        The file then holds the process id, for people.
+        The process id is written to the file for operators to see. Raises BlockingIOError if the lock is already held.
         """
         fd = os.open(path, os.O_RDWR | os.O_CREAT | _COMMON, 0o600)
         try:
@@ -74,7 +74,7 @@ class RealFiles:
         return fd
 
     def unlock(self, fd: int) -> None:
-        """Give up the lock. The file then names nobody."""
+        """Clear the process id and release the lock."""
         with suppress(OSError):
             os.ftruncate(fd, 0)
         os.close(fd)
@@ -86,7 +86,7 @@ class RealFiles:
         return os.fstat(fd).st_size
 
     def pread(self, fd: int, count: int, offset: int) -> bytes:
-        """`count` bytes; fewer only where the file ends."""
+        """Read `count` bytes, or fewer if the file ends first."""
         data = os.pread(fd, count, offset)
         if len(data) == count or not data:
             return data
@@ -122,10 +122,11 @@ class RealFiles:
             os.close(fd)
 
     def drop_cache(self, fd: int) -> None:
-        """Forget the file's clean pages, so that the next reads ask the disk, and for no more than they want.
+        """Evict the file's clean pages and disable readahead on `fd`, so that the next reads come from the disk.
 
-        All of them: the kernel may have pages in groups of up to some megabytes, and keeps a group named in part only.
-        It also reads megabytes ahead, if it may, and an fsync waits for those, of other nodes at the same disk, too.
+        The whole file is evicted because the kernel may cache pages in groups of several megabytes, and it keeps any
+        group that a range covers only in part. Readahead can also be several megabytes, and it delays the fsyncs of
+        every node on the same disk.
         """
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
@@ -143,7 +144,7 @@ class RealFiles:
         return sorted(os.listdir(path))  # noqa: PTH208 - names, not paths
 
     def kind(self, path: Path) -> str | None:
-        """`file`, `directory`, `link` or `other`; None when there is nothing. Links are not followed."""
+        """Return `file`, `directory`, `link` or `other`, or None if the path does not exist. Links are not followed."""
         try:
             mode = path.lstat().st_mode
         except (FileNotFoundError, NotADirectoryError):
@@ -155,20 +156,19 @@ class RealFiles:
         return "link" if stat.S_ISLNK(mode) else "other"
 
     def room_left(self, path: Path) -> tuple[int, int]:
-        """(bytes that can still be written, bytes in all) of the disk."""
+        """Return the available and the total size of the file system, in bytes."""
         state = os.statvfs(path)
         return state.f_bavail * state.f_frsize, state.f_blocks * state.f_frsize
 
 
 REAL: Final = RealFiles()
 CHUNK_BYTES: Final = 256 * 1024
-"""What is asked of the disk at a time. (While another process read 200 MB/s from the same disk, one fsync in a hundred
-took 0.6 ms; 3.6 ms where it read as far ahead as the kernel likes, 1.2 ms with 1 MiB at a time.)"""
+"""The size of one read. Larger reads increase the tail latency of concurrent fsyncs on the same disk."""
 PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
 
 
 def file_size(files: Files, path: Path) -> int:
-    """In bytes."""
+    """Return the size of a file in bytes."""
     fd = files.open_read(path)
     try:
         return files.size(fd)
@@ -177,7 +177,7 @@ def file_size(files: Files, path: Path) -> int:
 
 
 def settle_file(files: Files, path: Path) -> None:
-    """What was written is on the disk, and the next reads come from there."""
+    """Fsync a file and evict it from the page cache, so that the next reads come from the disk."""
     fd = files.open_read(path)
     try:
         files.fsync(fd)
@@ -187,7 +187,7 @@ def settle_file(files: Files, path: Path) -> None:
 
 
 def read_piece(files: Files, path: Path, offset: int, size: int) -> bytes:
-    """Bytes as they stand in the file, fewer where it ends."""
+    """Read `size` bytes at `offset`, or fewer if the file ends first."""
     fd = files.open_read(path)
     try:
         return files.pread(fd, size, offset)
@@ -196,7 +196,7 @@ def read_piece(files: Files, path: Path, offset: int, size: int) -> bytes:
 
 
 def read_file(files: Files, path: Path, bytes_max: int) -> bytes:
-    """The first `bytes_max` bytes of a file."""
+    """Read a file, up to `bytes_max` bytes."""
     fd = files.open_read(path)
     try:
         return files.pread(fd, min(files.size(fd), bytes_max), 0)
@@ -206,10 +206,9 @@ def read_file(files: Files, path: Path, bytes_max: int) -> bytes:
 
 @contextmanager
 def replacing(files: Files, path: Path) -> Iterator[int]:
-    """The descriptor of a new file, which takes the name `path` when the block ends: after a crash the old or the new
-    file is there, whole; afterwards the new.
+    """Yield the descriptor of a temporary file that atomically and durably replaces `path` when the block ends.
 
-    On NoSpaceError nothing of the new file stays.
+    A crash leaves either the complete old file or the complete new one. On NoSpaceError the temporary file is deleted.
     """
     temporary = path.with_name(path.name + ".tmp")
     try:
@@ -228,13 +227,13 @@ def replacing(files: Files, path: Path) -> Iterator[int]:
 
 
 def replace_durably(files: Files, path: Path, data: bytes) -> None:
-    """Put `data` under the name `path`, as `replacing` says."""
+    """Atomically and durably replace the contents of `path` with `data`."""
     with replacing(files, path) as fd:
         files.pwrite(fd, data, 0)
 
 
 def make_directories(files: Files, path: Path) -> None:
-    """Make the directory and what is missing above it, durably."""
+    """Durably create a directory and any missing parents."""
     if files.kind(path) is None and path.parent != path:
         make_directories(files, path.parent)
         files.mkdir(path)

@@ -1,10 +1,12 @@
-"""Term and vote: the file `ballot`, replaced as a whole before any message that depends on it leaves.
+"""The `ballot` file, which holds the Raft hard state (term and vote).
 
-    offset 0      ["kvnode ballot", 1, term, vote]    vote: a member id, or nil
-    offset 4096   the same again, in another block of the disk
+The file is replaced atomically before the node sends any message that depends on it.
 
-One bad copy is mended from the other. With both bad it is not known whom this node voted for: it gives up the right
-to vote.
+    offset 0      ["kvnode ballot", 1, term, vote]    vote is a node id or nil
+    offset 4096   a second copy, in a different disk block
+
+If one copy is corrupt, it is restored from the other. If both are corrupt, the node's vote is unknown, so the node
+becomes a non-voter.
 """
 
 from __future__ import annotations
@@ -21,20 +23,20 @@ COPY_OFFSET = 4096
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """`term` 0: this node has not taken part in any election yet."""
+    """The current term and the vote cast in it. Term 0 means that the node has not yet taken part in an election."""
 
     term: int = 0
     vote: str | None = None
 
 
 def encode_hard_state(hard_state: HardState) -> bytes:
-    """The whole file."""
+    """Return the contents of the `ballot` file."""
     note = encode_note(KIND, [hard_state.term, hard_state.vote])
     return note.ljust(COPY_OFFSET, b"\0") + note
 
 
 def decode_hard_state(data: bytes) -> tuple[HardState, bool]:
-    """The ballot, and whether both copies are good. Raises BadRecord when neither is."""
+    """Return the hard state and whether both copies are valid. Raises BadRecord if both are corrupt or they differ."""
     copies = []
     for copy in (data[:COPY_OFFSET], data[COPY_OFFSET:]):
         try:
@@ -44,14 +46,14 @@ def decode_hard_state(data: bytes) -> tuple[HardState, bool]:
         except BadRecord as bad:
             reason = bad.reason
     if not copies:
-        raise BadRecord(f"neither copy of the ballot can be read ({reason})")
+        raise BadRecord(f"both copies of the hard state are corrupt ({reason})")
     if len(copies) == 2 and copies[0] != copies[1]:
-        raise BadRecord("the two copies of the ballot differ")
+        raise BadRecord("the two copies of the hard state differ")
     return copies[0], len(copies) == 2
 
 
 def _decode_copy(data: bytes) -> HardState:
     term, vote = decode_note(data, KIND, (int, object))[:2]
     if term < 0 or not (vote is None or type(vote) is str):
-        raise BadRecord("a field of the ballot is out of range")
+        raise BadRecord("a hard state field is out of range")
     return HardState(term, vote)

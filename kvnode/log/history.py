@@ -1,8 +1,8 @@
-"""Segments before those that a start has read: a checkpoint stands for what is in them.
+"""Background indexing of the retained log: the segments before the checkpoint that was loaded at startup.
 
-Members that were away ask for it, and people do. So they are gone through when the node serves already, the newest
-first, a piece at a time and without a look at their entries. What cannot be read, and all before it, is no loss but of
-history: the log then begins after it.
+Recovery does not need these segments, but lagging followers and operators do. They are therefore scanned while the node
+is already serving: newest first, one chunk at a time, and without decoding their entries. If a segment is unreadable,
+the retained log starts after it. No state is lost, because the checkpoint covers it.
 """
 
 from __future__ import annotations
@@ -20,14 +20,13 @@ from kvnode.log.segment import HEADER_BYTES_MAX, refuse_newer, why_header_is_wro
 PIECE_BYTES = 256 * 1024
 
 Segment = tuple[Run, RecordEnd]
-"""All that is in it, and what stands before it."""
+"""The records of one segment, and the end of the record that precedes them."""
 
 
 def segments_before(files: Files, directory: Path, whose: tuple[str, str], base: RecordEnd) -> Iterator[Segment | None]:
-    """Each segment that leads to `base`, the last one first; None after each piece of one. `whose`: (cluster id, node
-    id).
+    """Yield the segments that precede `base`, newest first. Yield None after each chunk so that the caller can pause.
 
-    Raises BadRecord where one is bad, or does not lead to what follows it.
+    `whose` is (cluster id, node id). Raises BadRecord if a segment is corrupt or the next one does not continue it.
     """
     try:
         while paths := [found for found in segment_paths(files, directory) if found[0] <= base.seq]:
@@ -35,13 +34,13 @@ def segments_before(files: Files, directory: Path, whose: tuple[str, str], base:
             while _read_on(files, run):
                 yield None
             if run.mark != base:
-                raise BadRecord(f"{run.path.name} ends at seq {run.last_seq}, and does not lead to what follows it")
+                raise BadRecord(f"{run.path.name} ends at seq {run.last_seq} and does not match the next segment")
             yield run, before
             base = before
     except FileNotFoundError:
-        return  # it was let go meanwhile
+        return  # Compaction has just deleted the segment.
     except OSError as error:
-        raise BadRecord(f"{error.filename or directory} can not be read ({error.strerror})") from error
+        raise BadRecord(f"{error.filename or directory} cannot be read ({error.strerror})") from error
 
 
 def _open(files: Files, first_seq: int, path: Path, whose: tuple[str, str]) -> Segment:
@@ -54,7 +53,7 @@ def _open(files: Files, first_seq: int, path: Path, whose: tuple[str, str]) -> S
 
 
 def _read_on(files: Files, run: Run) -> bool:
-    """Add the next piece to what was read. False: there is nothing more."""
+    """Add the records in the segment's next chunk to `run`. Return False at the end of the segment."""
     start = run.end
     data = read_piece(files, run.path, start, PIECE_BYTES)
     if not data.strip(b"\0"):
@@ -66,7 +65,7 @@ def _read_on(files: Files, run: Run) -> bool:
         while at < len(data):
             head = decode_head(data, at)
             if (head.first_seq, head.prev_checksum) != (run.last_seq + 1, run.last_checksum):
-                raise BadRecord("the record does not continue the one before it", at, may_be_torn=False)
+                raise BadRecord("the record does not chain to the previous record", at, may_be_torn=False)
             at += head.size
             run.add_head(head, start + at)
     except BadRecord as bad:

@@ -1,11 +1,13 @@
-"""Who a data directory belongs to: the file `identity`, a note that is replaced as a whole.
+"""The `identity` file, which holds the node metadata: the owner of the data directory and its voting status.
 
     ["kvnode identity", 1, cluster id, node id, [member ids, sorted], may vote, set aside, origin]
 
-It is the last file that is made in a new directory: with it the directory is complete, without it nothing was ever
-recorded there. The right to vote begins as false and is stored once it has been earned. A node that may have lost
-something gives it up: `set aside` says why, until a leader has brought the node up to date. A file of an earlier
-version ends with `may vote` or `set aside`.
+The file is always replaced atomically. It is the last file created in a new directory, so its presence shows that the
+directory is complete, and no data is written before it exists.
+
+`may vote` starts as false and is set when the node is admitted as a voter. A node that may have lost data clears it
+again and stores the reason in `set aside` until a leader has brought it up to date. Files written by older releases end
+after `may vote` or `set aside`.
 """
 
 from __future__ import annotations
@@ -28,11 +30,12 @@ EMPTY_ORIGIN = "an empty cluster"
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """`members`: the ids of all members, sorted; their addresses may change. `may_vote`: see
-    node/voter_admission.py.
+    """The node metadata.
 
-    `set_aside`: why the right to vote was taken away, one sentence; "" when it was not.
-    `origin`: the state that the history starts from (node/compatibility.py), or "" if none is recorded.
+    - `members`: the sorted ids of all members. Addresses are not stored, because they may change.
+    - `may_vote`: whether the node is a voter (node/voter_admission.py).
+    - `set_aside`: one sentence that explains why the node was demoted to a non-voter, or "" if it was not.
+    - `origin`: the state that the cluster started from (node/compatibility.py), or "" if none is recorded.
     """
 
     cluster_id: str
@@ -49,7 +52,7 @@ def restored_origin(end: RecordEnd, digest: str) -> str:
 
 
 def cluster_id(members: Iterable[str], name: str = "") -> str:
-    """The id of the cluster with these member ids and this name, 32 hex digits; the order does not matter."""
+    """Derive the cluster id (32 hex digits) from the member ids, in any order, and the cluster name."""
     return blake2b(msgpack.packb([name, sorted(members)]), digest_size=16).hexdigest()
 
 
@@ -59,32 +62,33 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def decode_identity(data: bytes) -> Identity:
-    """Raises BadRecord."""
+    """Decode the contents of the `identity` file. Raises BadRecord."""
     fields = decode_note(data, KIND, (str, str, list, bool))
     cluster, node, members, may_vote = fields[:4]
     set_aside, origin = [*fields, "", ""][4:6]
     if not all(type(text) is str for text in (*members, set_aside, origin)):
-        raise BadRecord("a field of the identity is not a text")
+        raise BadRecord("a node metadata field is not a string")
     return Identity(cluster, node, tuple(members), may_vote, set_aside, origin)
 
 
 def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
-    """Raise ForeignLogError unless the two are the same node of the same cluster."""
+    """Raise ForeignLogError unless `found` and `wanted` describe the same node of the same cluster."""
     if found.node_id != wanted.node_id:
         raise ForeignLogError(
-            f"{place} belongs to node {found.node_id}, but this node is {wanted.node_id}. Nothing was touched. "
-            f"Start it with --id {found.node_id}, or give node {wanted.node_id} a directory of its own."
+            f"{place} belongs to node {found.node_id}, but this node is {wanted.node_id}. Nothing was changed. "
+            f"Start it with --id {found.node_id}, or give node {wanted.node_id} its own data directory."
         )
     if found.members != wanted.members:
         raise ForeignLogError(
-            f"{place} belongs to a cluster of {', '.join(found.members)}, but this node was told that the members are "
-            f"{', '.join(wanted.members)}. Nothing was touched. The set of members of a cluster can not be changed."
+            f"{place} belongs to a cluster with members {', '.join(found.members)}, but the configured members are "
+            f"{', '.join(wanted.members)}. Nothing was changed. Membership changes are not supported, so start the "
+            "node with the original members."
         )
     if found.cluster_id != wanted.cluster_id:
-        advice = "Start it with the --cluster-name that it was created with"
+        advice = "Start the node with its original --cluster-name"
         if not (found.may_vote or found.set_aside):
-            advice += ", or move the directory away if that name was a mistake: it has never had a vote"
+            advice += ", or move the directory away if that name was a mistake (the node has never been a voter)"
         raise ForeignLogError(
-            f"{place} belongs to another cluster (id {found.cluster_id}, this node's is {wanted.cluster_id}): the "
-            f"cluster's name differs. Nothing was touched. {advice}."
+            f"{place} belongs to another cluster (id {found.cluster_id}, expected {wanted.cluster_id}): the "
+            f"cluster name differs. Nothing was changed. {advice}."
         )

@@ -1,7 +1,10 @@
-"""A checkpoint that comes from another member, in pieces: checkpoints/<seq>.part, and .received when it is whole.
+"""Storage for a checkpoint that is being received from a peer.
 
-What broke off goes on at the last whole frame, also after a restart and from another member: the bytes are the same at
-all. How a start installs it: installing.py.
+Chunks are written to checkpoints/<seq>.part, which is renamed to <seq>.received once it is complete and verified.
+installing.py installs it the next time the log is opened.
+
+An interrupted transfer resumes after the last complete frame, even after a restart. It can resume from a different
+peer, because a checkpoint has the same bytes on every node.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ PART: Final = ".part"
 
 
 def find_part(files: Files, directory: Path) -> tuple[int, int]:
-    """(seq, size) of the checkpoint that has begun to come, as far as it is good; (0, 0) for none."""
+    """Truncate the newest partial checkpoint to its valid frames and return (seq, size), or (0, 0) if there is none."""
     seqs = checkpoint_seqs(files, directory, PART)
     if not seqs:
         return 0, 0
@@ -41,7 +44,7 @@ def find_part(files: Files, directory: Path) -> tuple[int, int]:
 
 
 def save_piece(files: Files, directory: Path, seq: int, offset: int, data: bytes) -> None:
-    """The next one. With the first what was begun before is dropped."""
+    """Write the next chunk. A chunk at offset 0 starts a new transfer and deletes any earlier partial checkpoint."""
     path = checkpoint_path(directory, seq, PART)
     if offset == 0:
         make_directories(files, path.parent)
@@ -56,13 +59,13 @@ def save_piece(files: Files, directory: Path, seq: int, offset: int, data: bytes
 
 
 def receive(files: Files, directory: Path, cluster_id: str, seq: int) -> None:
-    """All has come: verify it, and durably give it its name. Raises BadRecord; then nothing of it stays."""
+    """Verify a fully transferred checkpoint and durably rename it. If it is invalid, delete it and raise BadRecord."""
     path = checkpoint_path(directory, seq, PART)
     settle_file(files, path)
     try:
         found = read_checkpoint(files, path)
         if (found.cluster_id, found.end.seq) != (cluster_id, seq):
-            raise BadRecord("it is that of another cluster, or of another seq")
+            raise BadRecord("the checkpoint belongs to another cluster or does not match its file name")
     except BadRecord:
         drop_parts(files, directory)
         raise

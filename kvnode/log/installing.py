@@ -1,11 +1,12 @@
-"""Taking a checkpoint that came from another member in the place of a log that ends before it.
+"""Installation of a checkpoint received from a peer, which replaces a local log that ends before it.
 
-It is whole under the name .received, and gets its own name last: whatever a crash interrupts, the next start does all
-of it again.
+The checkpoint is complete under its .received name, and renaming it is the last step. If a crash interrupts the
+installation, the next startup repeats all of it.
 
-Safety: Where a segment of the log continues what stands at the checkpoint's end, the log stays. Where it ends there or
-before, or has a record of another term there, nothing in it is committed that the checkpoint has not: it goes. In any
-other case it stays too, and may hold what was acknowledged: it is damaged, and judged as every damaged log is.
+Safety: the local log is deleted only if it ends at or before the checkpoint's seq, or has a record of a different term
+at that seq. Such a log holds no committed entry that the checkpoint lacks. If a segment continues from the checkpoint,
+the log is kept. In every other case the log is corrupt but may hold acknowledged entries, so it is also kept, and
+recovery handles it like any other corrupt log.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ from kvnode.log.segment import header_after, read_header, segment_name
 
 
 def install_received(files: Files, directory: Path, wanted: Identity) -> str | None:
-    """What was done, for the operator; None where nothing has come. To be called before the log is read."""
+    """Install a received checkpoint. Call this before reading the log.
+
+    Returns a message for the operator, or None if no checkpoint has been received.
+    """
     seqs = checkpoint_seqs(files, directory, RECEIVED)
     for seq in seqs[:-1]:
         files.unlink(checkpoint_path(directory, seq, RECEIVED))
@@ -44,17 +48,17 @@ def install_received(files: Files, directory: Path, wanted: Identity) -> str | N
         found = read_checkpoint(files, path)
     except BadRecord as bad:
         files.unlink(path)
-        return f"{path} is damaged ({bad.reason}): it is fetched again."
+        return f"{path} is corrupt ({bad.reason}) and will be fetched again."
     whose = wanted.cluster_id, wanted.node_id
     if not _goes_on_after(files, directory, found.end) and _may_go(files, directory, whose, found.end):
         _drop_log(files, directory, wanted, found.end)
     files.rename(path, checkpoint_path(directory, found.end.seq))
     files.fsync_dir(directory / DIRECTORY)
-    return f"A checkpoint of another member was installed: this log begins after seq {found.end.seq}."
+    return f"Installed a checkpoint received from another node. The log continues after seq {found.end.seq}."
 
 
 def _goes_on_after(files: Files, directory: Path, end: RecordEnd) -> bool:
-    """Whether a segment of this log continues what stands there."""
+    """Whether a local segment starts right after `end` and continues its checksum chain."""
     path = directory / segment_name(end.seq + 1)
     if files.kind(path) is None:
         return False
@@ -72,7 +76,7 @@ def _goes_on_after(files: Files, directory: Path, end: RecordEnd) -> bool:
 
 
 def _may_go(files: Files, directory: Path, whose: tuple[str, str], end: RecordEnd) -> bool:
-    """Whether the log ends there or before, or has a record of another term there."""
+    """Whether the log can be deleted: it ends at or before `end`, or has a record of a different term at that seq."""
     segments = segment_paths(files, directory)
     goes_further = any(first_seq > end.seq for first_seq, _ in segments)
     for first_seq, path in [found for found in segments if found[0] <= end.seq][-1:]:
@@ -85,8 +89,8 @@ def _may_go(files: Files, directory: Path, whose: tuple[str, str], end: RecordEn
 
 
 def _drop_log(files: Files, directory: Path, wanted: Identity, end: RecordEnd) -> None:
-    with suppress(BadRecord):  # to which a start sees
-        if read_hard_state(files, directory)[0].term < end.term:  # and so it has no vote in that term
+    with suppress(BadRecord):  # Recovery handles a corrupt `ballot` file.
+        if read_hard_state(files, directory)[0].term < end.term:  # The node has not voted in that term.
             replace_durably(files, directory / hard_states.NAME, encode_hard_state(HardState(end.term)))
     save_mark(files, directory, end)
     for _, path in reversed(segment_paths(files, directory)):

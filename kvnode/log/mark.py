@@ -1,10 +1,13 @@
-"""How far the log is known durable here: the file `mark`, 128 bytes overwritten in place (within one disk sector).
+"""The `mark` file, which holds the durable marker: the last record that is known to be durable on this node.
 
-    ["kvnode mark", 1, seq, term, checksum]    of the last record that was fsynced; 0, 0, 0 for none
+    ["kvnode mark", 1, seq, term, checksum]    0, 0, 0 if the log is empty
 
-It is written after the fsync of the records that it speaks of, so it never says too much. It is itself fsynced when
-the log falls idle, once a second under load, when a segment is sealed, and when it is lowered before a cut.
-A bad record above the mark may be a torn write; at or below it, it is damage.
+The file has 128 bytes, so it fits in one disk sector and is overwritten in place. Recovery uses it to classify an
+invalid record: above the marker it may be a torn write, and at or below the marker it is corruption.
+
+The marker is written after the records it covers have been fsynced, so it is never ahead of the durable log. The file
+itself is fsynced when the log becomes idle, once a second under load, when a segment is sealed, and when the marker is
+lowered before a truncation.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ MARK_BYTES: Final = 128
 
 @dataclass(init=False, slots=True)
 class RecordEnd:
-    """The end of a record: its last seq, term and checksum. Not changed once it is made."""
+    """A position in the log: the last seq, term and checksum of a record. Treat instances as immutable."""
 
     seq: int
     term: int
@@ -35,17 +38,17 @@ class RecordEnd:
 
 
 BEGINNING: Final = RecordEnd()
-"""The *base* of a log is what stands before the first record that it holds; this is that of one with the entry 1."""
+"""The base of a log that starts at seq 1. A log's *base* is the position just before its first record."""
 
 
 def encode_mark(mark: RecordEnd) -> bytes:
-    """The whole file; always of the same size."""
+    """Return the contents of the `mark` file, which always has the same size."""
     return encode_note(KIND, [mark.seq, mark.term, mark.checksum]).ljust(MARK_BYTES, b"\0")
 
 
 def decode_mark(data: bytes) -> RecordEnd:
-    """Raises BadRecord."""
+    """Decode the contents of the `mark` file. Raises BadRecord."""
     seq, term, checksum = decode_note(data, KIND, (int, int, int))[:3]
     if min(seq, term, checksum) < 0:
-        raise BadRecord("a field of the mark is out of range")
+        raise BadRecord("a durable marker field is out of range")
     return RecordEnd(seq, term, checksum)

@@ -1,8 +1,10 @@
-"""The form of the small files beside the log: one frame of record.py around a msgpack array that begins with a name.
+"""The encoding shared by the metadata files (`identity`, `ballot` and `mark`).
 
-    [checksum, payload]    payload = [name of the kind, format version, field, field, …]
+Each file holds a frame (record.py) whose payload is a msgpack array:
 
-Readers accept longer arrays of the same version, and ignore what follows the frame.
+    [checksum, payload]    payload = [kind, format version, field, field, …]
+
+Readers accept extra fields within the same format version and ignore any bytes after the frame.
 """
 
 from __future__ import annotations
@@ -21,26 +23,29 @@ _packing: Final = Packing()
 
 
 class NewerNote(BadRecord):
-    """Not bad: a later version of this program wrote it."""
+    """The file is not corrupt, but a newer release wrote it in an unsupported format."""
 
 
 def encode_note(kind: str, fields: list[Any]) -> bytes:
-    """A framed note."""
+    """Encode the fields of a metadata file as one frame."""
     return frame(_packing.pack([kind, VERSION, *fields]))[0]
 
 
 def decode_note(data: bytes, kind: str, types: tuple[type, ...]) -> list[Any]:
-    """The fields of the note that `data` begins with, at least as many as `types` (`object`: any). Raises BadRecord."""
+    """Return the fields of the frame at the start of `data`. Raises BadRecord.
+
+    `types` gives the types of the required fields, with `object` for any type. More fields may follow.
+    """
     _, payload = unframe(data)
     try:
         array = msgpack.unpackb(payload)
     except (ValueError, TypeError, OverflowError):
-        raise BadRecord("it is not valid msgpack") from None
+        raise BadRecord("the payload is not valid msgpack") from None
     if type(array) is not list or array[:1] != [kind]:
-        raise BadRecord(f"it is not a {kind}")
+        raise BadRecord(f"not a {kind} file")
     if array[1:2] != [VERSION]:
-        raise NewerNote(f"its format version is {array[1:2]}, this program knows {VERSION}")
+        raise NewerNote(f"the file has format version {array[1:2]}, but this release supports only version {VERSION}")
     fields: list[Any] = array[2:]
     if len(fields) < len(types) or any(type(f) is not t is not object for f, t in zip(fields, types, strict=False)):
-        raise BadRecord(f"a field of the {kind} is missing or has the wrong type")
+        raise BadRecord(f"a field of the {kind} file is missing or has the wrong type")
     return fields

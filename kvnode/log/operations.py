@@ -1,4 +1,4 @@
-"""What is done to an open log, one thing after the other: when the disk has failed once, nothing more."""
+"""Error handling for operations on an open log. After one disk failure, every later operation fails too."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from kvnode.log.errors import DiskError, DoesNotFit, LogError, NoSpaceError
 
 
 class Operations:
-    """`with operations("append to the log"):` raises DiskError for an OSError, and from then on each time. Want of room
-    (NoSpaceError) and records that do not fit (DoesNotFit) are no failure."""
+    """Wraps each log operation, as in `with operations("append to the log"):`, and remembers the first failure.
+
+    An OSError is raised as DiskError, and every later operation raises the same error. NoSpaceError and DoesNotFit are
+    recoverable, so they do not count as failures.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.failure: str | None = None
@@ -22,7 +25,7 @@ class Operations:
 
     def begin(self, what: str) -> None:
         if self.is_closed:
-            raise InvariantError(f"can not {what}: it is closed")
+            raise InvariantError(f"cannot {what}: the log is closed")
         if self.failure is not None:
             raise DiskError(self.failure)
 
@@ -31,8 +34,8 @@ class Operations:
             return
         if isinstance(error, OSError):
             self.failure = (
-                f"Could not {what} in {self._directory}: {error.strerror or error}. It is not known what is on the "
-                "disk now, so this process must end; the next start reads what is there."
+                f"Could not {what} in {self._directory}: {error.strerror or error}. The state of the data on disk is "
+                "unknown, so the node must exit. Check the disk, then restart the node to recover the log."
             )
             raise DiskError(self.failure) from error
         if isinstance(error, LogError):

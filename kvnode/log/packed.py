@@ -1,9 +1,8 @@
-"""The payload of a record as msgpack: the very bytes of msgpack.packb, in half the time.
+"""A fast msgpack encoder for record payloads. It produces the same bytes as msgpack.packb in about half the time.
 
-Nearly all entries, alone or within a TX, are a SET or a UPD of a short key and a short value, and of such a one nothing
-varies but the two and their lengths. So their pieces are put together, and msgpack packs the rest. (By callgrind, a SET
-of 16 and 64 bytes: 920 instructions instead of 1,610, which was a tenth of what the leader did for it. Reading entries
-in the same way saves nothing.)
+Most entries, including those inside a TX, are a SET or UPD with a short key and a short value. These are assembled from
+precomputed prefixes, and everything else is passed to msgpack. There is no matching decoder, because the same technique
+does not speed up decoding.
 """
 
 from __future__ import annotations
@@ -16,15 +15,15 @@ import msgpack
 from kvnode.packing import Packing
 
 _SHORT: Final = 256
-"""Binaries below this have a head of two bytes, `c4` and the length."""
+"""Binaries shorter than this have a two-byte msgpack header: `c4` and the length."""
 _SHORT_HEADS: Final = [bytes((0xC4, size)) for size in range(_SHORT)]
 _FIELDS_HEAD: Final = b"\x97"
-"""An array of seven."""
+"""The msgpack header of an array with seven elements."""
 _packing: Final = Packing()
 
 
 def _heads(verb: str) -> list[bytes]:
-    """What stands before the bytes of a key of each length, in ["verb", key, value]."""
+    """Return the encoded bytes that precede the key in [verb, key, value], indexed by key length."""
     start: bytes = msgpack.packb((verb, None, None)).removesuffix(b"\xc0\xc0")
     return [start + head for head in _SHORT_HEADS]
 
@@ -37,7 +36,7 @@ _TX: Final[bytes] = msgpack.packb(("TX", None)).removesuffix(b"\xc0")
 
 
 def pack_payload(numbers: Sequence[int], entries: Sequence[Any], origins: Any) -> bytes:
-    """The payload [*numbers, entries, origins]; `numbers` are five."""
+    """Encode the payload [*numbers, entries, origins]. `numbers` must have five elements."""
     parts = [_FIELDS_HEAD, _packing.pack(numbers)[1:]]
     _add(parts, entries)
     parts.append(_packing.pack(origins))

@@ -1,6 +1,7 @@
-"""The record codec: the unit of writing, of fsync and of replication. Pure: bytes in, values out.
+"""Encoding and decoding of records. This module does no I/O.
 
-A record is a msgpack value in a fixed form, so that its header always has 11 bytes:
+A record is a batch of entries, and is the unit of writing, fsync and replication. It is stored in a *frame*: a msgpack
+value with fixed-width fields, so that the header always has 11 bytes.
 
      0     1     2     3     4     5     6     7     8     9    10    11 …
     +-----+-----+-----------------------+-----+-----------------------+-----------+
@@ -8,25 +9,27 @@ A record is a msgpack value in a fixed form, so that its header always has 11 by
     +-----+-----+-----------------------+-----+-----------------------+-----------+
      array  uint32, CRC32C of the payload bin32
 
-The payload is a msgpack array, of seven elements or (written by a later version) more:
+The payload is a msgpack array with seven elements. A later release may append more.
 
     [prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins]
 
-    prev_checksum   checksum of the record before it: the chain. 0 before seq 1
-    first_seq       sequence number of entries[0]; entry i has first_seq + i
-    term            the term of the leader that made it, never lower than that of the record before
-    time_ms         log time
-    commit_seq      what that leader knew to be committed then; always below first_seq
-    entries         one or more; not looked into here
+    prev_checksum   checksum of the previous record, which chains the records together; 0 before seq 1
+    first_seq       seq (log index) of entries[0]; entry i has seq first_seq + i
+    term            term of the leader that created the record; never lower than the previous record's
+    time_ms         cluster time
+    commit_seq      that leader's commit index when it created the record; always below first_seq
+    entries         one or more entries, which this module does not interpret
     origins         nil, or [[position in the record, client, request number, reply], …]
 
-A segment file begins with a header record, outside the chain; its payload begins with a string:
+A segment file starts with a header frame, which is not part of the checksum chain. Its payload starts with a string:
 
     ["kvnode log", format version, cluster id, node id, first_seq, prev_checksum, prev_term]
 
-All integers of msgpack and of the frame are big-endian. Limits: the payload has 1 to PAYLOAD_BYTES_MAX bytes.
-A zeroed or random tail cannot pass for a record: the first byte is 0x92, and the checksum must hold. The last byte of
-a record is never zero (that of nil, or the LF of a reply): zeros behind the header that end a file belong to none.
+All integers are big-endian. A payload has 1 to PAYLOAD_BYTES_MAX bytes.
+
+Zeros or random bytes at the end of a file cannot be mistaken for a record, because the first byte must be 0x92 and the
+checksum must match. A record ends with nil or with the LF of a reply, never with a zero byte. Trailing zeros after the
+segment header are therefore never part of a record.
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ FORMAT_VERSION: Final = 1
 MAGIC: Final = "kvnode log"
 HEADER_BYTES: Final = 11
 PAYLOAD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""What a reader believes of a length field. Part of the format and well above what a node writes."""
+"""The largest length field that a reader accepts. It is part of the format and well above what a node writes."""
 SEQ_MAX: Final = 2**63 - 1
 
 FRAME_START: Final = b"\x92\xce"
@@ -57,7 +60,7 @@ _FRAME: Final = Struct(">HIBI")
 _ARRAY2_UINT32: Final = 0x92CE
 _BIN32: Final = 0xC6
 _HEAD_BYTES_MAX: Final = 5 + 5 * 9 + 5
-"""Of a payload, up to its first entry."""
+"""The maximum size of a payload's fields before its first entry."""
 
 _crc32c: Final = google_crc32c.value
 _unpack: Final = msgpack.unpackb
@@ -65,15 +68,17 @@ _packing: Final = Packing()
 
 
 READ_ERRORS: Final = {errno.EIO, errno.EBADMSG, errno.EILSEQ, errno.ENODATA, errno.EREMOTEIO, errno.EUCLEAN}
-"""What a disk, or the file system above it, says of a place that it cannot read. Anything else is no damage."""
+"""The errors with which a disk or file system reports unreadable data. Other errors do not indicate corruption."""
 
 
 class BadRecord(Exception):
-    """These bytes are not a record. `reason` is a phrase; `offset` is where it should begin, in the bytes given.
+    """The bytes are not a valid record.
 
-    `is_short`: the bytes end before the record does, which more bytes might mend. `may_be_torn`: a write that a crash
-    interrupted can look like this. It cannot where the checksum holds: then the record was written wrongly, or
-    belongs elsewhere.
+    - `reason`: a phrase for use in messages.
+    - `offset`: where the record should start in the given bytes.
+    - `is_short`: the data ends before the record does, so reading more bytes may help.
+    - `may_be_torn`: a write that was interrupted by a crash could have caused this. It is false if the checksum
+      matches, because the record was then written incorrectly or belongs somewhere else.
     """
 
     def __init__(self, reason: str, offset: int = 0, *, is_short: bool = False, may_be_torn: bool = True) -> None:
@@ -85,14 +90,14 @@ class BadRecord(Exception):
 
 
 def damage_of(error: OSError) -> BadRecord:
-    """What the place is that the disk cannot read. Any other error, which says nothing of the place, is raised."""
+    """Convert a disk read error to BadRecord. Re-raise any error that does not indicate corruption."""
     if error.errno not in READ_ERRORS:
         raise error
     return BadRecord(f"the disk reports a read error ({error.strerror})")
 
 
 class Record(RecordHead):
-    """One record, decoded. `raw` is the whole framed record, as it stands in files and goes to peers."""
+    """A decoded record. `raw` is the complete frame, as it is stored on disk and sent to peers."""
 
     __slots__ = ("commit_seq", "entries", "origins", "raw", "time_ms")
 
@@ -121,7 +126,7 @@ class Record(RecordHead):
 
 @dataclass(frozen=True, slots=True)
 class SegmentHeader:
-    """What the first record of a segment file says; `prev_*` describe the record before `first_seq` (0 for none)."""
+    """The header of a segment file. The `prev_*` fields describe the record before `first_seq`, or are 0 if none."""
 
     cluster_id: str
     node_id: str
@@ -132,33 +137,33 @@ class SegmentHeader:
 
 
 def frame(payload: bytes) -> tuple[bytes, int]:
-    """The framed payload, and its checksum."""
+    """Return the framed payload and its checksum."""
     if not 0 < len(payload) <= PAYLOAD_BYTES_MAX:
-        raise InvariantError(f"a record's payload of {len(payload)} bytes can not be written")
+        raise InvariantError(f"cannot write a record with a payload of {len(payload)} bytes")
     checksum = _crc32c(payload)
     return _FRAME.pack(_ARRAY2_UINT32, checksum, _BIN32, len(payload)) + payload, checksum
 
 
 def unframe(data: bytes, offset: int = 0) -> tuple[int, bytes]:
-    """(checksum, payload) of the frame that begins at `offset`; the checksum holds. Raises BadRecord.
+    """Verify the frame at `offset` and return (checksum, payload). Raises BadRecord.
 
-    Nothing is allocated for a length that is only announced.
+    A corrupt length field cannot cause an allocation larger than `data`.
     """
     start = offset + HEADER_BYTES
     if start > len(data):
         if FRAME_START.startswith(data[offset : offset + 2]):
-            raise BadRecord("the data ends within a record's header", offset, is_short=True)
-        raise BadRecord("no record begins here", offset)
+            raise BadRecord("truncated record header", offset, is_short=True)
+        raise BadRecord("invalid record header", offset)
     head, checksum, kind, length = _FRAME.unpack_from(data, offset)
     if head != _ARRAY2_UINT32 or kind != _BIN32:
-        raise BadRecord("no record begins here", offset)
+        raise BadRecord("invalid record header", offset)
     if not 0 < length <= PAYLOAD_BYTES_MAX:
-        raise BadRecord(f"the record's length field says {length}", offset)
+        raise BadRecord(f"invalid record length {length}", offset)
     payload = data[start : start + length]
     if len(payload) < length:
-        raise BadRecord(f"the data ends within a record of {HEADER_BYTES + length} bytes", offset, is_short=True)
+        raise BadRecord(f"truncated record (expected {HEADER_BYTES + length} bytes)", offset, is_short=True)
     if _crc32c(payload) != checksum:
-        raise BadRecord("the checksum does not match", offset)
+        raise BadRecord("checksum mismatch", offset)
     return checksum, payload
 
 
@@ -171,33 +176,33 @@ def encode(
     entries: Sequence[Any],
     origins: Any = None,
 ) -> Record:
-    """Make a record of a batch: one payload, one CRC. The fields' meaning: see the module."""
+    """Encode a batch of entries as one record. The module docstring describes the fields."""
     if not entries:
-        raise InvariantError("a record needs an entry")
+        raise InvariantError("a record needs at least one entry")
     if not 0 <= commit_seq < first_seq:
-        raise InvariantError(f"a record that begins at {first_seq} can not know {commit_seq} committed")
+        raise InvariantError(f"a record that starts at seq {first_seq} cannot have commit index {commit_seq}")
     payload = pack_payload((prev_checksum, first_seq, term, time_ms, commit_seq), entries, origins)
     raw, checksum = frame(payload)
     return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins)
 
 
 def decode(raw: bytes) -> Record:
-    """Decode exactly one record. Raises BadRecord when it is anything else."""
+    """Decode exactly one record. Raises BadRecord if it is invalid or other bytes follow it."""
     record = decode_at(raw, 0)
     if len(record.raw) != len(raw):
-        raise BadRecord("bytes follow the record", len(record.raw))
+        raise BadRecord("unexpected data after the record", len(record.raw))
     return record
 
 
 def decode_at(data: bytes, offset: int) -> Record:
-    """The record that begins at `offset`: framing, checksum, types and ranges hold. Raises BadRecord."""
+    """Decode the record at `offset`, checking its framing, checksum, field types and ranges. Raises BadRecord."""
     checksum, payload = unframe(data, offset)
     fields = _fields(payload, offset)
     if len(fields) < 7:
-        raise BadRecord("a field is missing in the record", offset, may_be_torn=False)
+        raise BadRecord("a record field is missing", offset, may_be_torn=False)
     for i in range(5):
         if type(fields[i]) is not int:
-            raise BadRecord("a field of the record has the wrong type", offset, may_be_torn=False)
+            raise BadRecord("a record field has the wrong type", offset, may_be_torn=False)
     prev_checksum: int = fields[0]
     first_seq: int = fields[1]
     term: int = fields[2]
@@ -207,17 +212,18 @@ def decode_at(data: bytes, offset: int) -> Record:
     if type(entries) is not tuple or not entries or (origins is not None and type(origins) is not tuple):
         raise BadRecord("the record's entries are not a list", offset, may_be_torn=False)
     end_seq = first_seq + len(entries)
-    # `>> 63`: negative or above SEQ_MAX, which is no small number in compiled code, and slow to compare with.
+    # `>> 63` is nonzero if a value is negative or above SEQ_MAX. Comparing with SEQ_MAX directly would be slow,
+    # because it does not fit in a small integer in compiled code.
     is_high = prev_checksum >> 32 or end_seq >> 63 or term >> 63 or time_ms >> 63
     if is_high or term == 0 or not 0 <= commit_seq < first_seq:
-        raise BadRecord("a field of the record is out of range", offset, may_be_torn=False)
+        raise BadRecord("a record field is out of range", offset, may_be_torn=False)
     size = HEADER_BYTES + len(payload)
     raw = data if size == len(data) else data[offset : offset + size]
     return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins)
 
 
 def decode_head(data: bytes, offset: int) -> RecordHead:
-    """What `decode_at` says of the record's place, for those who need no entries. Raises BadRecord."""
+    """Verify the checksum of the record at `offset` and decode its position, but not its entries. Raises BadRecord."""
     checksum, payload = unframe(data, offset)
     unpacker = msgpack.Unpacker()
     unpacker.feed(payload[:_HEAD_BYTES_MAX])
@@ -226,15 +232,15 @@ def decode_head(data: bytes, offset: int) -> RecordHead:
         prev_checksum, first_seq, term, _, _ = (int(unpacker.unpack()) for _ in range(5))
         last_seq = first_seq + unpacker.read_array_header() - 1
     except (ValueError, TypeError, msgpack.OutOfData):
-        raise BadRecord("the payload is not that of a record", offset, may_be_torn=False) from None
+        raise BadRecord("the payload is not a valid record", offset, may_be_torn=False) from None
     return RecordHead(first_seq, last_seq, term, checksum, prev_checksum, HEADER_BYTES + len(payload))
 
 
 def split(data: bytes | memoryview) -> list[Record]:
-    """All records of `data`, a run of whole records that follow each other. Raises BadRecord.
+    """Decode a sequence of complete, consecutive records. Raises BadRecord.
 
-    Each is verified, and each continues the one before it: seq, chain of checksums, order of terms. What the first
-    of them continues is for the caller to compare.
+    Each record is verified and must follow the previous one in seq, checksum chain and term. The caller must check that
+    the first record continues its log.
     """
     run = bytes(data)
     records: list[Record] = []
@@ -250,23 +256,23 @@ def split(data: bytes | memoryview) -> list[Record]:
 
 
 def why_not_after(previous: Record, record: Record) -> str | None:
-    """None if `record` continues `previous`, otherwise a phrase that says why it does not."""
+    """Return None if `record` continues `previous`. Otherwise return the reason why it does not."""
     return why_not_next(record, previous.last_seq, previous.term, previous.checksum)
 
 
 def why_not_next(record: Record, last_seq: int, last_term: int, last_checksum: int) -> str | None:
-    """None if `record` continues a log that ends so (0, 0, 0: an empty one), otherwise a phrase that says why not."""
+    """Return None if `record` continues a log with the given end (0, 0, 0 if empty). Otherwise return the reason."""
     if record.first_seq != last_seq + 1:
-        return f"the record begins at seq {record.first_seq}, {last_seq + 1} should follow"
+        return f"the record starts at seq {record.first_seq}, expected {last_seq + 1}"
     if record.prev_checksum != last_checksum:
-        return f"the record continues a record with checksum {record.prev_checksum:08x}, not {last_checksum:08x}"
+        return f"checksum chain mismatch: the record follows {record.prev_checksum:08x}, expected {last_checksum:08x}"
     if record.term < last_term:
-        return f"the record's term {record.term} is lower than the term {last_term} before it"
+        return f"the record's term {record.term} is lower than the previous record's term {last_term}"
     return None
 
 
 def encode_header(header: SegmentHeader) -> bytes:
-    """The header record of a segment file, framed."""
+    """Encode a segment header as a frame."""
     fields = [
         MAGIC,
         header.version,
@@ -280,24 +286,26 @@ def encode_header(header: SegmentHeader) -> bytes:
 
 
 def decode_header(data: bytes) -> tuple[SegmentHeader, int]:
-    """The header record at the beginning of a segment's bytes, and its size. Raises BadRecord."""
+    """Decode the header at the start of a segment and return it with its size. Raises BadRecord."""
     _, payload = unframe(data)
     fields = _fields(payload, 0)
     if not fields or fields[0] != MAGIC:
-        raise BadRecord("this is not the header of a kvnode log", may_be_torn=False)
+        raise BadRecord("not a kvnode segment header", may_be_torn=False)
     if len(fields) < 7 or [type(field) for field in fields[1:7]] != [int, str, str, int, int, int]:
-        raise BadRecord("a field of the segment's header is missing or has the wrong type", may_be_torn=False)
+        raise BadRecord("a segment header field is missing or has the wrong type", may_be_torn=False)
     version, cluster_id, node_id, first_seq, prev_checksum, prev_term = fields[1:7]
     if not (0 < first_seq <= SEQ_MAX and 0 <= prev_checksum < 2**32 and 0 <= prev_term <= SEQ_MAX):
-        raise BadRecord("a field of the segment's header is out of range", may_be_torn=False)
+        raise BadRecord("a segment header field is out of range", may_be_torn=False)
     header = SegmentHeader(cluster_id, node_id, first_seq, prev_checksum, prev_term, version)
     return header, HEADER_BYTES + len(payload)
 
 
 def _fields(payload: bytes, offset: int) -> tuple[Any, ...]:
-    """The payload's array. The checksum held, so whatever is wrong here was written wrongly.
+    """Unpack a payload's array. The checksum has already matched, so an error here cannot be a torn write.
 
-    In tuples: they take a third less time to make than lists, and the garbage collector forgets those of bytes."""
+    Arrays are decoded as tuples, which take about 33% less time to create than lists. The garbage collector also stops
+    tracking tuples that contain only bytes.
+    """
     try:
         fields = _unpack(payload, use_list=False, raw=False, strict_map_key=True)
     except (ValueError, TypeError, OverflowError) as error:

@@ -1,27 +1,38 @@
-"""Opening a data directory: check whose it is, take the lock, read and verify everything, mend what can be mended.
+"""Recovery: opening a data directory, verifying its contents, and fixing the problems that need no peer.
 
-Nothing is written before it is certain that the directory is this node's; a new directory is made so that `identity`
-comes last, and is thus new again when a crash interrupts that.
+Nothing is written until the directory is known to belong to this node. In a new directory the `identity` file is
+created last, so the directory still counts as new if a crash interrupts its creation.
 
-Order: identity compared; lock; everything fsynced and dropped from the page cache (a failed fsync may have left pages
-that look written and are not); identity, ballot and mark read; segments read and verified record by record. Then
+The steps run in this order:
 
-    torn          the first bad record is above the mark, where a crash may have left it, and no later record shows that
-                  it was good: it and all that follows is moved to discarded/ and reported
-    holes         bad, missing or misplaced records with good ones after them: DamageError, nothing changed. Its
-                  `holes` are closed with what other members have (damaged.py), and then the directory is opened again
-    a leader is   bad or missing records at or below the mark with nothing good after them, no segment, a bad mark or
-    needed        one of another log, a bad ballot or one older than the log, a bad identity: the node is set aside,
-                  mended so that it can be opened, and may vote again when a leader has brought it up to date
-    refused       DamageError or another LogError, nothing changed
+    1. Check the node metadata and take the lock.
+    2. Fsync the files and evict them from the page cache. After a failed fsync, the cache may hold pages that are
+       marked clean but were never written.
+    3. Install a checkpoint that was received from a peer, if there is one.
+    4. Read the metadata files and the newest valid checkpoint, then verify each record after that checkpoint.
 
-One bad copy of the ballot is mended from the other; anything under a temporary name is removed. A cluster of one member
-has nobody to heal it: there a bad ballot is made anew (nobody else can have had its vote), all other damage refused.
+The result depends on what was found:
 
-Safety: Holes are raised before anything is mended, and closing one changes nothing but the hole: so an interrupted
-start finds the same damage, or less. All mending begins with taking the right to vote away, and what says that
-something is missing (the mark) is lowered before anything is cut: so it either happens again or is done, and no start
-in between lets the node vote.
+- Torn write: the first invalid record is above the durable marker, a crash could have caused it, and no later record
+  shows that it was once intact. The log is truncated there, with a copy kept in `discarded/`.
+- Gaps: corrupt, missing or misplaced records are followed by valid ones. DamageError is raised and nothing is changed.
+  The caller fills its `holes` from peers (repair/damaged.py) and opens the directory again.
+- Possible data loss: records at or below the marker are corrupt or missing with no valid record after them, all
+  segments are missing, a metadata file is corrupt or missing, the marker belongs to another log, or the hard state is
+  older than the log. The directory is fixed so that it can be opened, and the node is a non-voter until a leader has
+  brought it up to date.
+- Any other problem: DamageError or another LogError is raised and nothing is changed.
+
+A single corrupt copy of the hard state is restored from the other copy, and temporary files are deleted. A single-node
+cluster has no peer to repair from. It recreates a corrupt `ballot` file, because it cannot have voted for another node,
+and refuses to start after any other corruption.
+
+Safety: gaps are reported before anything is fixed, and filling a gap changes nothing else. After an interrupted
+startup, the next one therefore finds the same corruption or less.
+
+Safety: the node is demoted to a non-voter before any other fix, and the marker, which is the evidence that data is
+missing, is lowered before the log is truncated. After a crash, a fix is either complete or repeated, and no startup in
+between lets the node vote.
 """
 
 from __future__ import annotations
@@ -64,27 +75,31 @@ from kvnode.log.wal import LogOptions, WriteAheadLog
 
 NO_ROOM: Final = {errno.ENOSPC, errno.EDQUOT}
 HEALING: Final = (
-    "Nothing was changed. A started node is set aside until the other members have given it these entries; `kvnode "
-    "repair` fetches them while it is stopped."
+    "Nothing was changed. When started, the node stays in repair mode until it has fetched these entries from the "
+    "other nodes. To fetch them while it is stopped, run `kvnode repair`."
 )
 ALONE: Final = (
-    "Nothing was changed. The cluster has no other member that could have what is missing: `kvnode restore` makes a "
-    "new directory of a backup, or of what can be read of this one."
+    "Nothing was changed. This is a single-node cluster, so there is no other node to repair from. Run "
+    "`kvnode restore` to create a new data directory from a backup or from the readable part of this one."
 )
 
 
 @dataclass(slots=True)
 class Recovered:
-    """What is in a data directory. Positions are 0 when there is no record.
+    """The open log and the state that was recovered from a data directory. Positions are 0 if there is no record.
 
-    is_new: there was no identity. is_empty: no record and no ballot, and it never had any: such a node has
-    promised nothing to anybody.
-    commit_seq: the highest that a record speaks of, at most last_seq. time_ms: that of the newest record.
-    base: what stands before the first record. checkpoint: with what is in it the state began.
-    last_seqs, checksums, sizes: one element for each record, sizes in bytes with the frame. terms: (first seq, term)
-    wherever there may be another. entries, bytes: how many, in the whole log. cut: what was cut off the end.
-    findings: what was wrong and what was done about it, the cut included: sentences for the operator. is_damaged:
-    there was more than what a crash may leave behind.
+    - `is_new`: the directory has just been created.
+    - `is_empty`: the node has never stored a record or a term, so it has acknowledged nothing and cast no vote.
+    - `commit_seq`: the highest commit index known from the records or the checkpoint. It is at most `last_seq`.
+    - `time_ms`: the cluster time of the newest record.
+    - `base`: the position just before the first record.
+    - `checkpoint`: the checkpoint from which the state was loaded, if any.
+    - `last_seqs`, `checksums`, `sizes`: one element per record. Sizes are in bytes and include the frame header.
+    - `terms`: (first seq, term) for each point at which the term may change.
+    - `cut`: the records that were truncated from the end of the log, if any.
+    - `entries`, `bytes`: the size of the log after `base`.
+    - `findings`: messages for the operator about each problem and its fix, including a truncation.
+    - `is_damaged`: recovery found corruption that a crash does not explain.
     """
 
     log: WriteAheadLog
@@ -123,12 +138,15 @@ def open_log(
     progress: Callable[[int, int], None] | None = None,
     begin_state: BeginState | None = None,
 ) -> Recovered:
-    """Open (or make) the data directory of a node, and read its newest checkpoint, and the log from there on.
+    """Open or create a node's data directory, and read its newest checkpoint and the log after it.
 
-    begin_state is given the seq of a checkpoint, and what it returns the entries of that; it is called again where the
-    checkpoint is bad. on_record is called with each record, in order, while the log is read: some of the first may be
-    in the checkpoint already, and an error may still follow. progress is called with (bytes read, bytes in all). Raises
-    LogError; then the lock is free, and nothing was changed unless the disk failed.
+    - `begin_state` is called with a checkpoint's seq and returns a function that receives the checkpoint's entries. It
+      is called again if that checkpoint turns out to be corrupt.
+    - `on_record` is called with each record in order. The first records may already be covered by the checkpoint, and
+      recovery can still fail after the call.
+    - `progress` is called with (bytes read, total bytes).
+
+    Raises LogError. In that case the lock is released, and nothing was changed unless the disk failed.
     """
     directory = Path(directory)
     wanted = Identity(cluster_id, node_id, tuple(sorted(members)), may_vote=False)
@@ -138,7 +156,7 @@ def open_log(
 
 
 class _Opening:
-    """One opening of a directory whose lock is held. First everything is read, then what needs mending is mended."""
+    """One recovery of a locked directory. It reads everything first and only then applies fixes."""
 
     def __init__(self, files: Files, directory: Path, wanted: Identity) -> None:
         self.files = files
@@ -155,7 +173,7 @@ class _Opening:
         begin_state: BeginState | None,
     ) -> Recovered:
         files, directory, wanted = self.files, self.directory, self.wanted
-        # Once more: before the lock was taken another process may have made the directory its own.
+        # Check the owner again, because another process may have initialized the directory before it was locked.
         is_new = identify(files, directory, wanted) is None
         if is_new:
             self._create()
@@ -170,7 +188,7 @@ class _Opening:
         self._look_again(found)
         self._refuse(found)
         identity, hard_state, cut = self._mend_in_what_room_there_is(found, notes)
-        self.findings += [f"{damage} It was passed over." for damage in origin.findings]
+        self.findings += [f"{damage} Skipped this corrupt checkpoint." for damage in origin.findings]
         end, runs, checkpoint = found.end, found.picture.kept, origin.checkpoint
         covered_seq = 0 if checkpoint is None else checkpoint.end.seq
         tables = [run.as_segment() for run in runs]
@@ -216,7 +234,7 @@ class _Opening:
         )
 
     def _create(self) -> None:
-        """Make every file of a new directory; `identity` last, which makes it one."""
+        """Create the files of a new data directory. The `identity` file comes last and marks it as complete."""
         files, directory, wanted = self.files, self.directory, self.wanted
         discarded(files, directory)
         replace_durably(files, directory / marks.NAME, encode_mark(BEGINNING))
@@ -225,7 +243,10 @@ class _Opening:
         replace_durably(files, directory / identities.NAME, encode_identity(wanted))
 
     def _look_again(self, found: Survey) -> None:
-        """Nothing is given up for what a disk did not give once. Raises LogError where it does now."""
+        """Reread the corrupt segments and raise LogError if the result differs.
+
+        This prevents a transient read error from causing data to be discarded.
+        """
         first: Damage | None = found.holes[0] if found.holes else found.tail_damage
         good = [segment for segment in found.segments if not segment.problems]
         if first is None or len(good) == len(found.segments):
@@ -235,12 +256,12 @@ class _Opening:
         again = resolve(segments, found.mark, found.origin.base)
         if (again.end, len(again.breaks)) != (found.end, len(found.holes)):
             raise LogError(
-                f"{first.path} could not be read at offset {first.offset} ({first.reason}), and could when it was read "
-                "again. Nothing was changed. Start the node again, and look after its disk."
+                f"{first.path} could not be read at offset {first.offset} ({first.reason}), but a second read gave a "
+                "different result. Nothing was changed. Check the disk and restart the node."
             )
 
     def _refuse(self, found: Survey) -> None:
-        """Raises LogError where nothing can be mended here."""
+        """Raise LogError if the directory has a problem that cannot be fixed locally."""
         if not found.picture.kept:
             self._refuse_strange_log()
         members = len(self.wanted.members)
@@ -255,17 +276,20 @@ class _Opening:
                 raise DamageError(first, advice=ALONE)
 
     def _refuse_strange_log(self) -> None:
-        """A single segment of another node is damage; a log of nothing else was put here by mistake."""
+        """Raise ForeignLogError if every readable segment header belongs to another node.
+
+        One foreign segment among this node's own is corruption, but a wholly foreign log is an operator's mistake.
+        """
         wanted = self.wanted
         found = set(owners(self.files, self.directory))
         if found and (wanted.cluster_id, wanted.node_id) not in found:
             cluster_id, node_id = min(found)
             refuse_foreign(self.directory, Identity(cluster_id, node_id, wanted.members, may_vote=False), wanted)
 
-    # Mending
+    # Local fixes
 
     def _mend_in_what_room_there_is(self, found: Survey, notes: Notes) -> tuple[Identity, HardState, Cut | None]:
-        """A full disk may have been what ended the last incarnation of this node: there is a reserve for that."""
+        """Apply the fixes. If the disk is full, which may be why the node last exited, free the reserve and retry."""
         try:
             return self._mend(found, notes)
         except OSError as error:
@@ -275,7 +299,7 @@ class _Opening:
         return self._mend(found, notes)
 
     def _mend(self, found: Survey, notes: Notes) -> tuple[Identity, HardState, Cut | None]:
-        """Everything has been read. Each step leaves a directory that can be opened again."""
+        """Apply the fixes after everything has been read. The directory can be reopened after a crash at any step."""
         files, directory = self.files, self.directory
         discarded(files, directory)
         remove_temporary(files, directory)
@@ -283,7 +307,7 @@ class _Opening:
         hard_state = self._mend_hard_state(found, notes)
         cut = self._cut(found, identity)
         if found.end != found.mark:
-            # What was read had been fsynced before it was read: the log is durable up to its end.
+            # The segments were fsynced before they were read, so the whole log is durable.
             save_mark(files, directory, found.end)
         return identity, hard_state, cut
 
@@ -294,7 +318,7 @@ class _Opening:
             return identity
         reason = "; ".join(f"{finding.path.name}: {finding.reason}" for finding in forgotten)
         identity = take_right_away(self.files, self.directory, identity, reason)
-        self.findings.append("This node may not vote until a leader has brought it up to date.")
+        self.findings.append("This node is a non-voter until a leader has brought it up to date.")
         return identity
 
     def _mend_hard_state(self, found: Survey, notes: Notes) -> HardState:
@@ -304,16 +328,16 @@ class _Opening:
         if hard_state is None or hard_states.NAME in bad:
             known = RecordEnd() if found.mark is None or marks.NAME in bad else found.mark
             hard_state = HardState(max(found.end.term, known.term), None)
-            self.findings.append(f"{path} was made anew: term {hard_state.term}, no vote.")
+            self.findings.append(f"{path} was recreated with term {hard_state.term} and no vote.")
         elif notes.hard_state_is_whole:
             return hard_state
         else:
-            self.findings.append(f"{path}: one of its two copies could not be read; it was mended from the other.")
+            self.findings.append(f"{path}: one copy of the hard state was corrupt and was restored from the other.")
         replace_durably(self.files, path, encode_hard_state(hard_state))
         return hard_state
 
     def _cut(self, found: Survey, identity: Identity) -> Cut | None:
-        """What is bad at the end, and all after it."""
+        """Truncate the log after its last valid record, if anything invalid or missing follows it."""
         if found.tail is None:
             return None
         last = found.picture.kept[-1] if found.picture.kept else None

@@ -1,7 +1,8 @@
-"""Room that is kept back for the time when the disk is full: the file `reserve`, which holds nothing.
+"""The `reserve` file, which holds disk space that can be freed when the disk is full.
 
-A node without room must still be able to save a ballot, or the cluster could not elect another leader. So the file is
-really allocated: its bytes are written, and cannot be compressed. To release it is to remove it.
+A node with a full disk must still be able to save its hard state, or the cluster might be unable to elect a leader. The
+file is filled with random bytes, so that the file system cannot compress it or store it sparsely. Deleting the file
+releases the space.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ NAME = "reserve"
 
 
 class Reserve:
-    """`size` bytes in `directory`; 0: none is kept. It is only looked for here: `refill` makes it."""
+    """A reserve of `size` bytes in `directory`, or none if `size` is 0. Only `refill` creates the file."""
 
     def __init__(self, files: Files, directory: Path, size: int) -> None:
         self._files = files
@@ -25,17 +26,17 @@ class Reserve:
         self._is_there = self._size_there() == size
 
     def release(self) -> bool:
-        """Free the room. False: there was none to free."""
+        """Delete the file to free its space. Return False if it did not exist."""
         if self._size_there() is None:
             return False
         self._files.unlink(self._path)
-        # Some file systems give the room back only when the removal is durable.
+        # Some file systems free the space only once the deletion is durable.
         self._files.fsync_dir(self._path.parent)
         self._is_there = False
         return True
 
     def refill(self) -> bool:
-        """Make the file anew unless it is there. False: there is no room; then nothing is left of the attempt."""
+        """Create the file if necessary. If the disk is full, leave no partial file and return False."""
         if not self._is_there and self._size:
             try:
                 replace_durably(self._files, self._path, Random(self._size).randbytes(self._size))

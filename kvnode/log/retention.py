@@ -1,8 +1,8 @@
 """Retention: which checkpoints and log segments a data directory keeps.
 
 A restore point is a state from which the log can be replayed: a checkpoint that a segment continues, or the empty state
-(seq 0) while the first segment exists. Retained log is of no use to `kvnode restore` without one, so the log is deleted
-from one restore point to the next.
+(seq 0) while the first segment exists. `kvnode restore` cannot use retained log without a restore point before it, so
+the log is deleted from one restore point to the next.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from kvnode.log.segment import read_header
 from kvnode.log.window import Window
 
 STEPS: Final = 4
-"""Checkpoints within the history are at least `retain_bytes / STEPS` of log apart."""
+"""Checkpoints within the retained log are at least `retain_bytes / STEPS` bytes of log apart."""
 
 
 class RestorePoint(NamedTuple):
-    """For seq 0, `time_ms` is the time of the first record."""
+    """A state from which the log can be replayed. For seq 0, `time_ms` is the time of the first record."""
 
     seq: int
     time_ms: int
@@ -52,12 +52,12 @@ def plan_retention(
     old_enough = [seq for seq in points[:-1] if distance[seq] >= retain_bytes]
     kept = [max(old_enough, default=points[0])]
     for seq in points[points.index(kept[0]) + 1 :]:
-        # A checkpoint in between only allows the log before it to be deleted sooner, so it has to be worth its size.
+        # An intermediate checkpoint only lets older log be deleted sooner, so keep it only if that outweighs its size.
         spacing = max(retain_bytes // STEPS, min(sizes[seq], sizes[kept[-1]]))
         if seq in points[-2:] or distance[kept[-1]] - distance[seq] >= spacing:
             kept.append(seq)
 
-    # Log that has lost its restore point still serves members that catch up.
+    # Log without a restore point before it is still useful to followers that are catching up.
     log_start = min(kept[0], min([seq for seq in distance if distance[seq] <= retain_bytes]))
     while log_start < newest:
         freed = history - distance[log_start] + sum([size for seq, size in sizes.items() if seq not in kept])

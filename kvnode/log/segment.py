@@ -1,11 +1,13 @@
-"""Segment files: a header record, then a run of records. Named by the first seq: 00000000000000000001.log
+"""Log segment files, and the in-memory index of their records.
 
-    +---------------+----------+----------+-   -+----------+
-    | header record | record   | record   | … | record   |      the formats: record.py
-    +---------------+----------+----------+-   -+----------+
-                    first_seq …                   last_seq
+A segment is named after its first seq, as in 00000000000000000001.log. It holds a header and consecutive records:
 
-The name of the next segment is last_seq + 1. A header alone is a segment too: the log was about to go on there.
+    +--------+----------+----------+-   -+----------+
+    | header | record   | record   | … | record   |      record.py defines the formats
+    +--------+----------+----------+-   -+----------+
+             first_seq …                   last_seq
+
+The next segment starts at last_seq + 1. A segment that has only a header is valid: nothing has been appended to it yet.
 """
 
 from __future__ import annotations
@@ -36,21 +38,21 @@ _NAME: Final = re.compile(r"(\d{20})\.log\Z")
 
 
 def segment_name(first_seq: int) -> str:
-    """The file name of the segment that begins at `first_seq`."""
+    """Return the file name of the segment that starts at `first_seq`."""
     return f"{first_seq:020d}.log"
 
 
 def first_seq_of(name: str) -> int | None:
-    """The seq in a segment's file name, None for any other name."""
+    """Return the seq in a segment's file name, or None if `name` is not a segment name."""
     match = _NAME.match(name)
     return int(match[1]) if match else None
 
 
 class Segment:
-    """Where the records of one segment file are.
+    """The index of the records in one segment file.
 
-    `last_seqs[i]` is the last seq of record i, `ends[i]` the offset at which it ends; `start` is where the header
-    ends and record 0 begins.
+    `last_seqs[i]` is the last seq of record i, and `ends[i]` is the offset at which it ends. `start` is the offset at
+    which the header ends and record 0 starts.
     """
 
     __slots__ = ("ends", "first_seq", "last_seqs", "path", "start")
@@ -67,34 +69,34 @@ class Segment:
 
     @property
     def last_seq(self) -> int:
-        """first_seq - 1 when there is no record."""
+        """The seq of the last entry, or `first_seq` - 1 if the segment is empty."""
         return self.last_seqs[-1] if self.last_seqs else self.first_seq - 1
 
     @property
     def end(self) -> int:
-        """The file's size as the log knows it: where the next record goes."""
+        """The offset at which the next record will be written."""
         return self.ends[-1] if self.ends else self.start
 
     def has_end(self, seq: int) -> bool:
-        """Whether a record ends at `seq`, or begins after it as the first."""
+        """Whether `seq` is a record boundary: the last seq of a record, or the seq just before the segment."""
         if seq == self.first_seq - 1:
             return True
         position = bisect_left(self.last_seqs, seq)
         return position < len(self.last_seqs) and self.last_seqs[position] == seq
 
     def offset_after(self, seq: int) -> int:
-        """The offset where the record that ends at `seq` ends; has_end(seq) must hold."""
+        """Return the offset just after the record that ends at `seq`. Requires `has_end(seq)`."""
         invariant(self.has_end(seq), f"seq {seq} is not the end of a record in {self.path.name}")
         return self.start if seq == self.first_seq - 1 else self.ends[bisect_left(self.last_seqs, seq)]
 
     def piece_after(self, seq: int, bytes_max: int) -> tuple[int, int, int]:
-        """(offset, size, last_seq) of whole records after `seq`: at least one, otherwise at most `bytes_max` bytes."""
+        """Return (offset, size, last seq) of the records after `seq` that fit in `bytes_max`, and at least one."""
         start = self.offset_after(seq)
         position = max(bisect_right(self.ends, start + bytes_max) - 1, bisect_right(self.ends, start))
         return start, self.ends[position] - start, self.last_seqs[position]
 
     def forget_after(self, seq: int) -> tuple[array[int], array[int]]:
-        """Drop the records after `seq` from these tables, and return them; the file is not touched."""
+        """Remove the records after `seq` from the index and return their rows. The file is not changed."""
         kept = bisect_right(self.last_seqs, seq)
         forgotten = self.last_seqs[kept:], self.ends[kept:]
         del self.last_seqs[kept:], self.ends[kept:]
@@ -102,9 +104,9 @@ class Segment:
 
 
 def segment_to_follow(segments: Sequence[Segment], seq: int) -> Segment:
-    """The one that the record that follows `seq` is in, or would be; the last may be a header alone."""
+    """Return the segment that holds, or will hold, the record after `seq`. It may be an empty last segment."""
     position = _position(segments, seq)
-    invariant(position >= 0, f"seq {seq} is before the log's beginning")
+    invariant(position >= 0, f"seq {seq} is before the start of the log")
     return segments[position]
 
 
@@ -113,7 +115,7 @@ def _position(segments: Sequence[Segment], seq: int) -> int:
 
 
 def segment_after(segments: Sequence[Segment], seq: int) -> Segment | None:
-    """The segment with the record that follows `seq`, if a record ends there and one follows."""
+    """Return the segment with the record after `seq`, or None if `seq` is not a record boundary or is the last seq."""
     position = _position(segments, seq)
     if position < 0:
         return None
@@ -122,17 +124,21 @@ def segment_after(segments: Sequence[Segment], seq: int) -> Segment | None:
 
 
 def read_header(files: Files, fd: int) -> tuple[SegmentHeader, int]:
-    """The header of an open segment file, and where it ends. Raises BadRecord; OSError where it cannot be read."""
+    """Return the header of an open segment file and the offset at which it ends. Raises BadRecord or OSError."""
     size = min(files.size(fd), HEADER_BYTES_MAX)
     try:
         return decode_header(files.pread(fd, size, 0))
     except OSError:
-        return decode_header(files.pread(fd, min(size, PAGE_BYTES), 0))  # what is bad may stand behind it
+        # The unreadable page may be after the header, so retry with only the first page.
+        return decode_header(files.pread(fd, min(size, PAGE_BYTES), 0))
 
 
 def written_size(files: Files, fd: int) -> int:
-    """The size of an open segment file without the zeros at its end: room laid out ahead (wal.py), or what a crash left
-    of a write. No record ends in a zero. What the disk does not give counts as written."""
+    """Return the size of an open segment file without its trailing zeros.
+
+    The zeros are preallocated space (wal.py) or the remains of a torn write, since no record ends with a zero byte.
+    Unreadable bytes count as written.
+    """
     end = files.size(fd)
     while end:
         start = max(0, end - ZEROS_CHUNK_BYTES)
@@ -145,30 +151,30 @@ def written_size(files: Files, fd: int) -> int:
             break
     if end < HEADER_BYTES_MAX:
         with suppress(BadRecord, OSError):
-            end = max(end, read_header(files, fd)[1])  # which may end in zeros
+            end = max(end, read_header(files, fd)[1])  # Unlike a record, the header may end with zeros.
     return end
 
 
 def header_after(end: RecordEnd, identity: Identity) -> SegmentHeader:
-    """The header of a segment that goes on after the record that ends at `end`."""
+    """Return the header for a segment that starts right after `end`."""
     return SegmentHeader(identity.cluster_id, identity.node_id, end.seq + 1, end.checksum, end.term)
 
 
 def why_header_is_wrong(header: SegmentHeader, cluster_id: str, node_id: str, first_seq: int) -> str | None:
-    """None if it is the header of this node's segment at `first_seq`, otherwise a phrase."""
+    """Return None if this is the header of this node's segment at `first_seq`. Otherwise return the reason."""
     if header.cluster_id != cluster_id:
         return f"the segment belongs to another cluster (id {header.cluster_id})"
     if header.node_id != node_id:
         return f"the segment belongs to node {header.node_id}"
     if header.first_seq != first_seq:
-        return f"the header says that the segment begins at seq {header.first_seq}, its name says {first_seq}"
+        return f"the segment header has first seq {header.first_seq}, but the file name has {first_seq}"
     return None
 
 
 def refuse_newer(path: Path, header: SegmentHeader) -> None:
-    """Raise ForeignLogError for a format version that this program does not know."""
+    """Raise ForeignLogError if this release does not support the segment's format version."""
     if header.version != FORMAT_VERSION:
         raise ForeignLogError(
-            f"{path} has format version {header.version}; this program knows version {FORMAT_VERSION}. Nothing was "
-            "touched. Use the version of kvnode that wrote it, or a later one."
+            f"{path} has format version {header.version}, but this release supports only version {FORMAT_VERSION}. "
+            "Nothing was changed. Use the release of kvnode that wrote it, or a newer one."
         )

@@ -1,7 +1,7 @@
-"""Disk space accounting: how much space the next checkpoint needs, and what follows if there is too little.
+"""Disk space accounting: how much space the next checkpoint needs, and what happens if there is too little.
 
-As free space shrinks, a node first deletes history, then makes checkpoints early and slows its writes, and finally
-declares its disk full. At that point the next checkpoint still fits, so the log can still be compacted.
+As free space shrinks, a node first deletes retained log, then creates checkpoints early and throttles writes, and
+finally declares its disk full. At that point the next checkpoint still fits, so the log can still be compacted.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvnode.log.files import Files, file_size
 MIB: Final = 1024 * 1024
 MARGIN_BYTES: Final = 64 * MIB
 MARGIN_SHARE: Final = 16
-"""The margin is MARGIN_BYTES or this fraction of the disk, whichever is less."""
+"""The margin is MARGIN_BYTES or the disk size divided by this number, whichever is less."""
 SPILL_BYTES: Final = 128 * MIB
 """The checkpoint process writes a temporary file for each stretch of log of this size."""
 FIRST_GROWTH_BYTES_MAX: Final = 256 * MIB
@@ -33,17 +33,17 @@ class Space:
 
     free: int
     margin: int
-    """Kept free for votes and deletions. A full disk has room again at twice this size."""
+    """Space kept free for votes and deletions. A full disk accepts writes again once twice this much is free."""
     seq: int
     """The seq of the newest checkpoint, or 0."""
     checkpoint: int
     """The size of that checkpoint."""
     log: int
-    """The log after it."""
+    """The size of the log after that checkpoint."""
     history: int
-    """The log and the checkpoints before it."""
+    """The size of the retained log and the older checkpoints before that checkpoint."""
     unfinished: int
-    """What has been written of the next checkpoint."""
+    """The bytes of the next checkpoint that have been written so far."""
 
     @property
     def reserved(self) -> int:
@@ -60,12 +60,15 @@ class Space:
 
     @property
     def history_to_delete(self) -> int:
-        """How much history should be deleted. This allows for more log, because verification has to come first."""
+        """How many bytes of `history` to delete. Allows for the log growing while checkpoints are verified first."""
         return max(0, min(self.history, self.reserved + self.log // 2 + 2 * self.margin - self.free))
 
     @property
     def needs_checkpoint(self) -> bool:
-        """Whether the log has used half of the space available to it. Each byte counts twice: it is also reserved."""
+        """Whether the log has used half of the space available to it.
+
+        Each byte of log counts twice, because the same amount is reserved for the next checkpoint.
+        """
         return self.log > self.margin // 8 and self.free + self.history - self.reserved - self.margin < 2 * self.log
 
     def needed(self, next_checkpoint: int = 0) -> int:
@@ -80,11 +83,11 @@ class Space:
 
 
 UNLIMITED: Final = Space(1 << 60, 0, 0, 0, 0, 0, 0)
-"""Stands for a disk that has not been measured, or whose file system reports no size."""
+"""The value for a disk that has not been measured, or whose file system reports no size."""
 
 
 def measure_space(files: Files, directory: Path, segments: Iterable[tuple[int, int]]) -> Space:
-    """`segments` has the first seq and the size of each log segment."""
+    """Measure the disk usage of a data directory. `segments` has the first seq and the size of each log segment."""
     free, total = files.room_left(directory)
     if not total:
         return UNLIMITED

@@ -1,4 +1,4 @@
-"""The segments of an open log, and reading them from any thread while their one writer changes them (wal.py)."""
+"""The segment list of an open log. Any thread may read from it while the single writer (wal.py) modifies it."""
 
 from __future__ import annotations
 
@@ -25,29 +25,29 @@ from kvnode.log.space import Space, measure_space, segment_sizes
 
 
 class StoredLog:
-    """`base`: what stands before the first record that can be read here."""
+    """Reads, scrubs and compacts the segments of an open log. `base` is the position before its first record."""
 
     def __init__(
         self, directory: Path, identity: Identity, files: Files, segments: list[Segment], base: RecordEnd
     ) -> None:
-        """`segments`: at least one, the first after `base`."""
+        """`segments` must not be empty, and the first segment must start right after `base`."""
         self.directory = directory
         self.identity = identity
         self.base = base
         self.files = files
-        # Guards the tables of segments, and their generation, which counts cuts and healings: readers in other threads
-        # look up here, and look again when what they read may have been changed meanwhile.
+        # Protects the segment indexes and `_generation`, which every truncation, compaction and repair increments.
+        # A reader in another thread retries if the generation changed while it was reading.
         self._guard = threading.Lock()
         self._segments = segments
         self._generation = 0
         self._history = segments_before(files, directory, (identity.cluster_id, identity.node_id), base)
 
     def read(self, after_seq: int, bytes_max: int) -> tuple[bytes, int]:
-        """(bytes, last seq) of whole records after `after_seq`, as they stand in the file; only what is durable.
+        """Return (raw bytes, last seq) of the durable records after `after_seq`. Safe to call from any thread.
 
-        At least one record, and not more than `bytes_max` bytes if more than one; the piece may end early, where a
-        segment ends. (b"", after_seq) when none follows, or when no record ends at `after_seq` (0 apart): it may have
-        been cut off meanwhile. Safe to call from any thread.
+        The result has at least one record, and more only if they fit in `bytes_max` and are in the same segment. It is
+        (b"", after_seq) if no record follows, or if `after_seq` is not a record boundary, which can happen after a
+        concurrent truncation.
         """
         while True:
             with self._guard:
@@ -56,29 +56,32 @@ class StoredLog:
                 if segment is None:
                     return b"", after_seq
                 offset, size, last_seq = segment.piece_after(after_seq, bytes_max)
-            # Not under the guard: an append must not wait for this read. A cut counts the generation up before it
-            # touches a file, so what was read in an unchanged generation is what was looked up.
+            # Read without the lock, so that appends do not wait. A truncation increments the generation before it
+            # changes a file, so the data matches the lookup if the generation is unchanged.
             try:
                 data = read_piece(self.files, segment.path, offset, size)
             except OSError as error:
                 if self._generation == generation:
-                    raise DiskError(f"Can not read {segment.path} at offset {offset}: {error.strerror}.") from error
+                    raise DiskError(f"Cannot read {segment.path} at offset {offset}: {error.strerror}.") from error
                 continue
             if self._generation == generation:
                 if len(data) < size:
-                    raise DiskError(f"{segment.path} is shorter than it was: {size} bytes at offset {offset} are gone.")
+                    raise DiskError(
+                        f"{segment.path} was unexpectedly truncated: {size} bytes at offset {offset} are missing."
+                    )
                 return data, last_seq
 
     def scrub(
         self, after_seq: int, after_checksum: int, expected: Sequence[tuple[int, int]]
     ) -> tuple[list[BadRange], int]:
-        """Read again from the disk what follows the record that ends at `after_seq` with that checksum: `expected` is
-        (last_seq, checksum) of each record.
+        """Reread records from the disk and compare them with their expected checksums. Safe to call from any thread.
 
-        Returns what is bad, (after_seq, last_seq, reason), and the number of bytes read; a range with equal seqs is the
-        header of the segment that begins there. What was cut off meanwhile is not bad. But what has come in its place
-        is another record than the one expected, and called bad, so that the caller has to look once more whether it
-        still expects the same. Safe to call from any thread.
+        `after_seq` and `after_checksum` identify the preceding record, and `expected` has (last seq, checksum) for each
+        record to check. Returns the corrupt ranges as (after seq, last seq, reason), and the number of bytes read. A
+        range with two equal seqs refers to the header of the segment that starts there.
+
+        Records that were truncated concurrently are not reported. Records that replaced them are reported as corrupt,
+        so the caller must check that `expected` is still current.
         """
         bad: list[BadRange] = []
         size = at = 0
@@ -91,7 +94,7 @@ class StoredLog:
                 found, count = find_bad(self.files, piece, self.identity)
             except OSError as error:
                 if self._generation == generation:
-                    raise DiskError(f"Can not read {piece.path}: {error.strerror}.") from error
+                    raise DiskError(f"Cannot read {piece.path}: {error.strerror}.") from error
                 continue
             if self._generation == generation:
                 bad += found
@@ -101,7 +104,7 @@ class StoredLog:
         return bad, size
 
     def _piece(self, after_seq: int, after_checksum: int, expected: Sequence[tuple[int, int]]) -> Piece | None:
-        """The records after `after_seq` in one segment, as far as they are the expected; None where there is none."""
+        """Locate the records after `after_seq` in one segment, while their seqs match `expected`. None if none do."""
         records: list[tuple[int, int, int]] = []
         with self._guard:
             segment = segment_after(self._segments, after_seq)
@@ -124,16 +127,16 @@ class StoredLog:
         try:
             record = decode_at(read_piece(self.files, segment.path, start, segment.ends[row] - start), 0)
         except BadRecord as bad:
-            raise DiskError(f"Damage in {self.directory}: the record that ends at seq {seq}: {bad.reason}.") from bad
+            raise DiskError(f"Corrupt record in {self.directory}, ending at seq {seq}: {bad.reason}.") from bad
         return RecordEnd(record.last_seq, record.term, record.checksum)
 
     def _segment_to_follow(self, seq: int) -> Segment:
-        with self._guard:  # another thread may put history in front (read_history)
+        with self._guard:  # `read_history` may prepend a segment from another thread.
             return segment_to_follow(self._segments, seq)
 
     @contextmanager
     def _forgetting(self, kept: Segment, after_seq: int) -> Iterator[list[Segment]]:
-        """Readers find what is cut no more; and find it again where there was no room for the cut."""
+        """Hide the records after `after_seq` from readers and yield the removed segments. Undo this on NoSpaceError."""
         with self._guard:
             position = self._segments.index(kept)
             removed = self._segments[position + 1 :]
@@ -150,7 +153,7 @@ class StoredLog:
                 self._generation += 1
             raise
 
-    # The front
+    # Retention and compaction
 
     def space(self) -> Space:
         """Measure the disk. Segments that `read_history` has not reached yet are not counted."""
@@ -159,11 +162,14 @@ class StoredLog:
         return measure_space(self.files, self.directory, sizes)
 
     def read_history(self) -> Run | bool:
-        """Go through some more of the segments before `base` (history.py). All of one, when it is read: then `base` is
-        what stands before that. False: there is no other one. True: call again. Raises BadRecord where what is there
-        does not lead to the base: then there is no other one either.
+        """Index the next chunk of the retained log before `base` (history.py).
 
-        From any thread, but not while the front is forgotten."""
+        Returns a segment's records once the segment is complete, and moves `base` to its start. Returns True if the
+        caller should call again, and False if no segments remain. Raises BadRecord if a segment is corrupt or does not
+        connect to `base`, which also ends the scan.
+
+        Any thread may call this, but not concurrently with compaction.
+        """
         found = next(self._history, False)
         if isinstance(found, bool):
             return False
@@ -176,10 +182,13 @@ class StoredLog:
         return run
 
     def _forget_front(self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int, given_seq: int) -> None:
-        """Delete what retention.py does not keep. The checkpoint at `given_seq` (0: none) and its log are kept too.
+        """Delete what retention.py does not keep. The checkpoint at `given_seq` (0 for none) and its log are kept too.
 
-        Safety: only a checkpoint that has just been `verified` replaces anything. A file name proves nothing.
-        Safety: whole segments are deleted, oldest first and each durably, so the log never has a gap."""
+        Safety: data is deleted only if a checkpoint that has just been `verified` covers it. An unverified file could
+        be corrupt, and the data would then be lost.
+
+        Safety: whole segments are deleted, oldest first and each durably, so a crash never leaves a gap in the log.
+        """
         files, directory = self.files, self.directory
         seqs = checkpoints.checkpoint_seqs(files, directory)
         sizes = {seq: file_size(files, checkpoints.checkpoint_path(directory, seq)) for seq in seqs if seq in verified}
@@ -197,7 +206,7 @@ class StoredLog:
             end = self._end_before(next_seq, next_path)
             if path == self._segments[0].path:
                 if end is None:
-                    return  # it is healed first
+                    return  # The next segment's header must be repaired first.
                 with self._guard:
                     del self._segments[0]
                     self._generation += 1
@@ -206,7 +215,7 @@ class StoredLog:
             files.fsync_dir(directory)
 
     def _end_before(self, first_seq: int, path: Path) -> RecordEnd | None:
-        """What stands before a segment, by its header; None where that is bad."""
+        """Return the position just before a segment according to its header, or None if the header is unreadable."""
         try:
             header, _ = decode_header(read_piece(self.files, path, 0, HEADER_BYTES_MAX))
         except (BadRecord, OSError):

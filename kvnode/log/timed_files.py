@@ -1,8 +1,8 @@
-"""The disk port as an open log uses it: every fsync is timed, and want of room is told from a failure.
+"""A wrapper around `Files` that times every fsync and distinguishes a full disk from a disk failure.
 
-create, pwrite, rename and mkdir raise NoSpaceError when there is no room. A pwrite may have written a part of its data
-then; the caller takes that back. Whatever an fsync says is final, and so is every other OSError: when it is the fsync
-that finds no room, what had been written before may be lost already.
+`create`, `pwrite`, `rename` and `mkdir` raise NoSpaceError if the disk is full. `pwrite` may have written part of its
+data by then, and the caller must roll that back. Every other OSError is fatal. That includes ENOSPC from an fsync,
+because earlier writes may already have been lost.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.files import Files
 
 ADVICE: Final = {
-    errno.ENOSPC: "Free some space on that disk",
-    errno.EDQUOT: "Free some space, or raise the quota",
-    errno.EFBIG: "Raise the limit on the size of files",
+    errno.ENOSPC: "Free up space on that disk",
+    errno.EDQUOT: "Free up space or raise the disk quota",
+    errno.EFBIG: "Raise the file size limit (ulimit -f)",
 }
 SLOW_FSYNCS_MAX: Final = 100
 
 
 @dataclass(slots=True)
 class Counters:
-    """Since the log was opened. An append is one write and one fdatasync, whatever the number of its records.
+    """Write statistics since the log was opened. An append is one write and one fdatasync for any number of records.
 
-    `slow_fsyncs`: (what was synced, milliseconds), for another thread to take away; the newest ones.
+    `slow_fsyncs` holds (file name, milliseconds) for the most recent slow fsyncs. Another thread drains it.
     """
 
     appends: int = 0
@@ -43,7 +43,7 @@ class Counters:
 
 
 class WatchedFiles:
-    """`files`, watched. An fsync of more than `warn_ms` is slow."""
+    """Wraps `files` and records its fsyncs in `counters`. An fsync that takes longer than `warn_ms` counts as slow."""
 
     def __init__(
         self, files: Files, counters: Counters, warn_ms: int, clock: Callable[[], float] = time.perf_counter
@@ -54,7 +54,7 @@ class WatchedFiles:
         self._clock = clock
         self._paths: dict[int, Path] = {}
 
-    # What may find no room
+    # Calls that can raise NoSpaceError
 
     def create(self, path: Path) -> int:
         try:
@@ -86,7 +86,7 @@ class WatchedFiles:
             _refuse_for_room(error, path)
             raise
 
-    # What is timed
+    # Timed calls
 
     def fsync(self, fd: int) -> None:
         before = self._clock()
@@ -114,11 +114,11 @@ class WatchedFiles:
             name = f"the directory {what.name}" if isinstance(what, Path) else self._paths[what].name
             counters.slow_fsyncs.append((name.removesuffix(".tmp"), took_us // 1000))
 
-    # The rest as it is
+    # Calls that are passed through
 
     def open_read(self, path: Path) -> int:
         fd = self._files.open_read(path)
-        self._paths[fd] = path  # it may be synced, too
+        self._paths[fd] = path  # A read-only descriptor can be fsynced too.
         return fd
 
     def open_write(self, path: Path) -> int:
@@ -133,7 +133,7 @@ class WatchedFiles:
         self._files.unlock(fd)
 
     def close(self, fd: int) -> None:
-        # First, for the number may be given to another thread as soon as it is free.
+        # Remove the entry first, because another thread may reuse the descriptor as soon as it is closed.
         self._paths.pop(fd, None)
         self._files.close(fd)
 
@@ -163,11 +163,10 @@ class WatchedFiles:
 
 
 def _refuse_for_room(error: OSError, path: Path) -> None:
-    """Raise NoSpaceError if that is what the error says."""
+    """Raise NoSpaceError if `error` reports a full disk, an exhausted quota or a file size limit."""
     advice = ADVICE.get(error.errno or 0)
     if advice is not None:
         name = path.name.removesuffix(".tmp")
         raise NoSpaceError(
-            f"There is no room to write {name} in {path.parent}: {error.strerror}. {advice}; writing then goes on by "
-            "itself."
+            f"Cannot write {name} in {path.parent}: {error.strerror}. {advice}. Writes then resume automatically."
         ) from error

@@ -1,22 +1,22 @@
-"""The write-ahead log of one node, open for writing. recovery.open_log makes it.
+"""The write side of a node's write-ahead log (WAL). `recovery.open_log` creates it.
 
-All calls block, and all but `read` and `scrub` come from one thread, the writer. On return the thing is durable: the
-process may be killed and the machine lose power.
+All calls block. A single writer thread makes them, except for the reads that stored.py allows from any thread. When a
+call returns, its effect is durable: it survives a killed process or a power loss.
 
-    append       records go to the end of the last segment: one write, one fdatasync for all of them; then the mark is
-                 written. Small records go where zeros have been written before: an fsync that need not tell the file
-                 system of a new size or of new blocks takes half as long. A full segment is sealed first: what is left
-                 of the zeros cut off and fsynced, mark fsynced, new segment made under a temporary name, fsynced,
-                 renamed, directory fsynced
-    seal, compactthe next segment is begun; segments at the front are removed, as stored.py says
-    cut          what goes is copied, the mark is lowered and fsynced, then the end is cut off as discard.py says
-    save_…       the new file is written under a temporary name, fsynced, renamed, directory fsynced
-    set_aside    the right to vote is taken away, as save_identity does it; then a cut
-    heal         each segment concerned is written anew, as draft.py says
+- `append` adds all records to the last segment with one write and one fdatasync, and then writes the durable marker.
+  Small records overwrite preallocated zeros, because an fsync takes half as long if it does not have to persist a new
+  file size or new blocks. A full segment is sealed first.
+- `seal` starts a new segment. It truncates the unused zeros and fsyncs the old segment, fsyncs the marker, creates the
+  new segment under a temporary name, fsyncs it, renames it, and fsyncs the directory.
+- `compact` deletes the oldest segments (stored.py).
+- `cut` copies the records to be removed, lowers and fsyncs the marker, and then truncates the log (discard.py).
+- `save_hard_state` and `save_identity` write a temporary file, fsync it, rename it, and fsync the directory.
+- `set_aside` demotes the node to a non-voter with `save_identity`, and then truncates the log.
+- `heal` rewrites each affected segment (repair/draft.py).
 
-Where there is no room (NoSpaceError), what the call had begun is taken back: the same call can be made again, or any
-other. Every other failed write, and every failed fsync, is final (DiskError): each later call raises the same. What
-the failed call left in the file is above the mark, and the next start looks at it with fresh eyes.
+If the disk is full, the call rolls back its partial work and raises NoSpaceError. The caller may then retry it or make
+any other call. Every other failed write and every failed fsync is fatal: that call and all later ones raise DiskError.
+Anything that the failed call left in the file is above the marker, and recovery verifies it at the next startup.
 """
 
 from __future__ import annotations
@@ -56,15 +56,19 @@ from kvnode.log.stored import StoredLog
 from kvnode.log.timed_files import Counters, WatchedFiles
 
 LAID_OUT_RECORDS_MIN: Final = 16
-"""So many writes like the present one must find room in the zeros that it has to wait for."""
+"""Space is preallocated only if it fits this many writes of the current size, because the current write waits for it.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class LogOptions:
-    """`segment_bytes`: a segment that would grow beyond it is sealed. `record_bytes_max`: none larger is written.
+    """Size limits and thresholds of the log.
 
-    `reserve_bytes`: the size of the reserve, 0 for none. `fsync_warn_ms`: an fsync that takes longer is slow.
-    `lay_out_bytes`: how many zeros are written ahead of the records at a time, 0 for none.
+    - `segment_bytes`: a segment is sealed when an append would grow it beyond this size.
+    - `record_bytes_max`: the largest record that may be written.
+    - `reserve_bytes`: the size of the `reserve` file, or 0 for none.
+    - `fsync_warn_ms`: an fsync that takes longer than this is reported as slow.
+    - `lay_out_bytes`: how much space is preallocated at a time, or 0 for none.
     """
 
     segment_bytes: int = 64 * 1024 * 1024
@@ -75,7 +79,7 @@ class LogOptions:
 
 
 class WriteAheadLog(StoredLog):
-    """See the module. `last_seq`, `last_term`, `last_checksum` describe the last durable record."""
+    """A log that is open for writing. `last_seq`, `last_term` and `last_checksum` describe its last durable record."""
 
     def __init__(
         self,
@@ -91,7 +95,7 @@ class WriteAheadLog(StoredLog):
         lock_fd: int,
         clock: Callable[[], float] = time.perf_counter,
     ) -> None:
-        """`mark`: the log's end, and the content of the mark file. `segments`: at least one, the first after `base`."""
+        """`mark` is the end of the log and must match the `mark` file. See `StoredLog` for `segments` and `base`."""
         self.counters = Counters()
         files = WatchedFiles(files, self.counters, options.fsync_warn_ms, clock)
         super().__init__(directory, identity, files, segments, base)
@@ -104,7 +108,7 @@ class WriteAheadLog(StoredLog):
         self._mark_is_synced = True
         self.operations = Operations(directory)
         self._fd = files.open_write(segments[-1].path)
-        # What follows the last record in its file, up to here, is zeros, and has been on the disk.
+        # The end of the preallocated space. From the last record up to this offset, the file holds durable zeros.
         self._laid_out_to = files.size(self._fd)
         self._mark_fd = files.open_write(directory / "mark")
 
@@ -125,7 +129,7 @@ class WriteAheadLog(StoredLog):
         return self._mark.checksum
 
     def append(self, records: Sequence[Record]) -> None:
-        """Make records durable that continue the log: all with one write and one fdatasync."""
+        """Durably append records with one write and one fdatasync. They must continue the log."""
         if not records:
             return
         with self.operations("append to the log"):
@@ -150,15 +154,18 @@ class WriteAheadLog(StoredLog):
             try:
                 self._write_mark(mark)
             except NoSpaceError:
-                self._owe_mark(mark)  # the records are durable all the same
+                self._owe_mark(mark)  # The records are durable even without the marker.
         self.counters.appends += 1
         self.counters.records += len(records)
         self.counters.bytes_written += len(data)
 
-    def cut(self, after_seq: int, reason: str = "the records were replaced by a later term's") -> Cut | None:
-        """Durably remove every record after `after_seq`, which ends one or is the base; None if there is none."""
-        with self.operations("cut the log"):
-            invariant(after_seq <= self.last_seq, f"can not cut after seq {after_seq}, the log ends at {self.last_seq}")
+    def cut(self, after_seq: int, reason: str = "replaced by records of a later term") -> Cut | None:
+        """Durably truncate the log after `after_seq`, which must be the last seq of a record or the base.
+
+        Returns None if there is nothing to remove.
+        """
+        with self.operations("truncate the log"):
+            invariant(after_seq <= self.last_seq, f"cannot truncate at seq {after_seq}: last seq is {self.last_seq}")
             if after_seq == self.last_seq:
                 return None
             kept = self._segment_to_follow(after_seq)
@@ -182,10 +189,10 @@ class WriteAheadLog(StoredLog):
         return Cut(kept.path, offset, size + moved_size, after_seq + 1, reason, (*copies, *moved))
 
     def set_aside(self, after_seq: int, reason: str) -> Cut | None:
-        """Durably take the right to vote away, then cut, also what checkpoints hold of it. `reason`: one sentence; that
-        of an earlier time stays.
+        """Durably demote the node to a non-voter, then delete the checkpoints and truncate the log after `after_seq`.
 
-        Where there is no room for the cut, the right is gone already when NoSpaceError is raised.
+        `reason` is one sentence. If a reason is already stored, that one is kept. If the truncation raises
+        NoSpaceError, the node has already been demoted.
         """
         self.save_identity(replace(self.identity, may_vote=False, set_aside=self.identity.set_aside or reason))
         with self.operations("remove checkpoints"):
@@ -196,8 +203,11 @@ class WriteAheadLog(StoredLog):
         return self.cut(after_seq, reason) if after_seq >= self.base.seq else self._begin_anew(reason)
 
     def _begin_anew(self, reason: str) -> Cut:
-        """The logs part before this one begins: nothing of it stays. What a crash leaves is healed as damage."""
-        with self.operations("begin the log anew"):
+        """Discard the whole log, because it diverged before its first record.
+
+        If a crash interrupts this, the next startup treats the remains as corruption and repairs them.
+        """
+        with self.operations("reset the log"):
             paths = [path for _, path in segment_paths(self.files, self.directory)]
             first = self._segments[0]
             self._write_mark(BEGINNING)
@@ -214,7 +224,7 @@ class WriteAheadLog(StoredLog):
         return Cut(first.path, 0, size, first.first_seq, reason, tuple(moved))
 
     def seal(self) -> None:
-        """Let the next record begin a segment: what a checkpoint covers can then go as a whole."""
+        """Start a new segment, so that the records covered by a checkpoint can later be deleted as whole segments."""
         with self.operations("seal a segment"):
             if self._segments[-1].last_seqs:
                 self._roll()
@@ -222,18 +232,18 @@ class WriteAheadLog(StoredLog):
     def compact(
         self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int = 0, given_seq: int = 0
     ) -> RecordEnd:
-        """Let go what checkpoints have made dispensable, as StoredLog says. Returns what now stands before the log."""
-        with self.operations("shorten the log"):
+        """Delete the segments and checkpoints that are no longer needed (`_forget_front`), and return the new base."""
+        with self.operations("compact the log"):
             self._forget_front(verified, retain_bytes, bytes_to_free, given_seq)
         return self.base
 
     def heal(self, before: RecordEnd, to_seq: int, data: bytes) -> None:
-        """Write the records (before.seq, to_seq] anew: `data` is what they were, as the caller has seen by checksums
-        that it remembers. With to_seq == before.seq and no data it is the header of the segment that begins there.
+        """Rewrite the records (before.seq, to_seq] with `data`, which the caller has verified against known checksums.
 
-        Raises DoesNotFit when the log has no records of this size there. Then nothing has changed.
+        If `to_seq` equals `before.seq` and `data` is empty, rewrite the header of the segment that starts there. Raises
+        DoesNotFit, without changing anything, if the log has no records of this size at that position.
         """
-        with self.operations("heal the log"):
+        with self.operations("repair the log"):
             with self._guard:
                 if to_seq == before.seq:
                     patches = [place_header(self._segments, before, self.identity)]
@@ -247,50 +257,56 @@ class WriteAheadLog(StoredLog):
                     self._generation += 1
 
     def save_hard_state(self, term: int, vote: str | None) -> None:
-        """Make term and vote durable; before any message that depends on them, and before records of that term."""
-        with self.operations("save the ballot"):
+        """Persist the term and vote.
+
+        Safety: call this before sending a message that depends on them and before appending records of that term.
+        Otherwise the node could vote twice in one term after a crash, or restart with a term older than its log.
+        """
+        with self.operations("save the hard state"):
             invariant(
                 term > self.hard_state.term or (term == self.hard_state.term and self.hard_state.vote in (None, vote)),
-                f"ballot {self.hard_state} can not become term {term}, vote {vote}",
+                f"cannot change {self.hard_state} to term {term}, vote {vote}",
             )
             hard_state = HardState(term, vote)
             replace_durably(self.files, self.directory / hard_states.NAME, encode_hard_state(hard_state))
             self.hard_state = hard_state
 
     def save_identity(self, identity: Identity) -> None:
-        """Make the right to vote and the origin durable. The rest of an identity never changes."""
+        """Persist the voting status and the origin. The other fields of the node metadata never change."""
         identities.refuse_foreign(self.directory, self.identity, identity)
-        with self.operations("save the identity"):
+        with self.operations("save the node metadata"):
             replace_durably(self.files, self.directory / identities.NAME, encode_identity(identity))
             self.identity = identity
 
     def release_reserve(self) -> bool:
-        """Free the room that is kept for ballots. False: there was none to free."""
-        with self.operations("release the reserve"):
+        """Free the disk space reserved for hard state updates. Return False if there was no reserve."""
+        with self.operations("delete the reserve file"):
             return self._reserve.release()
 
     def refill_reserve(self) -> bool:
-        """Keep room for ballots. False: there is none. Cheap when it is kept already."""
-        with self.operations("refill the reserve"):
+        """Reserve disk space for hard state updates. Return False if the disk is full. Cheap if the reserve exists."""
+        with self.operations("create the reserve file"):
             return self._reserve.refill()
 
     def idle(self) -> None:
-        """The log has fallen idle: make the mark durable. Cheap when it is already."""
+        """Fsync the durable marker if it has changed. The writer calls this when idle, and periodically under load."""
         if not self._mark_is_synced:
-            with self.operations("sync the mark"):
+            with self.operations("sync the durable marker"):
                 self._sync_mark()
 
     def close(self) -> None:
-        """Make the mark durable, cut off the zeros that are left, if the disk works, and give up the lock. A second
-        close does nothing."""
+        """Close the log and release the lock. Calling this again has no effect.
+
+        Unless the disk has failed, this first fsyncs the marker and truncates the unused preallocated space.
+        """
         if self.operations.is_closed:
             return
         try:
             if self.operations.failure is None:
-                with suppress(NoSpaceError):  # a mark that is too low is no fault
+                with suppress(NoSpaceError):  # A marker that lags on disk is safe.
                     self.idle()
                 if self._laid_out_to > self._segments[-1].end:
-                    with self.operations("cut off the zeros"):
+                    with self.operations("truncate preallocated space"):
                         self._trim(self._segments[-1].end)
         finally:
             self.operations.is_closed = True
@@ -306,10 +322,10 @@ class WriteAheadLog(StoredLog):
                 raise InvariantError(f"append to the log: {reason}")
             last_seq, last_term, last_checksum = record.last_seq, record.term, record.checksum
             if len(record.raw) > self._options.record_bytes_max:
-                raise InvariantError(f"append to the log: a record of {len(record.raw)} bytes")
+                raise InvariantError(f"append to the log: a record of {len(record.raw)} bytes is too large")
         if last_term > self.hard_state.term:
             raise InvariantError(
-                f"append to the log: term {last_term} is not in the ballot, which says {self.hard_state.term}"
+                f"append to the log: term {last_term} is higher than the saved term {self.hard_state.term}"
             )
 
     def _publish(self, segment: Segment, records: Sequence[Record]) -> None:
@@ -321,8 +337,11 @@ class WriteAheadLog(StoredLog):
                 segment.ends.append(end)
 
     def _lay_out(self, end: int, size: int) -> None:
-        """Zeros after the `size` bytes that were just written up to `end`, for the records to come; the same fsync
-        makes both durable. Large records are worth none: they would be written twice."""
+        """Preallocate space by writing zeros at `end`, after an append of `size` bytes.
+
+        The append's fsync makes the zeros durable too. Large appends skip this, because writing their space twice costs
+        more than it saves.
+        """
         self._laid_out_to = end
         zeros = min(self._options.lay_out_bytes, self._options.segment_bytes - end)
         if zeros < size * LAID_OUT_RECORDS_MIN:
@@ -330,18 +349,21 @@ class WriteAheadLog(StoredLog):
         try:
             self.files.pwrite(self._fd, bytes(zeros), end)
         except NoSpaceError:
-            self.files.truncate(self._fd, end)  # nobody needs them
+            self.files.truncate(self._fd, end)  # Preallocation is optional.
         else:
             self._laid_out_to = end + zeros
 
     def _trim(self, end: int) -> None:
-        """Let the file end there."""
+        """Durably truncate the last segment's file at offset `end`."""
         self.files.truncate(self._fd, end)
         self.files.fsync(self._fd)
         self._laid_out_to = end
 
     def _roll(self) -> None:
-        """Seal the last segment and begin the next. Where the new one is seen, the mark is at the old one's end."""
+        """Seal the last segment and start the next one.
+
+        The marker is fsynced first, so it covers the whole old segment by the time the new one exists.
+        """
         if self._laid_out_to > self._segments[-1].end:
             self._trim(self._segments[-1].end)
         self._sync_mark()
@@ -354,7 +376,7 @@ class WriteAheadLog(StoredLog):
             self._segments.append(segment)
 
     def _reopen(self, segment: Segment) -> None:
-        """The file that records are appended to is another one now."""
+        """Direct future appends to the file of `segment`."""
         fd = self.files.open_write(segment.path)
         self.files.close(self._fd)
         self._fd = fd
@@ -367,7 +389,7 @@ class WriteAheadLog(StoredLog):
         self._mark_is_synced = False
 
     def _owe_mark(self, mark: RecordEnd) -> None:
-        """The mark in the file is too low, which is no fault; it is written before it is next synced."""
+        """Update the marker in memory only, and write it before its next fsync. A marker that lags on disk is safe."""
         self._mark = mark
         self._mark_is_written = self._mark_is_synced = False
 

@@ -1,12 +1,11 @@
-"""A window on a file that may be damaged: records at any offset of it, and the search for one after bad bytes.
+"""A buffered reader for files that may be corrupt. It reads a record at any offset and finds the next valid record.
 
-Where the disk does not give a piece of the file, the rest is read in smaller pieces, and no record is believed that
-lies on a piece that is missing.
+After a read error, the range is read again page by page. A record that overlaps an unreadable page is rejected.
 
-Bounds: memory is a window, `chunk_bytes` or one record. A file may be full of things that look like the beginning of a
-huge record. Such a beginning is looked at first (the fields of a record up to its entries stand at its front and tell
-whether it can be one here), and reading and checking in vain is counted: beyond WASTE_FACTOR times the file's size the
-search ends, and the rest of the file is bad.
+Memory use is limited to one buffer of `chunk_bytes`, or one record if that is larger. Search time is limited too,
+because a file may be full of byte sequences that look like the start of a huge record. The search checks a candidate's
+leading fields before it reads the whole record, and it counts the bytes that it reads and checks without success. Once
+they exceed WASTE_FACTOR times the file size, the search stops and the rest of the file counts as corrupt.
 """
 
 from __future__ import annotations
@@ -23,22 +22,26 @@ from kvnode.log.record import FRAME_START, HEADER_BYTES, BadRecord, Record, deco
 WASTE_FACTOR: Final = 16
 WASTE_BYTES_MIN: Final = 64 * 1024 * 1024
 WASTE_PER_TRY: Final = 1024
-"""Bytes that one look at a place in vain counts for, however small it was."""
+"""The fixed cost in bytes that each failed attempt adds to the wasted work."""
 
 SECTOR_BYTES: Final = 512
-"""What a disk writes whole or not at all, or some times as much."""
+"""Disks write atomically in units of this size or a multiple of it."""
 
 _INTEGER: Final = rb"([\x00-\x7f]|\xcc.|\xcd..|\xce....|\xcf........)"
 _ARRAY: Final = rb"(?:[\x91-\x9f]|\xdc..|\xdd....)"
 _BEGINNING: Final = re.compile(
     re.escape(FRAME_START) + rb"....\xc6(....)(?:[\x97-\x9f]|\xdc..|\xdd....)" + _INTEGER * 5 + _ARRAY, re.DOTALL
 )
-"""How a record begins: length; prev_checksum, first_seq, term, time_ms, commit_seq; at least one entry."""
+"""Matches the start of a record: length, prev_checksum, first_seq, term, time_ms, commit_seq and an array of entries.
+"""
 _BEGINNING_BYTES_MAX: Final = HEADER_BYTES + 5 + 5 * 9 + 5
 
 
 class Window:
-    """See the module. The bytes [0, size) of an open file; `progress` is told of bytes read for the first time."""
+    """A sliding buffer over the bytes [0, size) of an open file.
+
+    `progress` is called with the number of bytes that each read covers for the first time.
+    """
 
     def __init__(
         self,
@@ -61,15 +64,15 @@ class Window:
         self._waste_left = max(WASTE_FACTOR * size, WASTE_BYTES_MIN)
 
     def head(self, count: int) -> bytes:
-        """The first bytes of the file, or fewer where the file ends; zeros where the disk does not give them."""
+        """Return up to `count` bytes from the start of the file. Unreadable bytes are returned as zeros."""
         self._load(0, max(count, self._chunk_bytes))
         return self._data[:count]
 
     def record_at(self, offset: int) -> Record:
-        """The record that begins at `offset`. Raises BadRecord, with its offset in the file."""
+        """Return the record at `offset`. Raises BadRecord with the offset in the file."""
         while True:
             try:
-                # Bytes before the window are asked for again; what is short by the window's end is, too.
+                # Treat an offset before the buffer like a record that extends past its end: both need a reload.
                 if offset < self._at:
                     raise BadRecord("", is_short=True)
                 record = decode_at(self._data, offset - self._at)
@@ -87,14 +90,14 @@ class Window:
                 raise BadRecord(bad.reason, offset, is_short=bad.is_short, may_be_torn=bad.may_be_torn) from None
 
     def find(self, offset: int, low_seq: int, high_seq: int) -> tuple[int, Record] | None:
-        """(offset, record) of the first record at or after `offset` whose entries are within low_seq … high_seq."""
+        """Return (offset, record) for the first record at or after `offset` that lies in [low_seq, high_seq]."""
         while offset + HEADER_BYTES < self.size and self._waste_left > 0:
             if not self._covers(offset, _BEGINNING_BYTES_MAX):
                 self._load(offset, self._chunk_bytes)
             match = _BEGINNING.search(self._data, offset - self._at)
             if match is None:
                 end = self._at + len(self._data)
-                # What the window's end cuts in two is looked at again with the next one.
+                # Overlap with the next buffer, in case a record starts right at the end of this one.
                 offset = end if end >= self.size else max(offset + 1, end - _BEGINNING_BYTES_MAX)
                 continue
             offset = self._at + match.start()
@@ -106,15 +109,16 @@ class Window:
                 else:
                     if low_seq <= record.first_seq and record.last_seq <= high_seq:
                         return offset, record
-                    offset += record.size - 1  # not what is wanted; nothing within it is, either
+                    offset += record.size - 1  # The record is out of range, so skip its contents too.
             self._waste_left -= WASTE_PER_TRY
             offset += 1
         return None
 
     def find_after(self, bad_at: int, low_seq: int, high_seq: int) -> tuple[int, Record] | None:
-        """As `find`, after a bad record. Where its length leads to one that continues it, that is the one.
+        """Find the next record after the corrupt record at `bad_at`.
 
-        A stored value may hold the bytes of a record: so what is inside of a bad one is not to be looked at.
+        If the corrupt record's length field points to a record that continues it, that record is returned without
+        searching the bytes in between. This matters because a stored value may itself contain the bytes of a record.
         """
         size = self.announced(bad_at)
         if size and bad_at + size < self.size and self._covers(bad_at, size):
@@ -132,8 +136,10 @@ class Window:
         return self.find(bad_at + 1, low_seq, high_seq)
 
     def has_old_sector(self, start: int, end: int) -> bool:
-        """Whether the bytes [start, end), up to where a sector ends among them, are what stood there before the log was
-        written so far: zeros."""
+        """Whether the range [start, end) contains a sector that was never written and still holds zeros.
+
+        Only sectors that end within the range count. The bytes of the first sector before `start` are ignored.
+        """
         while (sector_end := start - start % SECTOR_BYTES + SECTOR_BYTES) <= end:
             if not self._covers(start, SECTOR_BYTES):
                 self._load(start, self._chunk_bytes)
@@ -150,7 +156,7 @@ class Window:
         return low_seq <= first_seq <= high_seq and term > 0 and commit_seq < first_seq
 
     def announced(self, offset: int) -> int:
-        """The size of the record that should begin at `offset`, by its own word; 0 where no frame begins."""
+        """Return the record size in the frame header at `offset`, or 0 if there is no header or it exceeds the file."""
         head = self._data[offset - self._at : offset - self._at + HEADER_BYTES] if offset >= self._at else b""
         if len(head) < HEADER_BYTES or not head.startswith(FRAME_START) or head[6] != 0xC6:
             return 0
@@ -158,7 +164,7 @@ class Window:
         return size if offset + size <= self.size else 0
 
     def _load_record(self, offset: int) -> bool:
-        """Have all of the record at `offset` in the window, as far as the file goes. False: it is, and was."""
+        """Load the record at `offset` into the buffer, up to the end of the file. Return False if already loaded."""
         end = self._at + len(self._data)
         size = self.announced(offset) or HEADER_BYTES
         if self._at <= offset and (offset + size <= end or end >= self.size):
@@ -179,7 +185,7 @@ class Window:
         self._data, self._at = b"".join(pieces), offset
         end = offset + len(self._data)
         if len(self._data) < count:
-            self.size = end  # the file became shorter while it was read
+            self.size = end  # The file was truncated during the read.
         new = end - self._read_to
         self._waste_left -= max(len(self._data) - max(new, 0), 0)
         if new > 0:
@@ -198,15 +204,17 @@ class Window:
         return any(at < end and start < at_end for at, at_end, _ in self._unreadable)
 
     def refuse_unreadable(self, start: int, end: int) -> None:
-        """Raise BadRecord where the disk did not give one of the bytes [start, end), which have been asked for."""
+        """Raise BadRecord if an earlier read failed for any of the bytes [start, end)."""
         for at, at_end, reason in self._unreadable:
             if at < end and start < at_end:
                 raise BadRecord(f"the disk reports a read error ({reason})", start, may_be_torn=False)
 
 
 def read_past_errors(files: Files, fd: int, count: int, offset: int) -> list[tuple[int, bytes, str | None]]:
-    """Bytes of a file as (offset, bytes, None), fewer in all where the file ends; zeros, with the disk's reason, for
-    each piece that the disk does not give."""
+    """Read up to `count` bytes at `offset` and return them as a list of (offset, data, error message).
+
+    The message is None for readable data. For each unreadable page, the data is zeros.
+    """
     try:
         return [(offset, files.pread(fd, count, offset), None)]
     except OSError as error:
@@ -222,8 +230,10 @@ def read_past_errors(files: Files, fd: int, count: int, offset: int) -> list[tup
 
 
 def pieces_past_errors(files: Files, fd: int, start: int, end: int) -> Iterator[bytes]:
-    """The bytes [start, end) of a file, to be copied elsewhere; zeros for what the disk does not give, and where the
-    file has become shorter: nobody takes them for a record."""
+    """Yield the bytes [start, end) of a file in chunks, for copying.
+
+    Unreadable bytes and bytes past the end of the file become zeros, which cannot be mistaken for a record.
+    """
     for at in range(start, end, CHUNK_BYTES):
         size = min(CHUNK_BYTES, end - at)
         yield b"".join([data for _, data, _ in read_past_errors(files, fd, size, at)]).ljust(size, b"\0")

@@ -1,6 +1,8 @@
-"""Looking at a log from outside: read-only, without the lock, live or stopped, past damage, in bounded memory.
+"""Read-only access to the log of a running or stopped node, for tools such as `kvnode inspect-log`.
 
-listing.py    what there is at one moment
-reader.py     its records in order, and what is wrong between them; what becomes durable, as it does
-compare.py    where two logs part
+These modules take no lock, continue past corruption, and use bounded memory.
+
+    listing.py    lists the files of a log at one point in time
+    reader.py     reads records in order, reports corruption, and follows a growing log
+    compare.py    finds the point at which two logs diverge
 """

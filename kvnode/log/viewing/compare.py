@@ -1,8 +1,8 @@
-"""Where two logs part, without reading all of them. Read-only, without the lock, live or stopped.
+"""Finds the point at which two logs diverge, without reading them in full. The nodes may be running.
 
-Checksums are chained: where two logs have the same one at the end of a record, they are, as far as 32 bits can tell,
-the same up to there. The header of a segment says the checksum before it. So the last segment that begins where
-both are equal is searched for, and from there on both are read, record by record, until they part.
+Checksums are chained, so two logs with the same checksum at the end of a record are identical up to that record,
+barring a 32-bit collision. Each segment header stores the checksum of the preceding record. A binary search finds the
+last segment boundary at which the logs agree, and from there they are compared record by record.
 """
 
 from __future__ import annotations
@@ -18,18 +18,20 @@ from kvnode.log.segment import read_header
 from kvnode.log.viewing.listing import Listing
 from kvnode.log.viewing.reader import Found, Reader, Replaced, find_last_seq
 
-CUT = "one of the logs was cut while they were compared: try it again."
+CUT = "one of the logs was truncated during the comparison. Try again."
 Report = Callable[[int], None]
 End = tuple[int, int]
-"""(seq, checksum) of the last record before a place."""
+"""(seq, checksum) of the last record before a position in the log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """`equal_seq`, `equal_checksum`: of the last record that both logs have; 0, 0 where they differ from the first
-    entry on, None, None where they differ already in what only one of them still holds.
+    """The result of comparing two logs.
 
-    `parted`: the record that follows it in each, None where the log ends there. Both None: the logs are equal.
+    `equal_seq` and `equal_checksum` identify the last record that the logs share. Both are 0 if the logs differ from
+    the first entry on. Both are None if the logs diverge in a range that only one of them still retains.
+
+    `parted` holds the next record of each log, or None for a log that ends there. If both are None, the logs are equal.
     """
 
     logs: tuple[Listing, Listing]
@@ -46,13 +48,13 @@ class Comparison:
 
 
 def compare(one: Listing, other: Listing, report: Report | None = None) -> Comparison:
-    """`report` is told of each number of bytes read.
+    """Compare two logs. `report` is called with the number of bytes of each read.
 
-    Raises LogError where one of the logs is too damaged or is cut meanwhile, or where they have no entry in common.
+    Raises LogError if a log is too corrupt to compare or is truncated concurrently, or if the logs do not overlap.
     """
     first_seq = max(one.segments[0].first_seq, other.segments[0].first_seq)
     if first_seq > 1 and min(map(find_last_seq, (one, other))) < first_seq - 1:
-        raise LogError(f"{one.path} and {other.path} have no entry in common.")
+        raise LogError(f"{one.path} and {other.path} have no entries in common.")
     starts = [segment.first_seq - 1 for segment in one.segments if segment.first_seq > first_seq]
 
     def part_before(seq: int) -> bool:
@@ -75,7 +77,7 @@ def compare(one: Listing, other: Listing, report: Report | None = None) -> Compa
 
 
 def _checksum_at(log: Listing, seq: int, report: Report | None) -> int | None:
-    """Of the record that ends at `seq`, by the header that follows it or by itself; None where none ends there."""
+    """Return the checksum of the record that ends at `seq`, or None. Uses the next segment's header if possible."""
     segment = log.segments[log.position_of(seq + 1)]
     if segment.first_seq != seq + 1:
         records = [item.record for item in Reader(log, seq, seq).read(report) if isinstance(item, Found)]
@@ -90,8 +92,10 @@ def _checksum_at(log: Listing, seq: int, report: Report | None) -> int | None:
 
 
 def _records(log: Listing, after_seq: int, report: Report | None) -> Iterator[tuple[End, Found | None]]:
-    """Each record with the end of the one before it; None at the log's end: what may be torn there, or is just being
-    written, is not looked at. Raises LogError where damage costs an entry."""
+    """Yield (end of the previous record, record) for each record after `after_seq`, and finally (end of the log, None).
+
+    A torn or in-flight write at the end of the log is ignored. Raises LogError if an entry is corrupt or missing.
+    """
     reader = Reader(log, after_seq + 1)
     for item in reader.read(report):
         if isinstance(item, Replaced):
@@ -102,5 +106,5 @@ def _records(log: Listing, after_seq: int, report: Report | None) -> Iterator[tu
             break
         elif item.first_seq is not None:
             so_far = f" They are equal up to seq {reader.end.seq}." if reader.end.seq > after_seq else ""
-            raise LogError(f"can not compare the logs, there is damage in {item}.{so_far}")
+            raise LogError(f"cannot compare the logs: corrupt or missing data in {item}.{so_far}")
     yield (reader.end.seq, reader.end.checksum), None

@@ -1,7 +1,7 @@
-"""What there is of a log at one moment, seen from outside: its mark, its segment files and their sizes; whose it is.
+"""A listing of a log at one point in time: its owner, its durable marker, and its segment files with their sizes.
 
-Of a data directory, live or stopped, or of a single segment file, also one of those kept in `discarded/`. Read-only,
-without the lock. The mark is read first: what it says to be durable stands in the files that are looked at afterwards.
+The log can be the data directory of a running or stopped node, a backup, or a single segment file, including one in
+`discarded/`. No lock is taken. The marker is read first, so the files listed afterward hold every record it covers.
 """
 
 from __future__ import annotations
@@ -23,12 +23,15 @@ from kvnode.log.segment import first_seq_of, read_header, refuse_newer, written_
 from kvnode.log.window import Window
 
 SEARCHED_BYTES_MAX = 4 * 1024 * 1024
-"""How far a file without a header is searched for a record."""
+"""How many bytes of a file without a valid header are searched for a record."""
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentFile:
-    """`first_seq`: by its name, or, for a file of another name, by its header. `size` in bytes, at that moment."""
+    """One listed segment file, with its size in bytes at the time of the listing.
+
+    `first_seq` comes from the file name in a data directory, and from the contents for a single file.
+    """
 
     path: Path
     first_seq: int
@@ -37,10 +40,14 @@ class SegmentFile:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """`whose`: (cluster id, node id). `segments`: in order of seq. `mark`: None when it cannot be read, or for a single
-    file. `is_whole`: it should begin with the entry 1, for no checkpoint stands for any.
+    """The files that make up a log.
 
-    `backup` is set for a backup or checkpoint file, which is listed as a single segment."""
+    - `whose`: (cluster id, node id) of the owner.
+    - `mark`: the durable marker, or None if it is unreadable or the log is a single file.
+    - `segments`: the segment files in seq order.
+    - `is_whole`: there is no checkpoint, so the log should start at seq 1.
+    - `backup`: set for a backup or checkpoint file, which is listed as a single segment.
+    """
 
     path: Path
     is_directory: bool
@@ -52,16 +59,16 @@ class Listing:
 
     @property
     def size(self) -> int:
-        """Bytes of all segments."""
+        """The total size of the segments in bytes."""
         return sum(segment.size for segment in self.segments)
 
     def position_of(self, seq: int) -> int:
-        """Of the segment with the entry `seq`, if there is such an entry."""
+        """Return the index in `segments` of the segment that would hold `seq`."""
         return max(bisect_right(self.segments, seq, key=lambda segment: segment.first_seq) - 1, 0)
 
 
 def look_at(path: Path | str, files: Files = REAL) -> Listing:
-    """The log at `path`. Raises LogError where there is none."""
+    """List the log at `path`. Raises LogError if the path is unreadable or is not a log."""
     path = Path(path)
     try:
         kind = files.kind(path)
@@ -73,13 +80,13 @@ def look_at(path: Path | str, files: Files = REAL) -> Listing:
         if kind == "file":
             return _look_at_backup(files, path) if is_backup(files, path) else _look_at_file(files, path)
     except OSError as error:
-        raise LogError(f"can not read {error.filename or path}: {error.strerror}.") from error
-    reason = "there is no such file or directory" if kind is None else "it is neither a file nor a directory"
-    raise LogError(f"can not read {path}: {reason}.")
+        raise LogError(f"cannot read {error.filename or path}: {error.strerror}.") from error
+    reason = "no such file or directory" if kind is None else "it is neither a file nor a directory"
+    raise LogError(f"cannot read {path}: {reason}.")
 
 
 def read_mark(path: Path, files: Files = REAL) -> RecordEnd | None:
-    """The mark of a data directory; None when it cannot be read, which may be for a moment only."""
+    """Return a data directory's durable marker, or None if it is unreadable, which may be temporary."""
     with suppress(OSError, BadRecord, LogError):
         return directory.read_mark(files, path)
     return None
@@ -90,7 +97,7 @@ def _look_at_directory(files: Files, path: Path) -> Listing:
     segments = []
     for name in files.listdir(path):
         if first_seq_of(name) is not None:
-            with suppress(FileNotFoundError):  # cut off just now, and so are all that follow
+            with suppress(FileNotFoundError):  # A concurrent truncation or compaction removed the segment.
                 segments.append(_size_up(files, path / name))
     if not segments:
         raise LogError(f"{path} is not a kvnode data directory: {_describe_directory(files, path)}.")
@@ -100,7 +107,7 @@ def _look_at_directory(files: Files, path: Path) -> Listing:
 
 def _size_up(files: Files, path: Path) -> SegmentFile:
     if files.kind(path) not in ("file", None):
-        raise LogError(f"can not read {path}: it is no plain file.")
+        raise LogError(f"cannot read {path}: not a regular file.")
     fd = files.open_read(path)
     try:
         return SegmentFile(path, first_seq_of(path.name) or 0, written_size(files, fd))
@@ -109,13 +116,13 @@ def _size_up(files: Files, path: Path) -> SegmentFile:
 
 
 def _whose(files: Files, path: Path) -> tuple[str, str]:
-    """By `identity`, or else by the first header that can be read."""
+    """Return (cluster id, node id) from the `identity` file, or else from the first readable segment header."""
     with suppress(OSError, BadRecord, LogError):
         identity = directory.read_identity(files, path)
         return identity.cluster_id, identity.node_id
     for whose in directory.owners(files, path):
         return whose
-    raise LogError(f"{path} can not be read as a data directory: there is no identity, and no header says whose it is.")
+    raise LogError(f"cannot read {path}: the identity file and all segment headers are corrupt or missing.")
 
 
 def _look_at_backup(files: Files, path: Path) -> Listing:
@@ -134,10 +141,10 @@ def _look_at_file(files: Files, path: Path) -> Listing:
         try:
             header, _ = read_header(files, fd)
         except BadRecord as bad:
-            # A segment whose header is damaged still holds records; anything else does not.
+            # If the file contains a valid record, it is a segment with a corrupt header.
             found = Window(files, fd, min(size, SEARCHED_BYTES_MAX)).find(0, 1, SEQ_MAX)
             if found is None:
-                raise LogError(f"{path} is not a log of kvnode: {bad.reason}.") from None
+                raise LogError(f"{path} is not a kvnode log: {bad.reason}.") from None
             return Listing(path, False, ("?", "?"), None, (SegmentFile(path, found[1].first_seq, size),))
         refuse_newer(path, header)
         whose = header.cluster_id, header.node_id
@@ -149,8 +156,8 @@ def _look_at_file(files: Files, path: Path) -> Listing:
 def _describe_directory(files: Files, path: Path) -> str:
     names = files.listdir(path)
     if IDENTITY in names:
-        return "all segments of its log are missing"
+        return "all log segments are missing"
     below = sorted(str(found.parent) for found in path.glob(f"*/{IDENTITY}"))
     if below:
-        return f"there are data directories in it, give one of them: {', '.join(below[:5])}"
-    return "there is no segment of a log in it" if names else "it is empty"
+        return f"specify one of the data directories inside it: {', '.join(below[:5])}"
+    return "it contains no log segments" if names else "it is empty"

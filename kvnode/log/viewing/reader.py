@@ -1,13 +1,14 @@
-"""Reading a log from outside: read-only, without the lock, live or stopped, past damage, in bounded memory.
+"""Reads the log of a running or stopped node without locking it. Continues past corruption and uses bounded memory.
 
     for item in Reader(look_at("data/A")):
-        Found       a good record, and where it stands
-        Fault       something that is not as it should be, in its place between the records
-        Replaced    the log was cut while it was read: entries that were given before were replaced
+        ...
 
-Records are read one after the other as long as each continues the one before it. Where none does, a cut or a mended
-segment may have changed what is just being read: so the directory is looked at afresh, and only what looks the same
-then is a Fault. What can be read after it is for healing/runs.py to say, as at a start.
+Each item is a valid record (`Found`), a corrupt or missing range between records (`Fault`), or a notice that a
+concurrent truncation removed records that were already yielded (`Replaced`).
+
+Records are read in order as long as each one continues the previous one. If one does not, a concurrent truncation or
+repair may have changed the file. The reader therefore lists the directory again, and reports a `Fault` only if it fails
+at the same position twice. It then uses repair/runs.py to find the next readable record, as recovery does.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ from kvnode.log.viewing.listing import Listing, look_at, read_mark
 from kvnode.log.window import Window
 
 PLACES_MAX = 4096
-"""So many records a cut may go back before all is given anew."""
+"""How many record positions the reader remembers. If a truncation removes all of them, the reader starts over."""
 
 
 class Found(NamedTuple):
-    """A good record."""
+    """A valid record and its location."""
 
     record: Record
     path: Path
@@ -42,11 +43,12 @@ class Found(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something that is not as it should be: `size` bytes at `offset` of a file are no record of this log.
+    """A corrupt or missing range: the `size` bytes at `offset` in `path` are not records of this log.
 
-    Size 0: nothing stands there that should. `first_seq` to `last_seq` are the entries that are missing for it, both
-    None for none, last_seq None where it is not known how many. `is_torn`: the end of a write that a crash interrupted
-    or that goes on just now, above what is known to be durable; that is no damage.
+    A `size` of 0 means that expected data is missing. `first_seq` to `last_seq` are the unreadable entries. Both are
+    None if no entries are affected, and only `last_seq` is None if their number is unknown.
+
+    `is_torn` marks an interrupted or in-flight write above the durable marker, which is not corruption.
     """
 
     path: Path
@@ -58,15 +60,15 @@ class Fault:
     is_torn: bool = False
 
     def __str__(self) -> str:
-        """One sentence without its full stop."""
+        """Describe the fault in one sentence, without a final period."""
         what = f"{self.path} at offset {self.offset}: {self.reason}"
         if self.first_seq is not None:
-            what += f"; {entries(self.first_seq, self.last_seq)} can not be read"
+            what += f"; {entries(self.first_seq, self.last_seq)} cannot be read"
         return what
 
 
 class Replaced(NamedTuple):
-    """The entries after `after_seq` that were given before no longer count; those given next do."""
+    """The entries after `after_seq` that were already yielded have been truncated. The next items replace them."""
 
     after_seq: int
 
@@ -75,7 +77,7 @@ Item = Found | Fault | Replaced
 
 
 class _Place(NamedTuple):
-    """Where a record stands, and what it ends with."""
+    """The location of a record, and its last seq, term and checksum."""
 
     path: Path
     offset: int
@@ -84,10 +86,10 @@ class _Place(NamedTuple):
 
 
 class Reader:
-    """See the module. Iterate over it once; `read_on` then gives what has come since.
+    """An iterator over a log's records and faults. Iterate once, then call `read_on` to get newer records.
 
-    Only records with an entry of from_seq … to_seq are given (both included, None: from or to the end), and faults
-    that concern such entries. Segments that end before from_seq are not read. `end` is the last record passed.
+    It yields only the records and faults that overlap `from_seq` to `to_seq`, inclusive. None means no bound. Segments
+    that end before `from_seq` are not read. `end` identifies the last record that the reader has passed.
     """
 
     def __init__(
@@ -100,41 +102,47 @@ class Reader:
         self._to_seq = SEQ_MAX if to_seq is None else to_seq
         self._progress: Callable[[int], None] | None = None
         self._mark = log.mark
-        # The last records that were read, to find out how far a cut went back.
+        # The most recently read records, used to find out how far back a truncation went.
         self._places: deque[_Place] = deque(maxlen=PLACES_MAX)
         self._doubted: object = None
         self._runs: SegmentRuns | None = None
-        """Of the segment that was last found damaged: it may be so at many places."""
+        """The scan of the last corrupt segment. It is cached because one segment may have many corrupt ranges."""
         self._begin()
 
     @property
     def bytes_to_read(self) -> int:
-        """How large what lies ahead is."""
+        """The total size of the current segment and all later ones."""
         return sum(segment.size for segment in self.log.segments[self._position :])
 
     def __iter__(self) -> Iterator[Item]:
         return self.read()
 
     def read(self, progress: Callable[[int], None] | None = None) -> Iterator[Item]:
-        """Iterate, and tell `progress` of each number of bytes read, of `bytes_to_read` and what comes meanwhile."""
+        """Iterate over the log, calling `progress` with the number of bytes of each read.
+
+        The total can exceed `bytes_to_read` if the log grows in the meantime.
+        """
         self._progress = progress
         return self._read_backup(self.log.backup) if self.log.backup else self._read(self._to_seq)
 
     def read_on(self, mark: RecordEnd) -> Iterator[Item]:
-        """What has become durable since the last call or iteration: the records up to `mark`, read just now."""
+        """Yield the items that became durable since the last read. `mark` is a freshly read durable marker."""
         self._mark = mark
         if mark.seq <= self.end.seq and mark != self.end:
             yield from self._look_again(mark.seq)
         yield from self._read(mark.seq)
 
     def _begin(self) -> None:
-        """With the segment that has from_seq. What stands before it is known of the first of a whole log alone."""
+        """Move to the segment that holds `from_seq`.
+
+        The preceding term and checksum are known in advance only for the first segment of a log without checkpoints.
+        """
         self._position = self.log.position_of(self._from_seq)
         self._offset: int | None = None
-        """Where to read on in that segment; None: its header comes first."""
+        """The next offset to read in the current segment, or None if its header has not been read yet."""
         first_seq = self.log.segments[self._position].first_seq
         self._is_chained = self.log.is_whole and self._position == 0
-        """Whether `end` is known in full, rather than by its seq."""
+        """Whether the term and checksum in `end` are known, and not only its seq."""
         self.end = RecordEnd() if self._is_chained else RecordEnd(first_seq - 1)
 
     def _read(self, to_seq: int) -> Iterator[Item]:
@@ -183,7 +191,7 @@ class Reader:
             files.close(fd)
 
     def _read_good(self, to_seq: int) -> Generator[Found, None, bool]:
-        """The records that continue what was read. True when that is all there is, False when something is wrong."""
+        """Yield records while each continues the previous one. Return True at the end, or False at a problem."""
         while (yield from self._read_segment(to_seq)):
             if self.end.seq >= to_seq:
                 return True
@@ -220,19 +228,19 @@ class Reader:
             self._files.close(fd)
 
     def _enter(self, fd: int) -> int:
-        """Where the header ends. Raises BadRecord unless it is this log's and continues what was read before."""
+        """Return the offset after the segment header. Raises BadRecord unless the segment continues this log."""
         segment = self.log.segments[self._position]
         header, start = read_header(self._files, fd)
         refuse_newer(segment.path, header)
         before = RecordEnd(header.first_seq - 1, header.prev_term, header.prev_checksum)
         is_next = before == self.end if self._is_chained else before.seq == self.end.seq
         if not is_next or why_header_is_wrong(header, *self.log.whose, segment.first_seq):
-            raise BadRecord("it belongs elsewhere")
+            raise BadRecord("the segment does not continue this log")
         self.end, self._is_chained = before, True
         return start
 
     def _look_again(self, to_seq: int) -> Iterator[Replaced]:
-        """See what is there now. Where the log was cut, go back to the last record that still stands."""
+        """List the directory again. If the log was truncated, go back to the last record that is still present."""
         is_cut = False
         while self._places and not self._stands(self._places[-1], to_seq):
             self._places.pop()
@@ -253,7 +261,7 @@ class Reader:
         self.end, self._is_chained = last.end, True
 
     def _stands(self, place: _Place, to_seq: int) -> bool:
-        """Whether the record is still where it was read, and was not cut off since."""
+        """Whether a record that was read earlier is still at the same location and does not end after `to_seq`."""
         if place.end.seq > to_seq:
             return False
         try:
@@ -266,7 +274,7 @@ class Reader:
             return False
 
     def _pass_by(self) -> Iterator[Fault]:
-        """Say what is wrong here, if it concerns an entry that is wanted, and go on after it."""
+        """Skip the fault at the current position, and yield it if it affects the requested range."""
         segment, *following = self.log.segments[self._position : self._position + 2]
         high_seq = following[0].first_seq - 1 if following else SEQ_MAX
         found = self._runs
@@ -280,14 +288,14 @@ class Reader:
         is_torn = problem.may_be_torn and self._may_be_torn(problem, run, is_last=not following)
         if run is not None:
             end, size = RecordEnd(run.first_seq - 1, run.first_term, run.prev_checksum), run.begin - offset
-        elif is_foreign:  # what is missing for it, the next segment or the mark will tell
+        elif is_foreign:  # The next segment or the marker will show which entries are missing.
             end, size = self.end, found.end
         else:
             end, size = RecordEnd(high_seq, self.end.term) if following else self._mark or self.end, found.end - offset
         first_seq, last_seq = (self.end.seq + 1, end.seq) if end.seq > self.end.seq else (None, None)
         is_known = run is not None or following or is_torn or is_foreign or problem.check == "chain"
         if last_seq is None and not is_known:
-            first_seq = self.end.seq + 1  # and nobody knows how many
+            first_seq = self.end.seq + 1  # The number of missing entries is unknown.
         if (last_seq or (SEQ_MAX if first_seq else self.end.seq + 1)) >= self._from_seq:
             yield Fault(segment.path, offset, size, problem.reason, first_seq, last_seq, is_torn)
         if end.seq > self.end.seq or run is not None:
@@ -295,23 +303,25 @@ class Reader:
         self._offset = found.end if run is None else run.start
 
     def _problem(self, found: SegmentRuns, run: Run | None) -> Problem:
-        """What is wrong at the place where reading goes on."""
+        """Return the problem at the current read position."""
         problem = found.problems.get(self._offset or 0)
         if problem is not None:
             return problem
         if self._offset is not None:
-            reason = f"the log ends here, though it was durable up to seq {self._mark.seq if self._mark else 0}"
+            reason = f"the log ends here, but it was durable up to seq {self._mark.seq if self._mark else 0}"
         elif run is not found.runs[0]:
-            reason = "the segment before it holds the same entries"
+            reason = "the segment overlaps the previous segment"
         elif run.first_seq > self.end.seq + 1:
-            reason = "the records before this segment are gone"
+            reason = "the records before this segment are missing"
         else:
-            reason = "the segment does not continue the one before it"
+            reason = "the segment does not chain to the previous segment"
         return Problem("segments", reason)
 
     def _may_be_torn(self, problem: Problem, run: Run | None, *, is_last: bool) -> bool:
-        """As repair/layout.py has it. Without the mark it is not known what was durable: then only the end of all may
-        be torn."""
+        """Whether the problem may be a torn write, by the rules of repair/layout.py.
+
+        Without a marker it is unknown which records were durable, so only the very end of the log can count as torn.
+        """
         if self._mark is None:
             return run is None and is_last
         was_whole = not is_last if run is None else run.commit_seq > self.end.seq and not problem.is_unwritten
@@ -319,7 +329,7 @@ class Reader:
 
 
 def _after(end: RecordEnd, run: Run) -> Run | None:
-    """What of a run comes after a log that ends so: it may begin with records that were read already."""
+    """Return the part of `run` after `end`, or None. The run may start with records that were already read."""
     if run.first_seq > end.seq:
         return run
     is_same = run.last_seq > end.seq and run.checksum_at(end.seq) == end.checksum
@@ -327,7 +337,7 @@ def _after(end: RecordEnd, run: Run) -> Run | None:
 
 
 def find_last_seq(log: Listing, files: Files = REAL) -> int:
-    """The last durable seq of a log: by its mark, or where there is none by its last segment."""
+    """Return a log's last durable seq from its marker, or by reading the last segment if there is no marker."""
     if log.mark is not None:
         return log.mark.seq
     reader = Reader(log, log.segments[-1].first_seq, files=files)
@@ -336,16 +346,17 @@ def find_last_seq(log: Listing, files: Files = REAL) -> int:
 
 
 def follow(reader: Reader, wait: Callable[[], None], to_seq: int | None = None) -> Iterator[Item]:
-    """The items of a log up to `to_seq`, without end where that is None, as they become durable; `wait` is called when
-    all has been given. Raises LogError when the directory has gone.
+    """Yield a log's items as they become durable, up to `to_seq`, or forever if that is None.
 
-    The mark is written after the fsync of the records that it speaks of, and lowered before a cut. So a look that finds
-    nothing new costs one read of a small file.
+    `wait` is called each time the reader has caught up. Raises LogError if the directory is deleted.
+
+    The marker is written after its records are fsynced and is lowered before a truncation. Polling it is therefore
+    enough, and a poll that finds nothing new costs one read of a small file.
     """
     while to_seq is None or reader.end.seq < to_seq:
         mark = read_mark(reader.log.path)
         if mark is None:
-            look_at(reader.log.path)  # it may be half written just now, or missing until the next start
+            look_at(reader.log.path)  # Raises if the log is gone. Otherwise the marker is mid-write or missing.
         else:
             yield from reader.read_on(mark)
         wait()
