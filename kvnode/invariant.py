@@ -1,11 +1,11 @@
-"""A broken local invariant is a bug: it stops the node, with a message that a person understands."""
+"""Invariant checks. A violated invariant is a bug, and it stops the node with a readable message."""
 
 
 class InvariantError(Exception):
-    """Something that this node took for certain does not hold. Nothing that follows can be trusted."""
+    """An internal invariant was violated, so the node's state can no longer be trusted."""
 
 
 def invariant(condition: object, message: str) -> None:
-    """Raise InvariantError with `message` unless `condition` is true. Unlike `assert` it is there under -O too."""
+    """Raise InvariantError with `message` unless `condition` is true. Unlike `assert`, this also runs under -O."""
     if not condition:
         raise InvariantError(message)

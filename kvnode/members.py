@@ -1,7 +1,7 @@
-"""Who the members of a cluster are, and where: `A=host:port,B=host:port/peerport,…` and the table of a file.
+"""Parse a cluster's member list, given as `A=host:port,B=host:port/peerport,…` or as a TOML table.
 
-An address is `host:port[/[peerhost:]peerport]`; an IPv6 host stands in brackets; the peer port is the client port plus
-10000 unless it is given.
+An address is `host:port[/[peerhost:]peerport]`, with IPv6 hosts in brackets. The peer port defaults to the client port
+plus 10000.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _HOST = re.compile(r"[A-Za-z0-9_.-]+")
 
 
 class ConfigError(Exception):
-    """The configuration cannot be used. `faults` are all the reasons, each a sentence without a full stop."""
+    """The configuration is invalid. `faults` lists all errors, each without a final period."""
 
     def __init__(self, faults: Iterable[str]) -> None:
         self.faults = list(faults)
@@ -31,7 +31,7 @@ class ConfigError(Exception):
 
 
 class Address(NamedTuple):
-    """`host` without brackets."""
+    """A host and a port. An IPv6 host is stored without brackets."""
 
     host: str
     port: int
@@ -42,7 +42,7 @@ class Address(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node of the cluster: its id, and where clients and peers reach it. Hosts stand without brackets."""
+    """A cluster member's id, client address and peer address. IPv6 hosts are stored without brackets."""
 
     id: str
     host: str
@@ -52,22 +52,22 @@ class Member:
 
     @property
     def client_address(self) -> str:
-        """`host:port` for clients, an IPv6 host in brackets."""
+        """The client address as `host:port`, with an IPv6 host in brackets."""
         return str(Address(self.host, self.client_port))
 
     @property
     def peer_address(self) -> str:
-        """`host:port` for the other members, an IPv6 host in brackets."""
+        """The peer address as `host:port`, with an IPv6 host in brackets."""
         return str(Address(self.peer_host, self.peer_port))
 
     def __str__(self) -> str:
-        """As `parse_members` reads it, peer address included."""
+        """Format the member for `parse_members`, including its peer address."""
         peer = str(self.peer_port) if self.peer_host == self.host else self.peer_address
         return f"{self.id}={self.client_address}/{peer}"
 
 
 def parse_members(text: str) -> tuple[Member, ...]:
-    """`A=host:port,B=host:port/peerport,…` as members sorted by id. Raises ConfigError with every fault."""
+    """Parse `A=host:port,B=host:port/peerport,…` into members sorted by id. Raises ConfigError with all errors."""
     faults: list[str] = []
     members = make_members(split_members(text, faults), faults)
     if faults:
@@ -76,10 +76,10 @@ def parse_members(text: str) -> tuple[Member, ...]:
 
 
 def parse_address(text: str) -> Address:
-    """`host:port` or `[v6]:port`. Raises ValueError with the reason."""
+    """Parse `host:port` or `[v6]:port`. Raises ValueError, whose message reads as a continuation of `text`."""
     text = clean(text)
     if "://" in text:
-        raise ValueError(f"has a scheme ({text.partition('://')[0]}://): host:port alone is wanted")
+        raise ValueError(f"has a scheme ({text.partition('://')[0]}://); expected only host:port")
     host, colon, port = text.rpartition(":")
     if not colon:
         raise ValueError("has no port (host:port)")
@@ -87,27 +87,27 @@ def parse_address(text: str) -> Address:
 
 
 def split_members(text: str, faults: list[str]) -> list[tuple[str, str]]:
-    """`A=address,B=address` as pairs; a comma at the end does no harm."""
+    """Split `A=address,B=address` into (id, address) pairs. A trailing comma is allowed."""
     pairs = []
     parts = [clean(part) for part in clean(text).split(",")]
     for part in parts if len(parts) == 1 else filter(None, parts):
         member_id, equals, address = part.partition("=")
         if not equals:
-            faults.append(f"{part!r} is not a member (ID=host:port)")
+            faults.append(f"{part!r} is not a member (expected ID=host:port)")
         elif "=" in address:
-            faults.append(f"{part!r} is more than one member: part them by commas")
+            faults.append(f"{part!r} contains more than one member; separate members with commas")
         else:
             pairs.append((clean(member_id), clean(address)))
     return pairs
 
 
 def make_members(pairs: list[tuple[str, str]], faults: list[str]) -> tuple[Member, ...]:
-    """Members sorted by id; what is wrong with them goes to `faults`, each with a member's name."""
+    """Return the valid members, sorted by id, and append any errors to `faults`."""
     members: list[Member] = []
     for member_id, address in pairs:
         if not _MEMBER_ID.fullmatch(member_id):
             faults.append(
-                f"{member_id!r} is not a member id (a letter or digit, then up to 63 of letters, digits, _.-)"
+                f"{member_id!r} is not a member id (a letter or digit, followed by up to 63 letters, digits or _.-)"
             )
             continue
         try:
@@ -126,15 +126,15 @@ def _member(member_id: str, address: str) -> Member:
     if not slash:
         peer_port = client_port + PEER_PORT_OFFSET
         if peer_port > 65535:
-            raise ValueError(f"would have the peer port {peer_port}; give another (host:port/peerport)")
+            raise ValueError(f"implies the invalid peer port {peer_port}; specify one (host:port/peerport)")
         return Member(member_id, host, client_port, host, peer_port)
     peer_host, peer_port = parse_address(peer) if ":" in peer else (host, _port(peer))
     return Member(member_id, host, client_port, peer_host, peer_port)
 
 
 def _duplicates(members: list[Member]) -> list[str]:
-    by_id = {member.id: member for member in reversed(members)}  # of two that have the same the first
-    faults = [f"member {id} is there twice" for id, count in Counter(each.id for each in members).items() if count > 1]
+    by_id = {member.id: member for member in reversed(members)}  # Keep the first member with each id.
+    faults = [f"member {id} is listed twice" for id, count in Counter(each.id for each in members).items() if count > 1]
     users: dict[str, str] = {}
     for member in reversed(by_id.values()):
         for address, purpose in ((member.client_address, "clients"), (member.peer_address, "peers")):
@@ -145,7 +145,7 @@ def _duplicates(members: list[Member]) -> list[str]:
 
 
 def parse_host(text: str) -> str:
-    """A host name or address without brackets. Raises ValueError with the reason."""
+    """Parse a hostname or IP address and remove any brackets. Raises ValueError."""
     if text.startswith("[") and text.endswith("]"):
         if not is_ipv6(text[1:-1]):
             raise ValueError(f"has no IPv6 address between its brackets ({text})")
@@ -153,11 +153,11 @@ def parse_host(text: str) -> str:
     if is_ipv6(text):
         raise ValueError("needs brackets around its IPv6 address ([::1]:3000)")
     if not _HOST.fullmatch(text):
-        raise ValueError(f"has no usable host ({text!r})" if text else "has no host (host:port)")
+        raise ValueError(f"has an invalid host ({text!r})" if text else "has no host (host:port)")
     try:
-        text.encode("idna")  # as all do who look for it
+        text.encode("idna")  # The socket module does this before a DNS lookup.
     except UnicodeError:
-        raise ValueError(f"has a host that can be no name ({text!r})") from None
+        raise ValueError(f"has an invalid hostname ({text!r})") from None
     return text
 
 
@@ -171,5 +171,5 @@ def is_ipv6(text: str) -> bool:
 
 def _port(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,5}", text) or not 1 <= int(text) <= 65535:
-        raise ValueError(f"has no usable port ({text!r}; 1 to 65535 are possible)")
+        raise ValueError(f"has an invalid port ({text!r}; expected 1 to 65535)")
     return int(text)

@@ -1,6 +1,6 @@
-"""msgpack.packb, without the packer that it makes and throws away each time: that takes longer than packing a record.
+"""A reusable msgpack packer. `msgpack.packb` creates a packer per call, which costs more than packing a record.
 
-The values are of built-in types alone, so packing runs no Python code and another thread cannot come in between.
+Values must consist of built-in types. Packing then runs no Python code, so another thread cannot interrupt it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgpack
 
 KEPT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A packer keeps a buffer for the largest value that it has packed; one with a larger buffer is not kept."""
+"""A packer's buffer never shrinks, so the packer is replaced after packing a value larger than this."""
 
 
 class Packing:
@@ -18,13 +18,12 @@ class Packing:
         self._packer = msgpack.Packer()
 
     def pack(self, value: Any) -> bytes:
-        """The bytes of one value."""
         data: bytes = self._packer.pack(value)
         if len(data) > KEPT_BYTES_MAX:
             self._packer = msgpack.Packer()
         return data
 
     def array_head(self, size: int) -> bytes:
-        """What stands before the items of an array of `size`."""
+        """Return the header of an array with `size` items."""
         head: bytes = self._packer.pack_array_header(size)
         return head

@@ -1,4 +1,4 @@
-"""Values as people type them and files as people save them: blanks, quotes, units, encodings."""
+"""Lenient parsing of user input: whitespace, quotes, units and file encodings."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 
-_INVISIBLE: Final = "\ufeff\u200b"  # a byte-order mark, and what web pages put between words
+_INVISIBLE: Final = "\ufeff\u200b"  # byte-order mark and zero-width space
 _QUOTES: Final = {'"': '"', "'": "'", "“": "”", "‘": "’", "„": "“"}
 _NUMBER: Final = re.compile(r"([0-9]{1,19})\s*([a-z]*)", re.IGNORECASE)
 # As in redis.conf: 1k is 1000 bytes, 1kb is 1024.
@@ -23,7 +23,7 @@ _EXAMPLES: Final = {id(SIZES): "size (like 65536, 64KiB, 16MB)", id(TIMES): "tim
 
 
 def clean(text: str) -> str:
-    """Without what editors, env files and spreadsheets leave around a value: blanks, line ends, paired quotes."""
+    """Strip the whitespace and paired quotes that editors, env files and spreadsheets leave around a value."""
     text = text.strip().strip(_INVISIBLE).strip()
     while len(text) >= 2 and _QUOTES.get(text[0]) == text[-1] and not {text[0], text[-1]} & set(text[1:-1]):
         text = text[1:-1].strip()
@@ -31,8 +31,10 @@ def clean(text: str) -> str:
 
 
 def parse_number(value: object, minimum: int, maximum: int, units: dict[str, int] = COUNTS) -> int:
-    """A number within its bounds, both included, perhaps with one of `units`; where 0 or 1 is possible also `false` or
-    `true`. Raises ValueError with the reason."""
+    """Parse a number with an optional unit and check its inclusive bounds. Raises ValueError.
+
+    `false` is accepted if the minimum is 0, and `true` if the maximum is 1.
+    """
     text = clean(str(value)) if isinstance(value, int | str) else ""
     switch = _SWITCHES.get(text.lower())
     if switch is not None and (maximum == 1 or switch == minimum == 0):
@@ -42,18 +44,17 @@ def parse_number(value: object, minimum: int, maximum: int, units: dict[str, int
         raise ValueError(f"{value!r} is not a {_EXAMPLES.get(id(units), 'number')}")
     number = int(match[1]) * units[match[2].lower()]
     if not minimum <= number <= maximum:
-        raise ValueError(f"{value} is out of range, {minimum} to {maximum} are possible")
+        raise ValueError(f"{value} is out of range ({minimum} to {maximum})")
     return number
 
 
 def decode_file(data: bytes) -> str:
-    """The text of a file that a person has saved, with LF at the ends of its lines. Raises ValueError that names
-    another encoding than UTF-8."""
+    """Decode a UTF-8 text file and normalize its newlines to LF. Raises ValueError for other encodings."""
     if data.startswith((b"\xff\xfe", b"\xfe\xff")) or data[:200].count(0) > len(data[:200]) // 4:
         raise ValueError("it is saved as UTF-16; save it as UTF-8")
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not UTF-8 (Latin-1 or Windows-1252, perhaps); save it as UTF-8") from None
+        raise ValueError(f"line {line} is not UTF-8 (possibly Latin-1 or Windows-1252); save it as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")

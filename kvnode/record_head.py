@@ -1,13 +1,13 @@
-"""A record as consensus sees it: where it stands and its evidence, never its content.
+"""The part of a record that Raft needs: its position, term and checksums, but not its entries.
 
-A class that records inherit from, not a protocol: of that compiled code would look each attribute up by name.
+This is a base class instead of a Protocol, because compiled code looks up a Protocol's attributes by name.
 """
 
 from __future__ import annotations
 
 
 class RecordHead:
-    """`size`: bytes, the frame included. Not changed once it is made."""
+    """A record's metadata, never modified after construction. `size` is in bytes and includes the framing."""
 
     __slots__ = ("checksum", "first_seq", "last_seq", "prev_checksum", "size", "term")
 

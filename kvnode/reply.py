@@ -8,7 +8,7 @@ None            null
 list            an array of replies
 dict            a map (RESP3), a flat array (RESP2)
 Pairs           an array of pairs or a map (RESP3), a flat array (RESP2)
-Verbatim        text for people, "=txt:…" (RESP3), a bulk string (RESP2)
+Verbatim        human-readable text, "=txt:…" (RESP3), a bulk string (RESP2)
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Status:
 
 
 class Encoded:
-    """As it goes to the client."""
+    """A reply that is already encoded as RESP."""
 
     __slots__ = ("data",)
 
@@ -41,13 +41,13 @@ class Encoded:
 
 
 class NullArray:
-    """No array. RESP3 has one null for all."""
+    """The null array of RESP2. RESP3 encodes it as an ordinary null."""
 
     __slots__ = ()
 
 
 class Verbatim:
-    """Text meant for people, several lines long."""
+    """Human-readable, multi-line text."""
 
     __slots__ = ("text",)
 
@@ -59,8 +59,10 @@ class Verbatim:
 
 
 class Pairs:
-    """`flat`: fields and values in turn. Unlike a dict it may name a field twice, and grows without a pause, however
-    large it is. `is_map`: what a client of RESP3 gets is a map."""
+    """A list of field-value pairs, stored in `flat` as alternating fields and values.
+
+    Unlike a dict, it may repeat a field and never pauses to rehash. If `is_map` is set, RESP3 clients receive a map.
+    """
 
     __slots__ = ("flat", "is_map")
 
@@ -84,10 +86,10 @@ class CommandError(Exception):
 
 
 class Undone(CommandError):
-    """Of a command that is ended halfway: nothing of it holds."""
+    """An error that aborts a command partway. All of the command's effects are rolled back."""
 
 
-# Union, not |: the alias names itself in strings, and is used in other aliases at run time.
+# This needs Union instead of |, because the alias has forward references and other aliases use it at run time.
 Reply = Union[  # noqa: UP007
     Status, Encoded, NullArray, Verbatim, Pairs, CommandError,
     bytes, str, int, list["Reply"], dict["Reply", "Reply"], None,
