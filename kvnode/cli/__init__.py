@@ -1,12 +1,10 @@
-"""The `kvnode` command: parse, call, print.
+"""The `kvnode` command line.
 
-Exit codes: 0 done; 1 it ended badly, or the answer is no; 2 it did not begin (bad usage, configuration, port,
-directory), with one line on standard error that says why; 74 standard output
-cannot be written. `start` has some of its own: kvnode/runtime/exit_codes.py, and 5
-where the address or the name to listen on is not there yet.
+Exit codes: 0 for success, 1 for a failure or a negative result, 2 if the command could not start (invalid usage,
+configuration, port or directory), and 74 if standard output cannot be written. `kvnode start --help` lists the
+additional codes of `start`.
 
-What is imported on the way to `start` delays every start of a node: the other commands import what they need when they
-run.
+Everything imported here delays the start of a node, so commands import their heavy dependencies only when they run.
 """
 
 from __future__ import annotations
@@ -44,7 +42,14 @@ class Group(click.Group):
 @click.group(cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, prog_name="kvnode", message="%(prog)s %(version)s")
 def main() -> None:
-    """A replicated key-value store that speaks the Redis protocol and keeps a log that you can open."""
+    """Run and administer kvnode, a Redis-compatible key-value store replicated with Raft.
+
+    Each node appends writes to its log (WAL). A seq is the index of a log entry, a record is a batch of entries, and a
+    checkpoint is a snapshot of the data.
+
+    Run `kvnode COMMAND --help` for a command's options and exit codes. Every command exits with 74 if it cannot write
+    to standard output.
+    """
 
 
 for command in (start, cluster, status, checkpoint, inspect_log, verify, repair, backup, restore):

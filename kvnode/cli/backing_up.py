@@ -1,4 +1,4 @@
-"""Where a backup comes from: `kvnode backup` without click."""
+"""The implementation of `kvnode backup`: read a data directory or fetch from a running node."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
 ANSWER_S = 5.0
 NICENESS = 10
 TRIES = 3
-"""A running node takes files away while they are read: then all is read again."""
+"""The number of attempts if a running node deletes files or changes its term during a read."""
 
 
 def back_up(source: str, file: str, *, with_log: bool) -> None:
-    """Raises Refusal where it cannot begin, Failure where it cannot end."""
+    """Back up `source` to `file`. Raises Refusal if the backup cannot start, or Failure if it fails later."""
     if file == "-" or (file.endswith("/") and not Path(file).is_dir()):
-        raise Refusal(f"{file}: give the name of a file for the backup")
+        raise Refusal(f"{file}: expected a file name for the backup")
     target = path_of(file)
     refuse_bad_target(target)
     directory = path_of(source)
     node = None if directory.exists() else _ask(source)
-    with suppress(OSError):  # nodes on this machine go first
+    with suppress(OSError):  # Give priority to any nodes on this machine.
         os.nice(NICENESS)
     target = target.resolve()
     try:
@@ -62,14 +62,14 @@ def back_up(source: str, file: str, *, with_log: bool) -> None:
     except LogError as error:
         raise Refusal(str(error)) from None
     except (BadRecord, RecordsError) as error:
-        raise Failure(f"no backup was made: {error}") from None
+        raise Failure(f"backup failed: {error}") from None
     except OSError as error:
-        raise Failure(f"no backup was made: {error.filename or target}: {error.strerror or error}") from None
+        raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
     click.echo(told(summary, path_of(file)))
     if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
         warn(
-            f"the backup's history starts at seq {summary.log[0] - 1}, although {source} reported history from seq "
-            f"{node.restorable_seq}. If you need that history, try again or back up a data directory"
+            f"the backup can be restored only from seq {summary.log[0] - 1}, although {source} reported seq "
+            f"{node.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
         )
 
 
@@ -81,7 +81,7 @@ def _keep_newer_backup(target: Path, made: Summary) -> None:
         return
     if old.cluster_id == made.cluster_id and old.end.seq > made.end.seq:
         raise Failure(
-            f"no backup was made: the node has no leader and its log ends at seq {made.end.seq:,}, but {target} goes "
+            f"backup failed: the node has no leader and its log ends at seq {made.end.seq:,}, but {target} goes "
             f"up to seq {old.end.seq:,}. Use another file name"
         )
 
@@ -104,8 +104,8 @@ def _read(directory: Path, made: Path, *, with_log: bool) -> None:
             break
     if copy.why:
         click.echo(
-            f"kvnode: the backup ends at seq {copy.source.end.seq:,}, where {directory} has a gap: {copy.why}. Other "
-            "members may have more",
+            f"kvnode: the backup ends at seq {copy.source.end.seq:,} because {directory} has a gap: {copy.why}. Other "
+            "members may have later entries",
             err=True,
         )
 
@@ -129,7 +129,7 @@ def _ask(text: str) -> Node:
     try:
         address = parse_address(text)
     except ValueError as error:
-        raise Refusal(f"SOURCE: there is no directory {text!r}, and as the address of a node it {error}") from None
+        raise Refusal(f"SOURCE {text!r} is neither a directory nor a node address: it {error}") from None
     name = str(address)
     try:
         fields, warning = _info_after_read(name)
@@ -138,10 +138,10 @@ def _ask(text: str) -> Node:
         _refuse_peer_port(address)
         raise Refusal(f"{name}: {str(error).rpartition(f'{name}: ')[2]}") from None
     if "commit_seq" not in fields:
-        raise Refusal(f"{name} does not serve yet ({fields.get('state', 'it starts')}): ask another member, or wait")
+        raise Refusal(f"{name} is not ready ({fields.get('state', 'starting')}); wait or use another member")
     if "checkpoint_seq" not in fields:
         version = fields.get("kvnode_version", "an earlier version")
-        raise Refusal(f"{name} runs kvnode {version}, which gives no backups: name its data directory instead")
+        raise Refusal(f"{name} runs kvnode {version}, which cannot serve backups; back up its data directory")
     members = parse_members(str(fields["members"]))
     if warning and (serving := _find_serving_member(members, fields, cluster_name)):
         address, fields = serving
@@ -149,8 +149,8 @@ def _ask(text: str) -> Node:
         click.echo(f"kvnode: {name} cannot confirm that it is up to date, so the backup comes from {address}", err=True)
     if warning and fields.get("leader", "") not in ("", fields["node"]):
         raise Refusal(
-            f"{name} cannot confirm that it is up to date, and no other member answers: "
-            f"name the leader ({fields['leader']}), or try again later"
+            f"{name} cannot confirm that it is up to date, and no other member responds; "
+            f"use the leader ({fields['leader']}) or try again later"
         )
     if warning:
         click.echo(f"kvnode: {warning}", err=True)
@@ -202,14 +202,16 @@ def _info_after_read(name: str) -> tuple[dict[str, str | int], str]:
 
 
 def _read_once(name: str) -> str:
-    """Once a node has answered a read, it knows of all that was acknowledged before. Where it does not, as without a
-    leader: what follows from that."""
+    """Send a linearizable read, after which the node has applied all earlier acknowledged writes.
+
+    Return "" on success, or a warning if the read fails, for example because there is no leader.
+    """
     with KVClient(name, timeouts=Timeouts(ANSWER_S, ANSWER_S, ANSWER_S)) as client:
         try:
             client.dbsize()
         except KVError as error:
             reason = error.text.rpartition(f"{name}: ")[2]
-            return f"the backup has all that {name} has, but others may have acknowledged more ({reason})"
+            return f"backing up the log of {name}, which may lack some acknowledged writes ({reason})"
     return ""
 
 
@@ -221,12 +223,12 @@ def _ask_cluster_name(address: str) -> str:
 
 
 def _refuse_peer_port(address: Address) -> None:
-    """Raises Refusal where it is a port for members."""
+    """Raise Refusal if `address` is a node's peer port."""
     try:
         RecordsClient(address, "?", "").close()
     except Refused as error:
         if "refuses" in str(error):
-            raise Refusal(f"{address} is a port for members: give that node's port for clients") from None
+            raise Refusal(f"{address} is a peer port; use the node's client port") from None
     except RecordsError:
         pass
 

@@ -1,4 +1,4 @@
-"""`kvnode backup`: the state of a cluster in one file."""
+"""`kvnode backup`: save a cluster's data in one file."""
 
 from __future__ import annotations
 
@@ -10,20 +10,26 @@ import click
 from kvnode.cli.common import INTERRUPTED
 
 
-@click.command(short_help="Save the state of a cluster in one file.")
+@click.command(short_help="Back up a cluster's data to a file.")
 @click.argument("source")
 @click.argument("file")
-@click.option("--with-log", is_flag=True, help="Also the log, as far back as SOURCE has it, for `restore --until-…`.")
+@click.option("--with-log", is_flag=True, help="Include the retained log, for point-in-time recovery.")
 def backup(source: str, file: str, with_log: bool) -> None:
-    """Save the state in SOURCE in FILE: a running node, HOST:PORT for clients, or a data directory.
+    """Back up the data in SOURCE to FILE.
 
-    From a node FILE has all that was acknowledged before the command began. From a directory, whose node may run or
-    not, it has what that node has: ask a node where you can.
+    SOURCE is a running node's client address (HOST:PORT) or a data directory. Prefer a node: the backup then contains
+    every write acknowledged before the command started, or the command warns you. A backup of a directory contains only
+    that node's log. The node may be running.
 
-    FILE gets its name when it is whole and was read again; an older backup of that name is replaced. The digest is that
-    of DEBUG DIGEST. `kvnode verify FILE` checks it, `kvnode restore` makes a new cluster of it.
+    The backup is verified and then renamed to FILE, replacing any older backup of that name. The printed digest is the
+    same as that of DEBUG DIGEST. Check the file with `kvnode verify` and restore it with `kvnode restore`.
 
-    Exit code 0 when FILE is there, 1 when it could not be made, 2 when nothing was begun.
+    \b
+    Exit codes:
+      0    the backup was written and verified
+      1    the backup failed; an existing FILE is unchanged
+      2    invalid usage, or SOURCE cannot provide a backup
+      130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     from kvnode.cli.backing_up import back_up
 
@@ -32,7 +38,7 @@ def backup(source: str, file: str, with_log: bool) -> None:
     try:
         back_up(source, file, with_log=with_log)
     except KeyboardInterrupt:
-        click.echo("kvnode: interrupted; there is no new backup", err=True)
+        click.echo("kvnode: interrupted; no backup was written", err=True)
         sys.exit(INTERRUPTED)
     finally:
         signal.signal(signal.SIGTERM, handler)

@@ -1,4 +1,4 @@
-"""A backup as `kvnode backup` makes it and `kvnode verify` shows it: one file, under its name only when it is whole."""
+"""Backup files on the command line: path checks, the staging directory, and the report of `kvnode verify FILE`."""
 
 from __future__ import annotations
 
@@ -26,21 +26,23 @@ from kvnode.log.record import BadRecord
 from kvnode.parsing import clean
 
 ARCHIVES = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"), 257: (b"ustar",)}
-"""What stands where in tar, zip and compressed files."""
+"""The magic numbers of tar, zip and compressed files, by offset."""
 
 
 def path_of(text: str) -> Path:
-    """A path as people type it: blanks and quotes around it do not count, unless they are a part of its name. Of a
-    link, where it leads. Raises Refusal."""
+    """Resolve a path argument, following a symbolic link. Raises Refusal.
+
+    Surrounding whitespace and quotes are stripped unless a file with the literal name exists.
+    """
     try:
         path = Path(text) if text and Path(text).exists() else Path(clean(text)).expanduser()
         return path.resolve() if path.is_symlink() else path
-    except (OSError, RuntimeError) as error:  # a name that is too long, a user that there is not
+    except (OSError, RuntimeError) as error:  # The name is too long, or ~user does not exist.
         raise Refusal(f"{text}: {error.strerror if isinstance(error, OSError) else error}") from None
 
 
 def seems_backup(path: Path) -> bool:
-    """Whether a path is that of a backup, be it damaged."""
+    """Whether `path` is a backup file, even a corrupt one."""
     try:
         return path.is_file() and is_backup(REAL, path.resolve())
     except OSError:
@@ -48,41 +50,43 @@ def seems_backup(path: Path) -> bool:
 
 
 def refuse_other_files(path: Path) -> None:
-    """Raises Refusal unless it is a backup, be it damaged. Raises OSError."""
+    """Raise Refusal unless `path` is a backup file, even a corrupt one. May also raise OSError."""
     if is_backup(REAL, path):
         return
     head = read_piece(REAL, path, 0, 512)
     if any(head[at:].startswith(signs) for at, signs in ARCHIVES.items()):
-        raise Refusal(f"{path} is an archive: unpack it, and give what is in it")
-    raise Refusal(f"{path} is not a backup, or damaged at its very beginning")
+        raise Refusal(f"{path} is an archive; unpack it first")
+    raise Refusal(f"{path} is not a backup, or its header is corrupt")
 
 
-# Making one
+# Writing a backup
 
 
 def refuse_bad_target(path: Path) -> None:
-    """Raises Refusal where no backup can be put."""
+    """Raise Refusal if a backup cannot be written to `path`."""
     if path.is_dir():
-        raise Refusal(f"{path} is a directory: give the name of a file for the backup")
+        raise Refusal(f"{path} is a directory; expected a file name for the backup")
     if not path.parent.is_dir():
-        raise Refusal(f"there is no directory {path.parent} for the backup")
+        raise Refusal(f"the target directory {path.parent} does not exist")
     if (path.parent / IDENTITY).exists():
-        raise Refusal(f"{path.parent} is a data directory: put the backup elsewhere")
+        raise Refusal(f"{path.parent} is a data directory; write the backup elsewhere")
     try:
         if path.exists() and not (path.is_file() and is_backup(REAL, path.resolve())):
-            raise Refusal(f"{path} is there already, and is no backup: it is not replaced")
+            raise Refusal(f"{path} exists and is not a backup; refusing to overwrite it")
     except OSError as error:
-        raise Refusal(f"can not read {path}: {error.strerror}") from None
+        raise Refusal(f"cannot read {path}: {error.strerror}") from None
 
 
 @contextmanager
 def unfinished(path: Path) -> Iterator[Path]:
-    """A directory beside `path` for what is being made. It goes with the block; what an earlier one has left behind,
-    whose process was killed, goes first. Raises Refusal, LockedError, OSError."""
+    """Yield a locked staging directory next to `path`, and remove it afterwards.
+
+    Files left there by a killed process are removed first. Raises Refusal, LockedError or OSError.
+    """
     place = path.with_name(f"{path.name}.unfinished")
     place.mkdir(mode=0o700, exist_ok=True)
     if (names := REAL.listdir(place)) and LOCK not in names:
-        raise Refusal(f"{place} is in the way, and is not of an earlier backup: it is not removed")
+        raise Refusal(f"{place} exists and was not created by `kvnode backup`; move it away or use another file name")
     try:
         lock_fd = lock(REAL, place)
     except LockedError:
@@ -98,20 +102,20 @@ def unfinished(path: Path) -> Iterator[Path]:
 
 
 def told(summary: Summary, path: Path) -> str:
-    """For who has just made it."""
+    """Describe a backup that was just written."""
     log = summary.log
-    since = f", and its log from seq {log[0]:,} on" if log else ""
+    since = f", with the log from seq {log[0]:,}" if log else ""
     return (
-        f"{path}: {count(summary.keys, 'key')}, the state at seq {summary.end.seq:,} of {time_text(summary.time_ms)}"
+        f"{path}: {count(summary.keys, 'key')} at seq {summary.end.seq:,} ({time_text(summary.time_ms)})"
         f"{since}; {count(summary.size, 'byte')}\ndigest {summary.digest}"
     )
 
 
-# Verifying one
+# Verifying a backup
 
 
 def verify_file(path: Path, *, as_json: bool) -> int:
-    """Show what is in a backup, and whether it is whole; the exit code."""
+    """Verify a backup, print the report and return the exit code."""
     try:
         size = path.stat().st_size
         with tempfile.TemporaryDirectory(prefix="kvnode-verify-") as place, Bar("verifying", size) as report:
@@ -119,13 +123,13 @@ def verify_file(path: Path, *, as_json: bool) -> int:
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:
-        raise Failure(f"can not read {error.filename or path}: {error.strerror}") from None
+        raise Failure(f"cannot read {error.filename or path}: {error.strerror}") from None
     click.echo(json.dumps(found, indent=2) if as_json else "\n".join(_lines(found)))
     return 0 if found["status"] == "OK" else 1
 
 
 def _judge(path: Path, place: Path, report: Callable[[int], None]) -> dict[str, Any]:
-    """What --json prints."""
+    """Build the JSON report."""
     fields = ("cluster_id", "seq", "term", "time_ms", "keys", "bytes", "digest", "log", "damage")
     try:
         found = summarize(REAL, path, place, report)
@@ -140,21 +144,21 @@ def _judge(path: Path, place: Path, report: Callable[[int], None]) -> dict[str, 
 
 def _lines(found: dict[str, Any]) -> Iterator[str]:
     if found["damage"] is not None:
-        where = f"damaged at offset {found['damage']['offset']}: {found['damage']['reason']}"
+        where = f"corrupt at offset {found['damage']['offset']}: {found['damage']['reason']}"
         yield f"{styled('FAILURE ', fg='red')} file       {where}"
         yield ""
-        yield "Nothing can be restored from it. Copy it anew, or take another backup."
+        yield "This backup cannot be restored. Copy the file again or take a new backup."
         return
     log = found["log"]
     state = (
         f"{count(found['keys'], 'key')} at seq {found['seq']:,} of term {found['term']}, {time_text(found['time_ms'])}"
     )
     rows = {
-        "file": f"whole, {count(found['bytes'], 'byte')}",
+        "file": f"intact, {count(found['bytes'], 'byte')}",
         "cluster": found["cluster_id"],
         "state": state,
         "digest": found["digest"],
-        "log": f"from seq {log['first_seq']:,} to {log['last_seq']:,}" if log else "none: this state alone",
+        "log": f"from seq {log['first_seq']:,} to {log['last_seq']:,}" if log else "not included",
     }
     for name, text in rows.items():
         yield f"{styled('OK      ', fg='green')} {name:<10} {text}"

@@ -1,4 +1,4 @@
-"""`kvnode checkpoint`: every member makes a checkpoint now, and they are compared."""
+"""`kvnode checkpoint`: create a checkpoint on every member and compare their digests."""
 
 from __future__ import annotations
 
@@ -17,19 +17,25 @@ from kvnode.cli.status import ask_members, node_option
 ANSWER_S = 5.0
 LOOK_S = 0.2
 PATIENCE_S = 30.0
-"""With a member that does not begin one."""
+"""How long to wait for a member to start its checkpoint."""
 
 
-@click.command(short_help="Have all members make a checkpoint, and compare them.")
+@click.command(short_help="Create a checkpoint on every member and compare them.")
 @cluster_option
 @config_option
 @node_option
 def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -> None:
-    """Have all members make a checkpoint of what is written until now, wait for it, and compare them.
+    """Create a checkpoint (snapshot) on every member and compare the digests.
 
-    After Ctrl-C they go on with it.
+    The checkpoint covers all writes so far. The command waits until every member has finished. After Ctrl-C, the
+    members continue in the background.
 
-    Exit code 0 when all members have the same; 1 when they differ, or one does not answer.
+    \b
+    Exit codes:
+      0    all members have the same checkpoint
+      1    the digests differ, or a member failed or did not respond
+      2    invalid usage or configuration
+      130  interrupted by Ctrl-C
     """
     statuses, _ = ask_members(cluster, file, nodes, ANSWER_S)
     alive = {member["id"]: member["address"] for member in statuses if member["alive"]}
@@ -37,23 +43,23 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
     for member in silent:
         click.echo(f"kvnode: {member['id']} at {member['address']}: {member['problem']}", err=True)
     if not alive:
-        raise Failure("no member could be asked")
+        raise Failure("no member is available")
     seq = max(member["last_seq"] for member in statuses if member["alive"])
     try:
         _ask_for_one(max(statuses, key=lambda member: (member["alive"], member.get("role") == "leader"))["address"])
         made = {id: _wait_for(id, address, seq) for id, address in alive.items()}
-        while len({fields["checkpoint_seq"] for fields in made.values()}) > 1:  # another one was due meanwhile
+        while len({fields["checkpoint_seq"] for fields in made.values()}) > 1:  # A newer checkpoint has begun.
             seq = max(int(fields["checkpoint_seq"]) for fields in made.values())
             made = {id: _wait_for(id, address, seq) for id, address in alive.items()}
     except KeyboardInterrupt:
-        click.echo("kvnode: interrupted; the members go on with it", err=True)
+        click.echo("kvnode: interrupted; the members continue in the background", err=True)
         sys.exit(INTERRUPTED)
     width = max(map(len, made))
     for id, fields in made.items():
         bytes_ = size(int(fields["checkpoint_bytes"]))
         click.echo(f"{id:{width}}  seq {fields['checkpoint_seq']:,}  digest {fields['checkpoint_digest']}  {bytes_}")
     if len({fields["checkpoint_digest"] for fields in made.values()}) > 1:
-        raise Failure("they differ: one of these members holds another state")
+        raise Failure("the digests differ: these members do not all have the same data")
     sys.exit(1 if silent else 0)
 
 
@@ -66,7 +72,7 @@ def _ask_for_one(address: str) -> None:
 
 
 def _wait_for(id: str, address: str, seq: int) -> dict[str, str | int]:
-    """Until the node has a checkpoint at that seq or later: what it says of it then."""
+    """Wait until the node has a checkpoint at or after `seq`, and return its INFO fields."""
     at_work_s = time.monotonic()
     while True:
         try:
@@ -74,13 +80,13 @@ def _wait_for(id: str, address: str, seq: int) -> dict[str, str | int]:
         except NoAnswer as error:
             raise Failure(f"{id} at {address}: {error}") from None
         if "checkpoint_seq" not in fields:
-            raise Failure(f"{id} is of an earlier version, which makes no checkpoints")
+            raise Failure(f"{id} runs an earlier version that does not support checkpoints")
         if int(fields["checkpoint_seq"]) >= seq:
             return fields
         if fields.get("rdb_last_bgsave_status") == "err":
-            raise Failure(f"{id} could not make one; its log says why, and it tries again")
+            raise Failure(f"{id} failed to write the checkpoint and will retry; see its server log")
         if int(fields["checkpoint_in_progress"]):
             at_work_s = time.monotonic()
         elif time.monotonic() - at_work_s > PATIENCE_S:
-            raise Failure(f"{id} has not begun one within {PATIENCE_S:.0f} s; `kvnode status` says how it is")
+            raise Failure(f"{id} did not start a checkpoint within {PATIENCE_S:.0f} s; check `kvnode status`")
         time.sleep(LOOK_S)

@@ -1,11 +1,10 @@
-"""`kvnode cluster`: all members of a local cluster as child processes of one terminal.
+"""`kvnode cluster`: run all members of a local cluster as child processes.
 
-Each node runs in a session of its own, so that Ctrl-C reaches this process alone, which then stops the nodes in an
-orderly way; leaving the terminal (SIGHUP) and SIGTERM do the same. A node that ends while the cluster runs is reported
-and not started again: that is for whoever stopped it to do (`kvnode start --id B …`).
+Each node runs in its own session, so Ctrl-C reaches only this process, which then shuts the nodes down gracefully.
+SIGHUP and SIGTERM do the same. A node that exits is reported but not restarted; use `kvnode start` to restart it.
 
-With --shell standard output belongs to the shell, so that it can be piped: what this command says goes to standard
-error, and what the nodes say into files beside their data.
+With --shell, only the shell writes to standard output, so its output can be piped. This command's messages go to
+standard error, and the server logs go to files next to the data directories.
 """
 
 from __future__ import annotations
@@ -38,8 +37,10 @@ COLOURS = ("cyan", "magenta", "yellow", "green", "blue")
 
 
 class Node:
-    """One child process that runs `kvnode start` with `arguments`. What it says goes to `file` (None: standard output)
-    line by line, each with `prefix` before it."""
+    """A child process that runs `kvnode start` with `arguments`.
+
+    Each line of its output is copied to `file` (by default, standard output) with `prefix` in front.
+    """
 
     def __init__(self, member: Member, arguments: Sequence[str], prefix: str = "", file: TextIO | None = None) -> None:
         self.member = member
@@ -64,38 +65,46 @@ class Node:
             for data in output:
                 line = data.decode("utf-8", "replace").rstrip("\r\n")
                 self._last_line = line.strip() or self._last_line
-                with suppress(OSError):  # the disk may be full
+                with suppress(OSError):  # The disk may be full.
                     click.echo(self._prefix + line, self._file)
 
     def finish_output(self) -> None:
-        """Wait until all that an ended process has written is shown."""
+        """Wait until the remaining output of the exited process has been copied."""
         self._reader.join(timeout=1.0)
 
     def how_it_ended(self) -> str:
-        """In words; only after the end."""
+        """Describe how the process exited. It must have exited already."""
         code = self.process.returncode
-        return f"ended with exit code {code}" if code >= 0 else f"was ended by {signal.Signals(-code).name}"
+        return f"exited with code {code}" if code >= 0 else f"was killed by {signal.Signals(-code).name}"
 
     def last_words(self) -> str:
-        """The last line that it wrote, or how it ended if there is none."""
+        """Return the last line of output, or the exit status if there was no output."""
         self.finish_output()
         return self._last_line.removeprefix("kvnode: ") or self.how_it_ended()
 
 
 @click.command(short_help="Run all members of a local cluster in one terminal.")
 @click.option("--data", type=click.Path(path_type=Path), default=Path("data"), show_default=True, metavar="DIR",
-              help="Holds a directory for each node, named by its id.")  # fmt: skip
+              help="Parent of the nodes' data directories, DIR/ID.")  # fmt: skip
 @cluster_option
 @click.option("--cluster-name", metavar="NAME", help="Name of the cluster, for example the one given to `restore`.")
 @config_option
-@click.option("--log-level", metavar="LEVEL", help="What the nodes log: " + ", ".join(LOG_LEVELS) + ".")
-@click.option("--shell", is_flag=True, help="Open the client shell; leaving it stops the nodes.")
+@click.option("--log-level", metavar="LEVEL", help="Server log level: " + ", ".join(LOG_LEVELS) + ".")
+@click.option("--shell", is_flag=True, help="Open a kvclient shell. Exiting the shell stops the nodes.")
 def cluster(
     data: Path, cluster: str | None, cluster_name: str | None, file: Path | None, log_level: str | None, shell: bool
 ) -> None:
     """Run all members of a local cluster in this terminal until Ctrl-C.
 
-    With --shell the exit code is the shell's: with a pipe on standard input, that of the last command in it.
+    A node that exits is not restarted. With --shell, the server logs go to DIR/ID.out, and the exit code is that of the
+    shell (for piped input, that of the last command).
+
+    \b
+    Exit codes:
+      0    stopped by Ctrl-C
+      1    all nodes exited on their own
+      2    invalid configuration, or a node did not start
+      130  interrupted by Ctrl-C before the cluster was ready
     """
     members = _checked(data, cluster, cluster_name, file, log_level)
     for number in (signal.SIGTERM, signal.SIGHUP):
@@ -107,7 +116,7 @@ def cluster(
         arguments += ["--config", str(file)]
     if log_level is not None:
         arguments += ["--log-level", log_level]
-    if not shell and sys.stdout.isatty():  # the nodes write into a pipe, but it is a terminal that this leads to
+    if not shell and sys.stdout.isatty():  # The nodes write to pipes, so they cannot detect the terminal.
         arguments += ["--log-format", "text"]
     nodes: list[Node] = []
     try:
@@ -117,24 +126,24 @@ def cluster(
             nodes.append(Node(member, ["--id", member.id, "--data", str(data / member.id), *arguments], prefix, output))
         say(", ".join(f"{node.id} is process {node.process.pid} on {node.member.client_address}" for node in nodes))
         leader = wait_until_ready(nodes)
-        say(f"{leader} leads")
+        say(f"{leader} is the leader")
         code = _run_shell(nodes, data) if shell else _watch(nodes)
     except KeyboardInterrupt:
         code = INTERRUPTED
     finally:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.SIG_IGN)  # an impatient Ctrl-C would leave nodes behind
+            signal.signal(number, signal.SIG_IGN)  # A second Ctrl-C would leave nodes running.
         stop_all(nodes)
     sys.exit(code)
 
 
 def say(text: str) -> None:
-    """One line from this command itself, told apart from the nodes' own."""
+    """Print a message from this command, styled differently from the nodes' output."""
     click.echo(styled(f"kvnode: {text}", dim=True), err=True)
 
 
 def stop_all(nodes: Sequence[Node]) -> None:
-    """Ask all nodes to hand over and to end, and end those that have not after STOP_SECONDS_MAX."""
+    """Send SIGTERM to all nodes, and kill those that are still running after STOP_SECONDS_MAX."""
     for node in nodes:
         node.process.terminate()
     deadline = time.monotonic() + STOP_SECONDS_MAX
@@ -148,10 +157,7 @@ def stop_all(nodes: Sequence[Node]) -> None:
 
 
 def wait_until_ready(nodes: Sequence[Node]) -> str:
-    """The id of the leader, once one of the nodes says that it is that and all others answer too.
-
-    Raises Refusal where a node ends before.
-    """
+    """Wait until all nodes respond and one is the leader, and return its id. Raises Refusal if a node exits first."""
     started = told = time.monotonic()
     while True:
         leader = ""
@@ -160,7 +166,7 @@ def wait_until_ready(nodes: Sequence[Node]) -> str:
             if node.process.poll() is not None:
                 raise Refusal(f"{node.id} did not start: {node.last_words()}")
             try:
-                # A node of this machine is there or not: what may take long is the look-up of its own name.
+                # A local node responds or refuses at once. The long timeout allows for slow DNS resolution.
                 fields = ask_info(node.member.client_address, "server raft", 10.0)
                 if fields.get("process_id") != node.process.pid:
                     raise NoAnswer(f"another process answers on {node.member.client_address}")
@@ -179,7 +185,7 @@ def wait_until_ready(nodes: Sequence[Node]) -> str:
 def _checked(
     data: Path, cluster: str | None, cluster_name: str | None, file: Path | None, log_level: str | None
 ) -> tuple[Member, ...]:
-    """The members, after a look whether each node would take its configuration: one message instead of three."""
+    """Validate every node's configuration and return the members. This reports an error once instead of per node."""
     members = load_members({"cluster": cluster}, os.environ, file, warn)
     for member in members:
         options = {"id": member.id, "data": data / member.id, "cluster": cluster, "log_level": log_level}
@@ -187,12 +193,12 @@ def _checked(
     try:
         data.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise Refusal(f"can not use the data directory {data}: {error.strerror}") from None
+        raise Refusal(f"cannot use the data directory {data}: {error.strerror}") from None
     return members
 
 
 def _watch(nodes: Sequence[Node]) -> int:
-    """Report nodes that end, until none is left."""
+    """Report each node that exits, until none is left or Ctrl-C is pressed. Return the exit code."""
     running = list(nodes)
     while running:
         end_if_unread()
@@ -203,18 +209,18 @@ def _watch(nodes: Sequence[Node]) -> int:
         try:
             time.sleep(POLL_SECONDS)
         except KeyboardInterrupt:
-            return 0  # the ordinary way to stop a cluster
+            return 0  # Ctrl-C is the normal way to stop the cluster.
     return 1
 
 
 def _run_shell(nodes: Sequence[Node], data: Path) -> int:
-    say(f"what the nodes say goes to {data}{os.sep}{{{','.join(node.id for node in nodes)}}}.out")
+    say(f"server logs are in {data}{os.sep}{{{','.join(node.id for node in nodes)}}}.out")
     addresses = [word for node in nodes for word in ("--node", node.member.client_address)]
     client = "kvclient" if shutil.which("kvclient") else os.path.relpath(Path(sys.executable).with_name("kvclient"))
     is_default = [node.member for node in nodes] == list(load_members({}, {}, None))
     say(f"from another terminal: {shlex.join([client, *(() if is_default else addresses[:2]), 'shell'])}")
     command = [sys.executable, "-P", "-m", "kvclient", "shell", *addresses]
-    # Ctrl-C is the shell's affair (it cancels the line). A handler of our own, unlike SIG_IGN, is not passed on to it.
+    # The shell uses Ctrl-C to cancel a line. Ignore it here with a handler, because the shell would inherit SIG_IGN.
     signal.signal(signal.SIGINT, lambda number, frame: None)
     shell = subprocess.Popen(command)
     try:

@@ -1,5 +1,4 @@
-"""What the commands share: how they fail, how they ask a node, and the options, most of them from the table of
-configuration keys."""
+"""Errors, options and helpers that the commands share."""
 
 from __future__ import annotations
 
@@ -20,18 +19,18 @@ INTERRUPTED = 130
 
 
 def styled(text: str, **style: Any) -> str:
-    """With colours, unless NO_COLOR is set. (`click.echo` leaves them out where it does not write to a terminal.)"""
+    """Add color unless NO_COLOR is set. `click.echo` strips it if the output is not a terminal."""
     return text if os.environ.get("NO_COLOR") else click.style(text, **style)
 
 
 @cache
 def warn(text: str) -> None:
-    """What is odd about a configuration: once, however often it is loaded."""
+    """Print a warning once, even if the configuration that causes it is loaded repeatedly."""
     click.echo(f"kvnode: warning: {text}", err=True)
 
 
 class Failure(click.ClickException):
-    """The command ended badly: one line on standard error, exit code 1."""
+    """The command failed. Prints the message on standard error and exits with 1."""
 
     exit_code = 1
 
@@ -40,13 +39,13 @@ class Failure(click.ClickException):
 
 
 class Refusal(Failure):
-    """The command cannot begin: one line on standard error, exit code 2."""
+    """The command could not start. Prints the message on standard error and exits with 2."""
 
     exit_code = 2
 
 
 def address_of(option: str, text: str) -> Address:
-    """What was given to the option. Raises Refusal."""
+    """Parse the value of `option` as an address. Raises Refusal."""
     try:
         return parse_address(text)
     except ValueError as error:
@@ -54,12 +53,14 @@ def address_of(option: str, text: str) -> Address:
 
 
 class NoAnswer(Exception):
-    """The node did not answer; the text says why in a few words."""
+    """The node did not respond. The message gives a short reason."""
 
 
 def ask_info(address: str, sections: str, timeout: float) -> dict[str, str | int]:
-    """The fields of these sections of INFO, ids as text. `timeout` in seconds holds for all of it. Raises NoAnswer,
-    also where it is not a kvnode's."""
+    """Return the fields of the given INFO sections, with node ids as strings.
+
+    `timeout` is in seconds and covers the whole call. Raises NoAnswer, also if the server is not a kvnode.
+    """
     with KVClient(address, timeouts=Timeouts(timeout, timeout, timeout)) as client:
         try:
             fields = client.info(*sections.split())
@@ -75,17 +76,18 @@ config_option = click.option(
     "file",
     metavar="FILE",
     type=click.Path(path_type=Path, readable=False),
-    help="TOML file with the keys named like these options. [KVNODE_CONFIG]",
+    help="Read settings from this TOML file. [env: KVNODE_CONFIG]",
 )
 cluster_option = click.option(
     "--cluster",
     metavar="MEMBERS",
-    help=f"All members, the same at every node: ID=host:port[/peerport],… [default: {DEFAULT_CLUSTER}]",
+    help="All members of the cluster, as ID=host:port[/peerport],… The peer port defaults to the client port plus "
+    f"10000. [default: {DEFAULT_CLUSTER}]",
 )
 
 
 def key_options(command: FC) -> FC:
-    """One option for each key of the configuration that has a default. Values stay strings: `load` checks them."""
+    """Add an option for each setting that has a default. Values stay strings, because `load` validates them."""
     for name, key in reversed(KEYS.items()):
         summary = key.metadata["summary"]
         text = f"{summary[0].upper()}{summary[1:]}."
@@ -99,7 +101,7 @@ def key_options(command: FC) -> FC:
 
 
 def describe_default(name: str, value: object) -> str:
-    """A default as a person writes it: 65536 bytes are 64KiB."""
+    """Format a default value for display, such as 65536 bytes as 64KiB."""
     if "bytes" not in name or not isinstance(value, int):
         return str(value)
     return f"{value // MIB}MiB" if value % MIB == 0 else f"{value // 1024}KiB"

@@ -1,4 +1,4 @@
-"""Two logs compared, for people and as JSON: how far they are equal, and the first record and entry that differ."""
+"""`inspect-log --diff`: show the common prefix of two logs and the first record and entry that differ."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kvnode.log.viewing.reader import Found
 
 
 def show_diff(one: Path, other: Path, *, as_json: bool) -> bool:
-    """Whether both go on, differently."""
+    """Print the comparison and return whether the logs diverge. A log that is a prefix of the other does not."""
     logs = look_at(one), look_at(other)
     size = sum(log.size for log in logs)
     with Bar("reading", size) as bar:
@@ -30,7 +30,7 @@ def show_diff(one: Path, other: Path, *, as_json: bool) -> bool:
 
 
 def diff_lines(comparison: Comparison) -> Iterator[str]:
-    """The sides are called by their nodes, or by their paths where both are of one node."""
+    """Yield the comparison as text. Each log is labeled with its node id, or with its path if the ids are equal."""
     names = [log.whose[1] for log in comparison.logs]
     if names[0] == names[1]:
         names = [entries.quoted(str(log.path)) for log in comparison.logs]
@@ -41,10 +41,10 @@ def diff_lines(comparison: Comparison) -> Iterator[str]:
     sides = [(name, found) for name, found in zip(names, comparison.parted, strict=True) if found is not None]
     first_seq = min((found.record.first_seq for _, found in sides), default=0)
     how = {
-        "equal": "both end there: they are equal",
-        "a is a prefix": f"{one} ends there, it is the beginning of {other}, which goes on:",
-        "b is a prefix": f"{other} ends there, it is the beginning of {one}, which goes on:",
-        "parted": f"they part at seq {first_seq}:",
+        "equal": "both logs end there and are identical",
+        "a is a prefix": f"{one} ends there and is a prefix of {other}, which continues with:",
+        "b is a prefix": f"{other} ends there and is a prefix of {one}, which continues with:",
+        "parted": f"the logs diverge at seq {first_seq}:",
     }
     yield f"{_so_far(comparison)}; {how[comparison.result]}"
     for number, (name, found) in enumerate(sides):
@@ -54,7 +54,7 @@ def diff_lines(comparison: Comparison) -> Iterator[str]:
     if comparison.result == "parted":
         position = _first_difference(comparison)
         is_same = position is None
-        yield "their entries are the same; the first of them:" if is_same else "the first entry that differs:"
+        yield "both records have the same entries, starting with:" if is_same else "the first entry that differs:"
         for name, found in sides:
             text = f"the record ends at seq {found.record.last_seq}"
             if _has(found, position or 0):
@@ -63,7 +63,7 @@ def diff_lines(comparison: Comparison) -> Iterator[str]:
 
 
 def diff_object(comparison: Comparison) -> dict[str, Any]:
-    """For JSON."""
+    """Return the comparison as a JSON object."""
     position = _first_difference(comparison) or 0
     checksum = comparison.equal_checksum
     return {
@@ -85,14 +85,14 @@ def diff_object(comparison: Comparison) -> dict[str, Any]:
 
 def _so_far(comparison: Comparison) -> str:
     if comparison.equal_seq is None:
-        return "they differ in what only one of them still holds"
+        return "the first difference is in entries that only one log still retains"
     if comparison.equal_seq == 0:
-        return "nothing is equal"
+        return "no common prefix"
     return f"equal up to seq {comparison.equal_seq} (checksum {comparison.equal_checksum:08x})"
 
 
 def _first_difference(comparison: Comparison) -> int | None:
-    """The position of the first entry that one record has and the other has not; None where there is none."""
+    """Return the position of the first entry that differs between the two records, or None if there is none."""
     one, other = (() if found is None else found.record.entries for found in comparison.parted)
     if not one or not other:
         return None

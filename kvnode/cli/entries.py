@@ -1,17 +1,15 @@
-"""Entries of the log as lines for people and as JSON. Pure functions; stored data never reaches a terminal unescaped.
+"""Format log entries as text and as JSON. Stored data is always escaped before it reaches a terminal.
 
-A line:   seq  term  time (UTC)  verb  key  value          (an APPEND's operand stands in the place of the value)
-JSON:     {"seq": 42, "term": 3, "time_ms": 1700000000000, "verb": "SET", "key": "k", "value": "v"}
+    Text:   seq  term  time (UTC)  verb  key  value          (for APPEND, the value is the appended part)
+    JSON:   {"seq": 42, "term": 3, "time_ms": 1700000000000, "verb": "SET", "key": "k", "value": "v"}
 
-Fields of a hash follow its key, each with its value; in JSON they are a list of pairs. A deadline is a time in a line,
-and milliseconds in JSON.
+A hash's fields and values follow its key, and are a list of pairs in JSON. An expiry time is a UTC timestamp in text
+and Unix milliseconds in JSON. An operand is double-quoted if it is empty or contains a space, a quote or a semicolon:
+`SET "a b" c`. Bytes that are not UTF-8 appear as `\\xff` in text and as `{"base64": "…"}` in JSON.
 
-An operand with a blank, a quote or a semicolon in it, or with nothing, stands in double quotes: `SET "a b" c`.
-
-Bytes that are not UTF-8 become `\\xff` in a line and `{"base64": "…"}` in JSON, so that nothing is lost there. A
-transaction is one entry: its effects are joined by "; " in a line, and a list "effects" in JSON. Where only some of
-them were asked for, a line shows these, and says so: `TX 1/3`. A verb that this version does not know is shown with
-its operands as "args", so that an old tool reads a newer log.
+A transaction is one entry. Its effects are joined by "; " in text and listed under "effects" in JSON. If a filter
+matches only some of them, the text shows those with a count, such as `TX 1/3`. An unknown verb is shown with its
+operands as "args", so that an older tool can read a newer log.
 """
 
 from __future__ import annotations
@@ -60,11 +58,11 @@ HEADING = f"{'seq':>{SEQ_WIDTH}} {'term':>{TERM_WIDTH}}  {'time':<24}  {'verb':<
 
 
 def line(record: Record, position: int, width: int | None = None, effects: Sequence[Any] | None = None) -> str:
-    """One entry of a record as one line without its end, cut to `width` cells of a terminal where that is given.
+    """Format one entry as a line without a newline, truncated to `width` terminal cells if given.
 
-    `effects`: of a transaction, show these alone.
+    For a transaction, `effects` selects the effects to show.
     """
-    # Four bytes take at least a cell, so more than this cannot be seen; escaping 16 MiB to cut it is slow.
+    # Escaping a large value is slow, so stop at the visible part. A cell is assumed to show at most 4 bytes.
     limit = None if width is None else 4 * (width + 1)
     verb, rest = _verb_and_rest(record.entries[position], limit, effects)
     place = f"{record.first_seq + position:>{SEQ_WIDTH}} {record.term:>{TERM_WIDTH}}  {time_text(record.time_ms)}"
@@ -72,19 +70,19 @@ def line(record: Record, position: int, width: int | None = None, effects: Seque
 
 
 def as_object(record: Record, position: int) -> dict[str, Any]:
-    """One entry of a record for JSON."""
+    """Return one entry as a JSON object."""
     place = {"seq": record.first_seq + position, "term": record.term, "time_ms": record.time_ms}
     return {**place, **_as_object(record.entries[position])}
 
 
-@lru_cache(maxsize=1)  # the entries of a record have one time
+@lru_cache(maxsize=1)  # All entries of a record have the same time.
 def time_text(time_ms: int) -> str:
-    """Log time as UTC with milliseconds; the plain number where no calendar reaches."""
+    """Return `moment(time_ms)`, padded to the width of the time column."""
     return f"{moment(time_ms):<24}"
 
 
 def moment(time_ms: int) -> str:
-    """The same where no column follows."""
+    """Format a time as UTC with milliseconds, or as a plain number if it is out of range."""
     try:
         time = _EPOCH + timedelta(milliseconds=time_ms)
     except OverflowError:
@@ -93,7 +91,7 @@ def moment(time_ms: int) -> str:
 
 
 def escape(data: object, limit: int | None = None) -> str:
-    """Any value of an entry as printable text on one line; of bytes, at most the first `limit`."""
+    """Return a value as printable text on one line. Only the first `limit` bytes of a bytes value are used."""
     if isinstance(data, bytes):
         data = data[:limit].decode("utf-8", "surrogateescape")
     text = str(data)
@@ -103,7 +101,7 @@ def escape(data: object, limit: int | None = None) -> str:
 
 
 def quoted(data: object, limit: int | None = None) -> str:
-    """`escape`, and in quotes where it could be taken for several operands, or for none."""
+    """Escape a value, and quote it if it is empty or could be mistaken for several operands."""
     text = escape(data, limit)
     if text and not _SEPARATES.search(text):
         return text
@@ -111,8 +109,10 @@ def quoted(data: object, limit: int | None = None) -> str:
 
 
 def joined(texts: Iterable[str], separator: str, limit: int | None) -> str:
-    """Those that have room in `limit` characters, and the first that has not; all without one. A hash may have very
-    many fields, and a transaction effects."""
+    """Join `texts`, stopping after the first one that exceeds a total of `limit` characters.
+
+    The limit avoids formatting all of a large hash or transaction when only one line is visible.
+    """
     found: list[str] = []
     size = 0
     for text in texts:
@@ -124,13 +124,13 @@ def joined(texts: Iterable[str], separator: str, limit: int | None) -> str:
 
 
 def unescape(text: str) -> bytes:
-    """The bytes that `quoted` or `escape` shows as `text`. Raises click.BadParameter."""
+    """Reverse `quoted` or `escape`. Raises click.BadParameter."""
     if len(text) > 1 and text[0] == text[-1] == '"':
         text = text[1:-1]
     try:
-        return _ESCAPED.sub(_unescaped, text).encode("utf-8", "surrogateescape")  # as a command's arguments are decoded
+        return _ESCAPED.sub(_unescaped, text).encode("utf-8", "surrogateescape")  # This reverses the decoding of argv.
     except UnicodeEncodeError:
-        raise click.BadParameter("a surrogate is no character") from None
+        raise click.BadParameter("a surrogate is not a valid character") from None
 
 
 def _unescaped(match: re.Match[str]) -> str:
@@ -138,15 +138,15 @@ def _unescaped(match: re.Match[str]) -> str:
     if named:
         return _MEANT[named]
     if not (byte or short or long):
-        raise click.BadParameter(f"{match[0]} is no escape; a backslash itself is written as \\\\")
+        raise click.BadParameter(f"{match[0]} is not a valid escape; write a literal backslash as \\\\")
     code = int(byte or short or long, 16)
     if code > sys.maxunicode:
-        raise click.BadParameter(f"{match[0]} is no character")
+        raise click.BadParameter(f"{match[0]} is not a valid character")
     return chr(0xDC00 + code if byte and code > 0x7F else code)
 
 
 def cut(text: str, width: int | None) -> str:
-    """At most `width` cells where that is given, with an ellipsis where something is missing."""
+    """Truncate `text` to `width` terminal cells, ending with an ellipsis. None means no limit."""
     if width is None or cell_len(text) <= width:
         return text
     return set_cell_size(text, max(0, width - 1)).rstrip() + "…"
@@ -164,13 +164,13 @@ def _escape(character: str) -> str:
 
 
 def effects_of(entry: Any) -> Sequence[Any] | None:
-    """Of a transaction; None for any other entry."""
+    """Return the effects of a transaction, or None for any other entry."""
     is_transaction = isinstance(entry, list | tuple) and len(entry) > 1 and entry[0] == TRANSACTION
     return entry[1] if is_transaction and isinstance(entry[1], list | tuple) else None
 
 
 def _checked(entry: Any) -> Sequence[Any]:
-    """The log's checksums vouch for its bytes, not for their sense: what is no entry is shown all the same."""
+    """Give a malformed entry the verb "?" so that it can be shown. A valid checksum does not imply a valid entry."""
     return entry if isinstance(entry, list | tuple) and entry else ("?", entry)
 
 
@@ -201,12 +201,12 @@ def _as_object(entry: Any) -> dict[str, Any]:
 
 
 def pairs(fields: Sequence[Any]) -> list[Sequence[Any]]:
-    """Each field of a hash with its value."""
+    """Group alternating fields and values into pairs."""
     return [fields[at : at + 2] for at in range(0, len(fields), 2)]
 
 
 def plain(value: Any) -> Any:
-    """A msgpack value as JSON can hold it."""
+    """Convert a msgpack value to one that JSON can represent."""
     if isinstance(value, bytes):
         try:
             return value.decode("utf-8")

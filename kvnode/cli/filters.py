@@ -1,7 +1,7 @@
-"""Which entries somebody wants to see: by seq, time, term, verb and key. Pure.
+"""Filter log entries by seq, time, term, verb and key.
 
-A condition on verb or key holds for a transaction when it holds for one of its effects; with both, for one and the
-same. FLUSHALL touches every key.
+A transaction matches a verb or key filter if one of its effects does. If both filters are set, the same effect must
+match both. FLUSHALL matches every key.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ FLUSH = "FLUSHALL"
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """None, and an empty set of verbs, mean: any. Ranges include both ends."""
+    """A filter for log entries. None or an empty set of verbs matches everything. Ranges are inclusive."""
 
     from_seq: int | None = None
     to_seq: int | None = None
@@ -29,19 +29,19 @@ class Choice:
     to_ms: int | None = None
 
     def positions(self, record: Record) -> range:
-        """Of the entries of the record that are asked for by seq."""
+        """Return the positions of the record's entries that are within the seq range."""
         first = max(record.first_seq, self.from_seq or 0)
         last = record.last_seq if self.to_seq is None else min(record.last_seq, self.to_seq)
         return range(first - record.first_seq, last + 1 - record.first_seq)
 
     def matches(self, record: Record) -> Iterator[tuple[int, Sequence[Any]]]:
-        """(position, effects that match) of each entry that is asked for."""
+        """Yield (position, matching effects) for each entry that matches."""
         if self.terms is not None and not self.terms[0] <= record.term <= self.terms[1]:
             return
         # Timestamps may decrease, so a time range is checked for each record and never ends the search.
         if record.time_ms < (self.from_ms or 0) or (self.to_ms is not None and record.time_ms > self.to_ms):
             return
-        # A key stands in a record as it is, so there is no need to look at each entry.
+        # Keys are stored verbatim, so a search of the raw bytes can rule out the whole record.
         if self.key is not None and self.key not in record.raw and FLUSH.encode() not in record.raw:
             return
         for position in self.positions(record):
@@ -50,7 +50,7 @@ class Choice:
                 yield position, effects
 
     def pick(self, entry: Any) -> Sequence[Any] | None:
-        """The effects of an entry that match, None if none does; the entry itself is its only effect, but for TX."""
+        """Return the matching effects of an entry, or None. An entry other than TX is its own single effect."""
         inner = effects_of(entry)
         effects = (entry,) if inner is None else inner
         is_any_verb = not self.verbs or (inner is not None and TRANSACTION in self.verbs)
@@ -59,7 +59,7 @@ class Choice:
         return [effect for effect in effects if self._holds(effect, is_any_verb)] or None
 
     def _holds(self, effect: Any, is_any_verb: bool) -> bool:
-        # The log's checksums vouch for its bytes, not for their sense.
+        # A valid checksum does not imply a well-formed entry.
         if not isinstance(effect, list | tuple) or not effect or not isinstance(effect[0], str):
             return False
         is_key = self.key is None or effect[0] == FLUSH or (len(effect) > 1 and effect[1] == self.key)

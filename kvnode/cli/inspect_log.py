@@ -1,4 +1,4 @@
-"""`kvnode inspect-log`: what stands in the log of a running or stopped node, without a write to it."""
+"""`kvnode inspect-log`: show the log of a running or stopped node without modifying it."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ EXCLUDED = {
 
 
 def terms(text: str) -> tuple[int, int]:
-    """N or N-M."""
+    """Parse a term `N` or a range of terms `N-M`."""
     match = re.fullmatch(r"([0-9]{1,19})(?:-([0-9]{1,19}))?", text)
     low, high = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
     if not 0 < low <= high:
-        raise click.BadParameter(f"{text}: give a term, or two with a - between them")
+        raise click.BadParameter(f"{text}: expected a term (3) or a range of terms (3-5)")
     return low, high
 
 
 def key_bytes(text: str) -> bytes:
-    """A key as it is shown."""
+    """Parse a key that is quoted and escaped as in the output."""
     from kvnode.cli.entries import unescape
 
     return unescape(text)
@@ -50,30 +50,30 @@ def timestamp(text: str) -> int:
         raise click.BadParameter(str(error)) from None
 
 
-@click.command("inspect-log", short_help="Show the entries in the log of a data directory or a backup.")
+@click.command("inspect-log", short_help="Show the log entries in a data directory or a backup.")
 @click.argument("data", type=click.Path(path_type=Path, readable=False), nargs=-1, required=True, metavar="DATA")
 @click.option("--from", "from_seq", type=click.IntRange(1), metavar="SEQ", help="First entry to show.")
 @click.option("--to", "to_seq", type=click.IntRange(1), metavar="SEQ", help="Last entry to show.")
 @click.option("--from-time", type=timestamp, metavar="TIME", help="Only entries from this time on (default zone: UTC).")
 @click.option("--to-time", type=timestamp, metavar="TIME", help="Only entries up to this time.")
-@click.option("--last", type=click.IntRange(1), metavar="N", help="The last N entries, instead of --from.")
+@click.option("--last", type=click.IntRange(1), metavar="N", help="Only the last N entries of the log.")
 @click.option(
     "--key",
     type=key_bytes,
     metavar="KEY",
-    help="Only what changed this key, written as it is shown: \\x00 is a zero byte.",
+    help="Only entries that changed this key. Escape it as in the output, such as \\x00 for a zero byte.",
 )
 @click.option("--verb", "verbs", type=click.Choice(VERBS, case_sensitive=False), multiple=True, metavar="VERB",
-              help="Only entries of this verb; may be repeated.")  # fmt: skip
-@click.option("--term", type=terms, metavar="N[-M]", help="Only entries of this term, or of these.")
-@click.option("--follow", "-f", is_flag=True, help="Go on with new entries as they become durable, until Ctrl-C.")
-@click.option("--records", is_flag=True, help="A line for each record: where it stands, and whether it is good.")
-@click.option("--segments", is_flag=True, help="A line for each file of the log.")
-@click.option("--diff", is_flag=True, help="Compare two logs: up to where they are equal, and how they part.")
+              help="Only entries with this operation, such as SET or DEL. May be repeated.")  # fmt: skip
+@click.option("--term", type=terms, metavar="N[-M]", help="Only entries from this Raft term or range of terms.")
+@click.option("--follow", "-f", is_flag=True, help="Keep showing new entries as they become durable, until Ctrl-C.")
+@click.option("--records", is_flag=True, help="List records (batches of entries) with their offsets and checksums.")
+@click.option("--segments", is_flag=True, help="List the log's segment files.")
+@click.option("--diff", is_flag=True, help="Compare two logs and show where they diverge.")
 @click.option(
-    "--state-at", type=click.IntRange(0), metavar="SEQ", help="All keys, with what they held after this entry."
+    "--state-at", type=click.IntRange(0), metavar="SEQ", help="Show all keys and their values after this entry."
 )
-@click.option("--json", "as_json", is_flag=True, help="One JSON object in a line instead of each line.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def inspect_log(
     data: tuple[Path, ...],
     from_seq: int | None,
@@ -91,25 +91,33 @@ def inspect_log(
     state_at: int | None,
     as_json: bool,
 ) -> None:
-    """Show the log in DATA, one line per entry: seq, term, time (UTC), verb, key, value.
+    """Show the log (WAL) in DATA, one entry per line.
+
+    The columns are seq (log index), term, time (UTC), verb (operation), key and value. Lines are truncated to the
+    terminal's width unless the output is redirected.
 
     DATA is a backup, a data directory, or one file of a data directory, including those in discarded/. The node may be
-    running; nothing is written and nothing is locked. On a terminal entries are cut to its width, in a pipe they are
-    whole.
+    running. Nothing is modified or locked.
 
     \b
-      kvnode inspect-log data/A --last 20 --follow          watch what is written
-      kvnode inspect-log data/A --key user:7                the history of a key
-      kvnode inspect-log data/A --verb flushall             when everything was removed
-      kvnode inspect-log data/A --state-at 4711             all keys as they were then
-      kvnode inspect-log --diff data/A data/B               where two logs part
+      kvnode inspect-log data/A --last 20 --follow   # watch new writes
+      kvnode inspect-log data/A --key user:7         # history of a key
+      kvnode inspect-log data/A --verb flushall      # find a FLUSHALL
+      kvnode inspect-log data/A --state-at 4711      # all keys at seq 4711
+      kvnode inspect-log --diff data/A data/B        # where two logs diverge
 
-    The first entries go in time, and a checkpoint stands for them: with --key it is told what that says of the key.
+    Compaction eventually replaces old entries with a checkpoint. In that case, --key also shows the key's value in the
+    oldest checkpoint.
 
-    A damaged place gets a line of its own, and what can be read after it is shown. An unfinished record at the end is
-    no damage: it is just being written, or a crash has left it.
+    Each corrupt range is reported on its own line, and the output continues after it. An incomplete record at the end
+    is not corruption: it is still being written or was left by a crash.
 
-    Exit code 0: shown. 1: the log is damaged, or, with --diff, they part. 2: it cannot be read at all.
+    \b
+    Exit codes:
+      0    success, or --follow was stopped by Ctrl-C
+      1    the log is corrupt, or (with --diff) the logs diverge
+      2    invalid usage, or DATA is not a readable log
+      130  interrupted by Ctrl-C
     """
     given = {"--from": from_seq, "--to": to_seq, "--last": last, "--key": key, "--verb": verbs, "--term": term}
     given |= {"--follow": follow, "--records": records, "--segments": segments, "--diff": diff}
@@ -117,11 +125,11 @@ def inspect_log(
     names = {name for name, value in given.items() if value not in (None, False, ())}
     for option, others in EXCLUDED.items():
         if option in names and (both := names.intersection(others)):
-            raise Refusal(f"{option} and {min(both)} exclude each other")
+            raise Refusal(f"{option} and {min(both)} are mutually exclusive")
     if len(data) != (2 if diff else 1):
-        raise Refusal("--diff compares two logs: give both" if diff else "give one DATA; two are for --diff")
+        raise Refusal("--diff needs two DATA arguments" if diff else "expected one DATA argument, or two with --diff")
     if from_seq and to_seq and from_seq > to_seq:
-        raise Refusal(f"--from {from_seq} is above --to {to_seq}")
+        raise Refusal(f"--from {from_seq} is greater than --to {to_seq}")
     if from_time is not None and to_time is not None and from_time > to_time:
         raise Refusal("--from-time is later than --to-time")
     from kvnode.cli.diff_view import show_diff
@@ -151,8 +159,8 @@ def inspect_log(
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:
-        raise Refusal(f"can not read {error.filename or data[0]}: {error.strerror}.") from None
+        raise Refusal(f"cannot read {error.filename or data[0]}: {error.strerror}.") from None
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
     if damaged:
-        raise Failure(f"the log is damaged in {count(damaged, 'place')}; `kvnode verify` says what follows from that")
+        raise Failure(f"the log has {count(damaged, 'corrupt range')}; run `kvnode verify` for details")

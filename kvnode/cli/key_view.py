@@ -1,9 +1,9 @@
-"""A key with what it holds, for people and as JSON. Pure.
+"""Format a key and its value as text and as JSON.
 
-A line:   key value      key {field value; field value}      key value  goes 2026-12-24T00:00:00.000Z
-JSON:     {"key": "k", "value": "v"}      {"key": "k", "fields": [["f", "v"]], "deadline_ms": 1798070400000}
+    Text:   key value      key {field value; field value}      key value  expires 2026-12-24T00:00:00.000Z
+    JSON:   {"key": "k", "value": "v"}      {"key": "k", "fields": [["f", "v"]], "deadline_ms": 1798070400000}
 
-What a key holds is told by the entries that make it, as a checkpoint has them (store/types/table.py).
+The value is passed as the entries that recreate it, which is how a checkpoint stores it (store/types/table.py).
 """
 
 from __future__ import annotations
@@ -18,16 +18,19 @@ from kvnode.store.effects import Entry
 
 
 def key_line(key: bytes, entries: Iterable[Entry], now_ms: int, width: int | None) -> str:
-    """One line, cut to `width` cells where that is given; the deadline stays. `now_ms`: the log time of that moment."""
-    # Four bytes take at least a cell, so more than this cannot be seen.
+    """Format a key as one line. Truncation to `width` cells preserves the expiry time.
+
+    `now_ms` is the cluster time of the state being shown.
+    """
+    # Format only the visible part. A cell is assumed to show at most 4 bytes.
     limit = None if width is None else 4 * (width + 1)
     found = list(entries)
     deadline = ""
     if found and found[-1][0] == "EXPIREAT":
         deadline_ms = found.pop()[2]
-        deadline = f"  goes {moment(deadline_ms)}"
+        deadline = f"  expires {moment(deadline_ms)}"
         if deadline_ms <= now_ms:
-            deadline = f"  should have gone {moment(deadline_ms)}"
+            deadline = f"  expired {moment(deadline_ms)}"
     if found and found[0][0] == "HSET":
         fields = (f"{quoted(field, limit)} {quoted(value, limit)}" for field, value in _fields(found))
         value = f"{{{joined(fields, '; ', limit)}}}"
@@ -38,7 +41,7 @@ def key_line(key: bytes, entries: Iterable[Entry], now_ms: int, width: int | Non
 
 
 def key_object(key: bytes, entries: Iterable[Entry], now_ms: int) -> dict[str, Any]:
-    """The same for JSON. `value` is null where there is no such key."""
+    """Return a key as a JSON object. `value` is null if the key does not exist."""
     found = list(entries)
     shown: dict[str, Any] = {"key": plain(key)}
     if found and found[0][0] == "HSET":

@@ -1,10 +1,9 @@
-"""A progress bar on standard error, for people: only on a terminal, and only for what takes longer than a second.
+"""A progress bar on standard error. It appears only on a terminal, after one second, and is erased at the end.
 
     with Bar("reading", total_bytes) as report:
         report(bytes_done)
 
-In a pipe nothing is ever printed. The bar disappears when the work ends. Who writes to the same terminal meanwhile
-calls `report.hide()` first; the bar comes back below with the next report.
+Call `report.hide()` before writing anything else to the terminal. The bar reappears with the next update.
 """
 
 from __future__ import annotations
@@ -18,12 +17,11 @@ import click
 
 PATIENCE_SECONDS = 1.0
 ERASE = "\r\033[K\033[?25h"
-"""The line, and what hides the cursor."""
+"""The escape sequence that erases the line and shows the cursor again."""
 
 
 class Bar:
-    """How far the work is; called with the bytes done so far, as often as one likes. `what` is a verb that stands
-    before the bar."""
+    """A progress bar labeled `what`. Call it with the number of bytes done so far."""
 
     def __init__(self, what: str, total_bytes: int) -> None:
         self.bytes_done = 0
@@ -41,13 +39,13 @@ class Bar:
         self.of(bytes_done, self._bar.length or 0)
 
     def add(self, count: int) -> None:
-        """So many bytes more are done."""
+        """Advance by `count` bytes."""
         self(self.bytes_done + count)
 
     def of(self, bytes_done: int, bytes_total: int) -> None:
-        """The same, where it is known only now how much there is to do."""
+        """Set both the progress and the total, for work whose size is not known in advance."""
         self.bytes_done, self._bar.length = bytes_done, bytes_total
-        # A terminal that cannot move its cursor would keep every state of the bar.
+        # A dumb terminal cannot redraw a line, so it would show every update.
         can_show = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
         if can_show and time.monotonic() >= self._shows_from:
             self._is_shown = True
@@ -55,7 +53,7 @@ class Bar:
             self._bar.render_progress()
 
     def hide(self) -> None:
-        """Take the bar off the terminal until it moves on."""
+        """Erase the bar until the next update."""
         if self._is_shown:
             self._is_shown = False
             click.echo(ERASE, nl=False, err=True)

@@ -1,4 +1,4 @@
-"""Healing the log of a stopped node with what running members have, and saying so: `kvnode repair` without click."""
+"""The implementation of `kvnode repair`: fill the gaps in a stopped node's log with records from running members."""
 
 from __future__ import annotations
 
@@ -27,18 +27,20 @@ INFO_S = 2.0
 
 
 def heal(data: Path, members: Sequence[str]) -> None:
-    """Close the holes, as far as they can be, and say what was done. Raises Refusal where it cannot begin, Failure
-    where the disk failed."""
+    """Repair as many gaps as possible and print the result.
+
+    Raises Refusal if the repair cannot start, or Failure after a disk error.
+    """
     addresses = [address_of("--from", text) for text in members]
     with ExitStack() as stack:
         try:
             refuse_no_directory(data)
             refuse_strange_kinds(REAL, data)
             whose = _whose(data)
-            if (holder := find_holder(data / LOCK)) is not None:  # the lock itself is taken later
+            if (holder := find_holder(data / LOCK)) is not None:  # `DamagedLog.open` takes the lock later.
                 raise Refusal(
-                    f"{data} is in use by process {holder}: node {whose.node_id} runs. A node heals itself, running "
-                    "and when it is started; to repair it by hand, stop it first."
+                    f"{data} is in use by process {holder}: node {whose.node_id} is running. A node repairs its log "
+                    "automatically; to repair it manually, stop the node first."
                 )
             sources = _reach(addresses, whose)
             for source in sources:
@@ -55,13 +57,13 @@ def heal(data: Path, members: Sequence[str]) -> None:
         except LogError as error:
             raise Refusal(str(error)) from None
         except OSError as error:
-            raise Refusal(f"can not read {error.filename or data}: {error.strerror}.") from None
+            raise Refusal(f"cannot read {error.filename or data}: {error.strerror}.") from None
         stack.callback(log.close)
         holes = log.holes
-        what = f"{count(len(holes), 'place')} in its log to heal" if holes else "nothing to fetch"
+        what = f"{count(len(holes), 'range')} to repair" if holes else "nothing to fetch"
         click.echo("\n  ".join([f"{data}: node {whose.node_id}, {what}", *map(str, holes)]))
         missing = sum(len(range(hole.first_seq, hole.last_seq + 1)) for hole in holes)
-        # As many bytes for each entry as the others take.
+        # Estimate the total from the average size of the readable entries.
         with Bar("fetching", size * missing // max(log.last_seq - missing, 1)) as report:
             work = Repair(log, sources, report)
             try:
@@ -75,20 +77,20 @@ def heal(data: Path, members: Sequence[str]) -> None:
 
 
 def _whose(data: Path) -> Identity:
-    """Whose directory it is; without a readable identity by the headers of its segments. Raises Refusal, LogError."""
+    """Return the node metadata. If `identity` is unreadable, use the segment headers. Raises Refusal or LogError."""
     try:
         return read_identity(REAL, data)
     except BadRecord as bad:
         found = set(owners(REAL, data))
         if len(found) != 1:
             raise Refusal(
-                f"{data}: its identity can not be read ({bad.reason}), so it is not known whose it is."
+                f"{data}: the identity file cannot be read ({bad.reason}), and the segments do not identify one node."
             ) from None
         return Identity(*found.pop(), members=(), may_vote=False)
 
 
 def _reach(addresses: Sequence[Address], whose: Identity) -> list[Source]:
-    """The members that can be reached; those that cannot are told of. Raises Refusal when none can."""
+    """Connect to the members and report those that are unreachable. Raises Refusal if all are."""
     sources = []
     problems = []
     for address in addresses:
@@ -97,7 +99,7 @@ def _reach(addresses: Sequence[Address], whose: Identity) -> list[Source]:
                 sources.append(Source(address, whose))
             except ClientPort:
                 peer = Address(address.host, _peer_port(address))
-                click.echo(f"kvnode: {address} is a port for clients, so {peer} is asked, for members", err=True)
+                click.echo(f"kvnode: {address} is a client port; using the peer port {peer} instead", err=True)
                 sources.append(Source(peer, whose))
         except RecordsError as error:
             problems.append(str(error))
@@ -109,7 +111,7 @@ def _reach(addresses: Sequence[Address], whose: Identity) -> list[Source]:
 
 
 def _peer_port(address: Address) -> int:
-    """The port for members of the node whose port for clients this is."""
+    """Return the peer port of the node with this client address, or the default if the node does not report it."""
     try:
         return int(ask_info(str(address), "server raft", INFO_S)["peer_port"])
     except (NoAnswer, LookupError, ValueError):
@@ -121,4 +123,4 @@ def _say_healed(work: Repair, holes: int) -> None:
         return
     given = [f"{count(number, 'entry', 'entries')} from {member}" for member, number in work.given.items()]
     fetched = f": {', '.join(given)}, {count(work.bytes, 'byte')}" if given else ""
-    click.echo(f"healed {len(work.closed):,} of {count(holes, 'place')}{fetched}")
+    click.echo(f"repaired {len(work.closed):,} of {count(holes, 'range')}{fetched}")

@@ -1,4 +1,4 @@
-"""`kvnode restore`: a new cluster of what is left of an old one."""
+"""`kvnode restore`: create a member of a new cluster from a backup or from copied data directories."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from kvnode.cli.common import INTERRUPTED, Refusal, cluster_option, config_optio
 from kvnode.config import load
 
 
-@click.command(short_help="Make a member of a new cluster of a backup, or of copied data directories.")
+@click.command(short_help="Restore a node from a backup or copied data directories.")
 @click.argument("sources", nargs=-1, required=True, metavar="FILE|COPY…")
-@click.option("--id", "id", metavar="ID", help="Which member of the new cluster to make.")
-@click.option("--data", metavar="DIR", help="Its data directory, new or empty. [default: data/ID]")
-@click.option("--cluster-name", metavar="NAME", help="Of the new cluster: one that no cluster of these members had.")
-@click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="The state after this entry.")
-@click.option("--until-time", metavar="TIME", help="The state at this moment, in UTC if no zone is given.")
+@click.option("--id", "id", metavar="ID", help="Id of the member to restore. Required.")
+@click.option("--data", metavar="DIR", help="Data directory to create; must be new or empty. [default: data/ID]")
+@click.option("--cluster-name", metavar="NAME", help="Name for the new cluster, never used before. Required.")
+@click.option("--until-seq", type=click.IntRange(1), metavar="SEQ", help="Restore up to and including this entry.")
+@click.option("--until-time", metavar="TIME", help="Restore up to this time (default zone: UTC).")
 @cluster_option
 @config_option
 def restore(
@@ -28,25 +28,30 @@ def restore(
     until_time: str | None,
     **options: str | None,
 ) -> None:
-    """Make the data directory of one member of a new cluster.
+    """Restore the data directory of one member of a new cluster.
 
-    It begins with the state in FILE, a backup of `kvnode backup`; or in the COPY of a data directory, also one that was
-    copied file by file while its node ran, or that is all that is left. Of several copies the one counts that goes
-    furthest.
+    The source is a FILE written by `kvnode backup`, or a COPY of a data directory. The copy may have been taken while
+    its node was running, or be the only surviving directory. If you give several sources, the most up-to-date one is
+    used.
 
     \b
       kvnode restore monday.backup --cluster-name new --id A --data data/A
       kvnode restore monday.backup --cluster-name new --id B --data data/B
-      kvnode start --cluster-name new --id A --data data/A             and so B; C with nothing
+      kvnode start --cluster-name new --id A --data data/A   # also B and C
 
-    A majority of the members is restored, all from the same sources; the others start with an empty directory. The new
-    name sees to it that nobody takes members of the old cluster for new ones.
+    Restore a quorum of the members from the same sources, and start the others with empty directories. The new cluster
+    name keeps members of the old cluster from joining.
 
-    --until-… takes a backup with its log (--with-log), or a data directory. The first entry left out is printed: check
-    that it is the one you expect. TIME is ISO 8601 (2026-12-25 10:06+01:00), @SECONDS of Unix time, or a timestamp from
-    `date`, systemd or a Redis log.
+    For point-in-time recovery, use --until-seq or --until-time with a data directory or a backup taken with --with-log.
+    The command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
+    10:06+01:00), @SECONDS of Unix time, or a timestamp from `date`, systemd or a Redis log.
 
-    Exit code 0 when DIR is made, 1 when it could not be, 2 when nothing was begun.
+    \b
+    Exit codes:
+      0    the data directory was created
+      1    the restore failed; partial output is removed
+      2    invalid usage, an unusable source, or DIR is not empty
+      130  interrupted by Ctrl-C
     """
     from kvnode.cli.restoring import restore_member
     from kvnode.cli.timestamps import parse_moment
@@ -61,5 +66,5 @@ def restore(
     try:
         restore_member(sources, until_seq or SEQ_MAX, time_ms, load(options, os.environ, file, warn), again)
     except KeyboardInterrupt:
-        click.echo("kvnode: interrupted; nothing was made", err=True)
+        click.echo("kvnode: interrupted; nothing was restored", err=True)
         sys.exit(INTERRUPTED)

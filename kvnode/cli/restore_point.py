@@ -61,7 +61,7 @@ def seq_at(path: Path, time_ms: int, until_seq: int) -> int:
 def _describe_start(path: Path) -> str:
     for seq, _, time_ms in _timestamps(path):
         backup = look_at(path).backup if path.is_file() else None
-        hint = "; `kvnode backup --with-log` saves the retained history" if backup and not backup.has_log else ""
+        hint = "; `kvnode backup --with-log` includes the retained log" if backup and not backup.has_log else ""
         return f"it starts with seq {seq} at {entries.moment(time_ms)}{hint}"
     return "it has no readable entry"
 

@@ -1,4 +1,4 @@
-"""What a new cluster begins with, and what has to be known about it: `kvnode restore` without click."""
+"""The implementation of `kvnode restore`: choose the source, write the data directory and report possible data loss."""
 
 from __future__ import annotations
 
@@ -34,11 +34,14 @@ from kvnode.log.record import SEQ_MAX, BadRecord
 def restore_member(
     texts: Sequence[str], until_seq: int, time_ms: int | None, config: Config, again: Sequence[str]
 ) -> None:
-    """`again`: the words with which the other members are restored. Raises Refusal where it cannot begin, Failure where
-    it cannot end."""
+    """Restore one member from the sources in `texts`.
+
+    `again` holds the arguments to print for restoring the other members. Raises Refusal if the restore cannot start, or
+    Failure if it fails later.
+    """
     identity = Identity(cluster_id(config.member_ids, config.cluster_name), config.id, config.member_ids, may_vote=True)
     if not config.cluster_name:
-        raise Refusal("--cluster-name is missing: give the new cluster a name that the old one did not have")
+        raise Refusal("--cluster-name is missing: the new cluster needs a different name from the old one")
     try:
         refuse_filled(REAL, config.data)
         read = _read_all([path_of(text) for text in texts], until_seq, time_ms)
@@ -51,7 +54,7 @@ def restore_member(
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:
-        raise Refusal(f"can not read {error.filename or texts[0]}: {error.strerror or error}") from None
+        raise Refusal(f"cannot read {error.filename or texts[0]}: {error.strerror or error}") from None
     copies = [each for each in found if isinstance(each, Copy)]
     for copy in copies:
         click.echo(_about(copy))
@@ -82,7 +85,10 @@ def restore_member(
 
 @contextmanager
 def _nothing_stays(directory: Path) -> Iterator[None]:
-    """Of a directory that was not there, where the block raises: it is empty then, unless it is another process's."""
+    """Remove `directory` if the block created it and then failed, unless another process has locked it.
+
+    `found_member` has already deleted the files that it wrote.
+    """
     was_there = directory.exists()
     try:
         yield
@@ -101,7 +107,7 @@ def _nothing_stays(directory: Path) -> Iterator[None]:
 
 
 def _read_all(paths: Sequence[Path], until_seq: int, time_ms: int | None) -> list[tuple[Source | Copy, int]]:
-    """Without copies that hold no state, unless nothing else is there."""
+    """Read all sources, skipping those without a restorable state. Raises NoStateError if none has one."""
     found: list[tuple[Source | Copy, int]] = []
     errors: list[NoStateError] = []
     for path in paths:
@@ -112,7 +118,7 @@ def _read_all(paths: Sequence[Path], until_seq: int, time_ms: int | None) -> lis
     if not found:
         raise errors[0]
     for each in errors:
-        click.echo(f"kvnode: {each} It does not count.", err=True)
+        click.echo(f"kvnode: {each} This source is ignored.", err=True)
     return found
 
 
@@ -136,7 +142,7 @@ def _read_file(path: Path) -> Source:
     try:
         return read_backup(REAL, path)
     except BadRecord as bad:
-        raise Refusal(f"{path} is damaged: {bad}. Nothing was made; take another backup, or copy it anew") from None
+        raise Refusal(f"{path} is corrupt: {bad}. Copy the file again or use another backup") from None
 
 
 def _source(found: Source | Copy) -> Source:
@@ -144,31 +150,31 @@ def _source(found: Source | Copy) -> Source:
 
 
 def _best(found: Sequence[Source | Copy], new_id: str) -> Source:
-    """Raises Refusal where they do not belong together, or the new cluster would be the old one."""
+    """Return the most up-to-date source. Raises Refusal if the sources conflict or the new cluster has the old id."""
     sources = [_source(each) for each in found]
     first = sources[0]
     for other in sources:
         if other.cluster_id != first.cluster_id:
-            raise Refusal(f"{first.path} and {other.path} are of different clusters")
+            raise Refusal(f"{first.path} and {other.path} belong to different clusters")
     origins = {each.source.path: each.restored_from for each in found if isinstance(each, Copy) and each.restored_from}
     if len(set(origins.values())) > 1:
         listed = "; ".join(f"{path} started from {origin}" for path, origin in origins.items())
-        raise Refusal(f"these directories have different histories: {listed}. Name only those of the right history")
+        raise Refusal(f"these directories have diverged: {listed}. Pass only those that you want to keep")
     if first.cluster_id == new_id:
         raise Refusal(
-            "--cluster-name: that is the name of the old cluster; give another one, or its members would be taken for "
-            "new ones"
+            "--cluster-name: that is the name of the old cluster; choose a new one, so that members of the old cluster "
+            "cannot join"
         )
     best = latest(sources)
     if best.end.seq == 0:
-        raise Refusal(f"{best.path}: nothing was ever written there")
+        raise Refusal(f"{best.path}: the log is empty, so there is nothing to restore")
     for each in found:
         other = _source(each)
         # Safety: unrelated clusters with the same name and members have the same id, and either may have a higher term.
         if other is not best and contradicts(best, other, _commit_seq(each)):
             raise Refusal(
-                f"{best.path} and {other.path} have different histories: the first lacks entries that the second has "
-                "committed. They may be from unrelated clusters. Name only the sources of the right history"
+                f"{best.path} and {other.path} have diverged: the first lacks entries that the second has committed. "
+                "They may be from unrelated clusters. Pass only the sources that you want to keep"
             )
     return best
 
@@ -180,53 +186,53 @@ def _commit_seq(found: Source | Copy) -> int:
     return max(found.begin.seq, min(found.end.seq, max((record.commit_seq for record in found.records()), default=0)))
 
 
-# What is said
+# Output
 
 
 def _about(copy: Copy) -> str:
     source = copy.source
-    why = f", where it has a gap: {copy.why}" if copy.why else ""
-    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq:,} of {time_text(source.end_ms)}{why}"
+    why = f", followed by a gap: {copy.why}" if copy.why else ""
+    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq:,} ({time_text(source.end_ms)}){why}"
 
 
 def _told(config: Config, source: Source, summary: Summary) -> Iterator[str]:
     yield f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}"
-    yield f"{count(summary.keys, 'key')} of {source.path} at seq {summary.end.seq:,}, {time_text(summary.time_ms)}"
+    yield f"{count(summary.keys, 'key')} from {source.path} at seq {summary.end.seq:,}, {time_text(summary.time_ms)}"
     yield f"digest {summary.digest}"
 
 
 def _unknown(copies: Sequence[Copy], source: Source, summary: Summary) -> Iterator[str]:
-    """What copies of directories cannot tell."""
+    """Yield warnings about the writes that a restore from copied directories may lack."""
     seq = source.end.seq
     yield ""
-    yield f"All entries up to seq {summary.end.seq:,} are there. What can not be known:"
+    yield f"All entries up to seq {summary.end.seq:,} were restored. The following may be missing:"
     known_seq = max(copy.known_seq for copy in copies)
     if known_seq > seq:
-        yield f"- there were entries up to seq {known_seq:,} at least; those after {seq:,} are in none of these copies"
+        yield f"- entries after seq {seq:,}: the log reached at least seq {known_seq:,}, but no copy has them"
     members = {member for copy in copies for member in copy.members}
     voters = {copy.node_id for copy in copies if copy.may_vote}
     if 2 * len(voters) > len(members) > 0:
-        yield "- what was acknowledged after the copying began"
+        yield "- writes acknowledged after the copying began"
         yield (
-            "- whether files vanished before they were copied (rsync and tar say so). Then all after "
-            f"{time_text(source.end_ms)} is missing, also what was acknowledged before: copy again, or "
-            "use `kvnode backup`"
+            f"- all writes after {time_text(source.end_ms)}, even those acknowledged before the copying began, if "
+            "files vanished during the copy (rsync and tar report this). In that case, copy again or use "
+            "`kvnode backup`"
         )
         return
     agreed_seq = max((copy.commit_seq for copy in copies if copy.source is source), default=seq)
     here = {copy.node_id for copy in copies}
-    reasons = [f"the disks of {', '.join(sorted(members - here)) or 'others'} are not here"] * (here != members)
-    reasons += [f"{node_id} had no vote, for it had lost something or was new" for node_id in sorted(here - voters)]
-    yield f"- what the cluster agreed on after seq {agreed_seq:,}: {'; '.join(reasons)}"
+    reasons = [f"no copy of {', '.join(sorted(members - here)) or 'other members'} was given"] * (here != members)
+    reasons += [f"{node_id} was a non-voter (it was new or had lost data)" for node_id in sorted(here - voters)]
+    yield f"- writes committed after seq {agreed_seq:,}: {'; '.join(reasons)}"
 
 
 def _next(config: Config, again: Sequence[str]) -> Iterator[str]:
     name, members = shlex.quote(config.cluster_name), config.member_ids
     yield ""
     if len(members) > 1:
-        yield f"A majority of the members has to be restored so, {len(members) // 2 + 1} of {', '.join(members)}:"
+        yield f"Restore a quorum of the members ({len(members) // 2 + 1} of {', '.join(members)}) in the same way:"
         yield f"  kvnode restore {shlex.join(again)} --id ID --data DIR"
-        yield f"Then start all with --cluster-name {name}; the others with an empty directory."
+        yield f"Then start all members with --cluster-name {name}. Those not restored start with an empty directory."
         yield "Once this cluster has accepted writes, a member that loses its disk must start empty: do not restore it."
     else:
-        yield f"Now start it with --cluster-name {name}."
+        yield f"Now start the node with --cluster-name {name}."

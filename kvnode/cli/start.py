@@ -1,4 +1,4 @@
-"""`kvnode start`: one node, in the foreground."""
+"""`kvnode start`: run one node in the foreground."""
 
 from __future__ import annotations
 
@@ -17,31 +17,40 @@ from kvnode.config import Config, load
 
 
 @click.command(short_help="Run one node.")
-@click.option("--id", "id", metavar="ID", help="Which member of the cluster this node is.")
-@click.option("--data", metavar="DIR", help="Where the log is; made where it is missing. [default: data/ID]")
+@click.option("--id", "id", metavar="ID", help="This node's member id, one of those in --cluster. Required.")
+@click.option("--data", metavar="DIR", help="Data directory, created if it does not exist. [default: data/ID]")
 @cluster_option
 @config_option
 @key_options
 def start(file: Path | None, **options: str | None) -> None:
-    """Run one node until SIGTERM or Ctrl-C.
+    """Run one node in the foreground until SIGTERM or Ctrl-C.
 
-    An option goes before the variable KVNODE_… of its name, and that before the file of --config.
-    Sizes take KiB, MiB and GiB.
+    Each option can also be set in the --config file (heartbeat_ms) or as an environment variable (KVNODE_HEARTBEAT_MS).
+    Options override the environment, which overrides the file. Sizes accept KiB, MiB and GiB. Times accept ms, s, min
+    and h. Use the same --cluster on every node.
+
+    \b
+    Exit codes:
+      0  stopped by SIGTERM, SIGHUP or Ctrl-C
+      1  fatal error: a bug or a resource limit
+      2  could not start: bad configuration, port or data directory
+      3  disk I/O error
+      4  log entries are lost on every member
+      5  the listen address is not available or does not resolve yet
     """
-    for number in (signal.SIGTERM, signal.SIGHUP):  # for process 1 the system would do nothing
+    for number in (signal.SIGTERM, signal.SIGHUP):  # As PID 1, the process would ignore these by default.
         if signal.getsignal(number) == signal.SIG_DFL:
             signal.signal(number, lambda number, frame: os._exit(0))
     config = load(options, os.environ, file, warn)
-    sys.stderr = sys.__stderr__ or sys.stderr  # the log counts the lines that cannot be written
+    sys.stderr = sys.__stderr__ or sys.stderr  # The server log must see write errors to count lost lines.
     _serve(config)
 
 
 def _serve(config: Config) -> NoReturn:
-    # The event loop and all that hangs on it take a while to import, and --help should not. Looking for garbage among
-    # what is imported would be a tenth of that.
+    # The runtime is imported here so that --help stays fast. Garbage collection would take 10% of the import time.
     gc.disable()
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", module="google_crc32c")  # what it has to say `serve` says, with what to do
+        warnings.filterwarnings("ignore", module="google_crc32c")  # `serve` logs a more helpful warning.
         from kvnode.runtime.exit_codes import limit_of_machine
         from kvnode.runtime.opening import StartError
         from kvnode.runtime.operator_log import close_log
@@ -53,11 +62,11 @@ def _serve(config: Config) -> NoReturn:
     except StartError as error:
         code = error.exit_code
         click.echo(f"kvnode: {error}", err=True)
-    except (MemoryError, OSError, RuntimeError) as error:  # there is no log yet to say it in
+    except (MemoryError, OSError, RuntimeError) as error:  # The server log is not set up yet.
         advice = limit_of_machine(error)
         if not advice:
             raise
         code = 1
         click.echo(f"kvnode: {advice}", err=True)
     close_log()
-    os._exit(code)  # see `serve`
+    os._exit(code)  # See `serve`.

@@ -1,4 +1,4 @@
-"""The key space as it was at a seq: the newest checkpoint before that, and the log from there on."""
+"""`inspect-log --state-at`: rebuild the keyspace at a seq from the preceding checkpoint and the log after it."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from kvnode.store.folding import Changes, fold
 
 
 def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> None:
-    """One line for each key, in the order of their bytes. Raises LogError where the state cannot be had."""
+    """Print one line per key, in byte order. Raises LogError if the state cannot be rebuilt."""
     log = look_at(data)
     if not (log.is_directory or log.backup):
-        raise LogError(f"{data} is one file of a log: the state at a seq takes a data directory.")
+        raise LogError(f"{data} is a single log file; --state-at needs a data directory or a backup.")
     found, width = 0, terminal_width()
     with Bar("reading", log.size) as bar:
         time_ms, entries = state_at(log, seq, bar)
@@ -43,7 +43,7 @@ def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> Non
 
 
 def state_at(log: Listing, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
-    """The log time of that entry, and the shortest log up to there."""
+    """Return the cluster time at `seq` and a minimal sequence of entries that recreates the state there."""
     if log.backup:
         return _state_in_backup(log, log.backup, seq, bar)
     seqs = [each for each in checkpoint_seqs(REAL, log.path) if each <= seq]
@@ -53,13 +53,13 @@ def state_at(log: Listing, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
             time_ms, changes = _changes(log, from_seq, seq, bar)
             path = checkpoint_path(log.path, from_seq)
             if from_seq:
-                found = read_checkpoint(REAL, path)  # before any of it is shown
+                found = read_checkpoint(REAL, path)  # Verify the checkpoint before printing any of it.
                 time_ms = time_ms or found.time_ms
             before = chain.from_iterable(blocks(REAL, path) if from_seq else ())
             return time_ms, fold(() if changes.forgets_all else key_entries(before), changes.in_order())
         except BadRecord as bad:
             reason = reason or bad.reason
-    raise LogError(f"The state at seq {seq} can not be had from {log.path}: {reason}.")
+    raise LogError(f"Cannot rebuild the state at seq {seq} from {log.path}: {reason}.")
 
 
 def _state_in_backup(log: Listing, backup: Backup, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
@@ -75,14 +75,16 @@ def _state_in_backup(log: Listing, backup: Backup, seq: int, bar: Bar) -> tuple[
 
 
 def _changes(log: Listing, from_seq: int, to_seq: int, bar: Bar) -> tuple[int, Changes]:
-    """What the entries (from_seq, to_seq] do, and the log time of the last; 0 for none. Raises BadRecord where some of
-    them are missing."""
+    """Return the cluster time of the last entry in (from_seq, to_seq], or 0, and the changes that the range makes.
+
+    Raises BadRecord if any of the entries is missing.
+    """
     changes, last_seq, time_ms = Changes(), from_seq, 0
     if to_seq == from_seq:
         return time_ms, changes
     if log.segments[0].first_seq > from_seq + 1:
         first_seq = log.segments[0].first_seq
-        raise BadRecord(f"the log begins with seq {first_seq}, and no checkpoint stands for what was before")
+        raise BadRecord(f"the log begins with seq {first_seq}, and no checkpoint covers the earlier entries")
     for item in Reader(log, from_seq + 1, to_seq).read(bar.add):
         if not isinstance(item, Found):
             raise BadRecord(str(item))

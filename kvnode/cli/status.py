@@ -1,6 +1,6 @@
-"""`kvnode status`: every member is asked by itself, and what it says of itself is shown.
+"""`kvnode status`: query each member and show the state that it reports.
 
-What is wrong, and what to do, a node says in its own words (node/status.py): `kvclient status` shows the same.
+The explanations of problems come from the nodes (node/status.py), so `kvclient status` shows the same ones.
 """
 
 from __future__ import annotations
@@ -22,13 +22,23 @@ from kvnode.config import ConfigError, load_members, parse_members
 
 COLUMNS = ("term", "last_seq", "durable_seq", "commit_seq", "applied_seq")
 TEXTS = (0, 1, 2, 9)
-"""The columns of the table that are no numbers."""
+"""The indexes of the table's text columns, which are left-aligned."""
+STATE_LABELS = {
+    "cut off": "no quorum",
+    "set aside": "repairing",
+    "no vote": "non-voter",
+    "strays": "diverged",
+    "damage": "corrupt",
+}
+"""The table's labels for values of the INFO field `state`. Other values, and all values in JSON, are shown as is."""
 
 Target = tuple[str, str]
-"""Id ("" where it is not known), address."""
+"""A member's id ("" if unknown) and client address."""
 Status = dict[str, Any]
-"""What --json prints of one member: `id`, `address`, `alive`; the fields of `INFO raft`, numbers as numbers, and `lag`;
-or `problem`, why there are none, with what it says while it has none."""
+"""One member in the --json output: `id`, `address`, `alive`, `lag` and the fields of `INFO raft`.
+
+If `INFO raft` is unavailable, `problem` gives the reason. A node that is loading adds its `INFO persistence` fields.
+"""
 
 
 node_option = click.option(
@@ -36,23 +46,31 @@ node_option = click.option(
     "nodes",
     metavar="HOST:PORT",
     multiple=True,
-    help="Ask this node, which names the others; several: these alone.",
+    help="Discover the members through this node. If repeated, query only the given nodes.",
 )
 
 
-@click.command()
+@click.command(short_help="Show the leader and the state of each member.")
 @cluster_option
 @config_option
 @node_option
-@click.option("--json", "as_json", is_flag=True, help="One JSON object instead of the table.")
-@click.option("--writes", "wants_writes", is_flag=True, help="Exit code 1 also where writes are refused.")
-@click.option("--timeout", type=click.FloatRange(0.01, 60), default=1.0, show_default=True, help="Seconds per node.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of the table.")
+@click.option("--writes", "wants_writes", is_flag=True, help="Also exit with 1 if the cluster refuses writes.")
+@click.option("--timeout", type=click.FloatRange(0.01, 60), default=1.0, show_default=True, metavar="SECONDS",
+              help="Time to wait for each node.")  # fmt: skip
 def status(
     cluster: str | None, file: Path | None, nodes: tuple[str, ...], as_json: bool, wants_writes: bool, timeout: float
 ) -> None:
-    """Show the members, who leads, how far each is, and what keeps them from serving.
+    """Show each member's role, log position and state, and any problems.
 
-    Exit code 0 if there is a leader, 1 if there is none.
+    The columns last, durable, commit and applied are log indexes (seqs). Lag is the number of entries by which a member
+    is behind the leader.
+
+    \b
+    Exit codes:
+      0  the cluster has a leader
+      1  there is no leader, or (with --writes) writes are refused
+      2  invalid usage or configuration
     """
     statuses, found = ask_members(cluster, file, nodes, timeout)
     leader = find_leader(statuses, found)
@@ -68,7 +86,7 @@ def status(
 def ask_members(
     cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
 ) -> tuple[list[Status], list[str]]:
-    """Of all members; and the ids of those that another one has named."""
+    """Return the status of each member, and the ids of the members that were discovered through another node."""
     statuses = _ask_all(_targets(cluster, file, nodes), timeout)
     found = _ask_all(_others(statuses[0]), timeout) if len(nodes) == 1 else []
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
@@ -76,15 +94,15 @@ def ask_members(
 
 
 def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str | None:
-    """The id of the leader, by the member with the highest term.
+    """Return the id of the leader according to the member with the highest term.
 
-    A member that was asked and did not answer does not lead, whatever the others still believe. (One of `found`, which
-    another member named, may do so out of reach from here.)
+    A member that did not respond is not reported as the leader, even if the others still follow it. The members in
+    `found` are exempt, because a discovered address may be unreachable only from this machine.
     """
     alive = [member for member in statuses if member["alive"]]
     if not alive:
         return None
-    # A refused member has another history, so its term says nothing about this one.
+    # An incompatible member has an unrelated log, so its term is not comparable.
     accepted = [member for member in alive if member.get("leader") or not member.get("incompatible_members")]
     newest = max(accepted or alive, key=lambda member: (member["term"], member["role"] == "leader"))
     leader: str = newest["id"] if newest["role"] == "leader" else newest.get("leader", "")
@@ -95,7 +113,7 @@ def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str 
 
 
 def add_lag(statuses: Sequence[Status], leader: str | None) -> None:
-    """How many entries a member's log is behind the leader's; None where it is not known."""
+    """Set each member's `lag` to the number of entries it is behind the leader, or to None if that is unknown."""
     last_seq = next((member["last_seq"] for member in statuses if member["id"] == leader and member["alive"]), None)
     for member in statuses:
         is_known = last_seq is not None and member["alive"]
@@ -103,7 +121,7 @@ def add_lag(statuses: Sequence[Status], leader: str | None) -> None:
 
 
 def _why_no_writes(statuses: Sequence[Status], leader: str | None) -> str:
-    """By the leader, or, where it is out of reach, by who knows it; "" where writes are taken."""
+    """Return why writes are refused, or "" if they are accepted. Use the leader's answer if it is reachable."""
     if leader is None:
         return "there is no leader"
     alive = [member for member in statuses if member["alive"]]
@@ -112,7 +130,7 @@ def _why_no_writes(statuses: Sequence[Status], leader: str | None) -> str:
 
 
 def table(statuses: Sequence[Status], leader: str | None) -> str:
-    """A line for each member, below the names of the columns."""
+    """Format the table, with a header and one row per member."""
     rows = [["member", "address", "role", *(name.removesuffix("_seq") for name in COLUMNS), "lag", "state"]]
     for member in statuses:
         if member["alive"]:
@@ -120,7 +138,8 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
             numbers.append("-" if member["lag"] is None else member["lag"])
         else:
             role, numbers = "-" if "node" in member else "no answer", [""] * (len(COLUMNS) + 1)
-        rows.append([member["id"], member["address"], role, *map(str, numbers), member.get("state", "-") or "ok"])
+        state = ", ".join(STATE_LABELS.get(name, name) for name in member.get("state", "-").split(", "))
+        rows.append([member["id"], member["address"], role, *map(str, numbers), state or "ok"])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [
         "  ".join(f"{cell:{'<' if place in TEXTS else '>'}{widths[place]}}" for place, cell in enumerate(row)).rstrip()
@@ -136,10 +155,10 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
 
 
 def summary(statuses: Sequence[Status], leader: str | None) -> str:
-    """The lines below the table: who leads, or why nobody does; why writes are refused; how much there is."""
+    """Format the lines below the table: the leader, any problems, and the size of the data."""
     alive = [member for member in statuses if member["alive"]]
-    who = f"{leader} leads" if leader else "There is no leader"
-    lines = [f"{who}; {len(alive)} of {len(statuses)} {'answer' if len(statuses) != 1 else 'answers'}."]
+    who = f"{leader} is the leader" if leader else "There is no leader"
+    lines = [f"{who}; {len(alive)} of {len(statuses)} {'members are' if len(statuses) != 1 else 'member is'} up."]
     if leader is None:
         lines += dict.fromkeys(why for member in alive if (why := member.get("why_no_leader")))
     elif why := _why_no_writes(statuses, leader):
@@ -149,9 +168,9 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
     ]
     silent = [member["id"] for member in statuses if "node" not in member]
     if len(silent) == len(statuses):
-        lines.append("Start the nodes with `kvnode start`, or say with --cluster or --node where they are.")
+        lines.append("Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node.")
     elif not alive:
-        lines.append(f"Start {', '.join(silent)}." if silent else "They take part when they have read their logs.")
+        lines.append(f"Start {', '.join(silent)}." if silent else "The nodes will join after loading their logs.")
     leading = next((member for member in alive if member["id"] == leader), None)
     largest = max(alive, key=lambda member: int(member["last_seq"]), default={})
     return "\n".join(lines + details(alive, leading or largest))
@@ -163,7 +182,7 @@ def _ask_all(targets: Sequence[Target], timeout: float) -> list[Status]:
 
 
 def _others(member: Status) -> list[Target]:
-    """The other members of its cluster, as far as it names them."""
+    """Return the other members that a node lists in its INFO."""
     try:
         members = parse_members(member.get("members", ""))
     except ConfigError:
@@ -172,9 +191,9 @@ def _others(member: Status) -> list[Target]:
 
 
 def _targets(cluster: str | None, file: Path | None, nodes: Sequence[str]) -> list[Target]:
-    """Whom to ask."""
+    """Return the nodes to query first."""
     if nodes and cluster:
-        raise Refusal("--node and --cluster exclude each other")
+        raise Refusal("--node and --cluster are mutually exclusive")
     if nodes:
         return [("", str(address_of("--node", node))) for node in nodes]
     members = load_members({"cluster": cluster}, os.environ, file, warn)
@@ -193,7 +212,7 @@ def _ask(target: Target, timeout: float) -> Status:
             fields, problem = {}, "is not a kvnode"
     except NoAnswer as error:
         problem = str(error)
-        if problem.startswith("LOADING"):  # there is no INFO raft while it reads or heals its log
+        if problem.startswith("LOADING"):  # INFO raft is unavailable during recovery and in repair mode.
             with suppress(NoAnswer):
                 fields = ask_info(address, "persistence", timeout)
     about: Status = {"id": id or fields.get("node", "?"), "address": address, "alive": not problem}

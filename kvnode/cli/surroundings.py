@@ -1,6 +1,6 @@
-"""What stands around the log in a data directory: who holds the lock, what does not belong there, what is kept aside.
+"""Inspect a data directory apart from its log: the lock holder, unexpected files and discarded records.
 
-Nothing is written and no lock is taken: who holds it stands in /proc/locks.
+This module writes nothing and takes no lock. It finds the lock holder in /proc/locks.
 """
 
 from __future__ import annotations
@@ -28,19 +28,22 @@ SNIFFED_BYTES = 4096
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """`holder`: the process that has the directory open. `remarks`: what somebody should have a look at. `discarded`:
-    how many files are kept there, and their bytes. `owners`: (cluster id, node id) as the headers of the segments name
-    them, each once. `is_new`: nothing was ever recorded there, its making was interrupted."""
+    """Facts about a data directory apart from the contents of its log."""
 
     holder: int | None
+    """The id of the process that holds the lock."""
     remarks: tuple[str, ...]
+    """Warnings about files, for the operator."""
     discarded: tuple[int, int]
+    """The number of files in discarded/ and their total size."""
     owners: tuple[tuple[str, str], ...]
+    """The distinct (cluster id, node id) pairs in the segment headers."""
     is_new: bool
+    """Whether initialization was interrupted before anything was written."""
 
 
 def look_around(directory: Path) -> Surroundings:
-    """Raises OSError."""
+    """Inspect the directory. Raises OSError."""
     names = REAL.listdir(directory)
     holder = find_holder(directory / LOCK)
     sizes = [status.st_size for _, status in _statuses((directory / DISCARDED).glob("*"))]
@@ -54,23 +57,25 @@ def look_around(directory: Path) -> Surroundings:
 
 
 def _remarks(directory: Path, names: list[str], *, is_open: bool) -> Iterator[str]:
-    yield from (f"{name!r} is none of kvnode's files" for name in names if is_strange(name))
+    yield from (f"unexpected file {name!r}" for name in names if is_strange(name))
     ours = [directory / name for name in names if is_ours(name) and name != DISCARDED]
     found = dict(_statuses(path for path in ours if path.suffix != TEMPORARY))
     user = directory.stat().st_uid
     if owned := [path.name for path, status in found.items() if status.st_uid != user]:
-        yield f"another user than the directory's owns {named(owned)}"
+        yield f"a user other than the directory's owner owns {named(owned)}"
     if zeros := [path.name for path in found if path.name not in (LOCK, RESERVE) and _is_zeros(path)]:
-        yield f"nothing but zeros stands in {named(zeros)}"
+        yield f"only zero bytes found in {named(zeros)}"
     for path, status in found.items():
         if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-            yield f"{path.name} has mode {stat.S_IMODE(status.st_mode):04o}, so others can touch it"
+            yield f"{path.name} has mode {stat.S_IMODE(status.st_mode):04o}, so other users can access it"
     if not is_open:
-        yield from (f"{path.name} was left behind, a start removes it" for path in ours if path.suffix == TEMPORARY)
+        yield from (
+            f"{path.name} is left over and will be removed at startup" for path in ours if path.suffix == TEMPORARY
+        )
 
 
 def find_holder(lock: Path) -> int | None:
-    """The id of the process that has locked the file, None where nobody has or the system does not tell."""
+    """Return the id of the process that holds the lock, or None if there is none or the system does not report it."""
     try:
         status = lock.stat()
         owner = lock.read_text("ascii", "replace").strip()
@@ -79,39 +84,37 @@ def find_holder(lock: Path) -> int | None:
         return None
     device = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}"
     for process, place in re.findall(rf"^\d+: FLOCK +\w+ +\w+ +(\d+) (\S+):{status.st_ino} ", locks, re.MULTILINE):
-        # Some file systems (overlay, btrfs) show one device to stat and another one here.
+        # Some file systems (overlay, btrfs) report different devices in stat and in /proc/locks.
         if place == device or process == owner:
             return int(process)
     return None
 
 
 def refuse_no_directory(path: Path) -> None:
-    """Raise LogError unless this is a data directory, in whatever state. Raises OSError."""
+    """Raise LogError unless `path` is a data directory, even a corrupt one. May also raise OSError."""
     names = [name for name in REAL.listdir(path) if not is_harmless(name)] if path.is_dir() else []
     if path.name == DISCARDED and (path.parent / IDENTITY).exists():
-        raise LogError(
-            f"{path} holds what was cut off a log, and nothing reads it. The data directory is {path.parent}."
-        )
+        raise LogError(f"{path} only holds records that were removed from a log. The data directory is {path.parent}.")
     if IDENTITY in names or (names and all(map(is_ours, names))):
         return
-    log = look_at(path)  # which says of anything else what it is
+    log = look_at(path)  # This raises a descriptive LogError for anything that is not a log.
     if log.backup:
         raise LogError(f"{path} is a backup or a checkpoint, not a data directory.")
     if not log.is_directory:
         raise LogError(
-            f"{path} is one segment of a log, not a data directory: give {path.parent}. "
+            f"{path} is a log segment, not a data directory; use {path.parent} instead. "
             "`kvnode inspect-log` reads a single segment."
         )
 
 
 def named(things: list[str], separator: str = ", ") -> str:
-    """The first ten of them, and how many more there are."""
+    """Join the first 10 items and say how many more there are."""
     more = [f"and {len(things) - 10} more"] if len(things) > 10 else []
     return separator.join(things[:10] + more)
 
 
 def _is_zeros(path: Path) -> bool:
-    with suppress(OSError):  # the survey says so where it matters
+    with suppress(OSError):  # The survey reports the read errors that matter.
         data = read_file(REAL, path, SNIFFED_BYTES)
         return bool(data) and not data.strip(b"\0")
     return False
@@ -119,5 +122,5 @@ def _is_zeros(path: Path) -> bool:
 
 def _statuses(paths: Iterator[Path]) -> Iterator[tuple[Path, os.stat_result]]:
     for path in paths:
-        with suppress(FileNotFoundError):  # a running node has taken it away
+        with suppress(FileNotFoundError):  # A running node may have deleted it.
             yield path, path.lstat()

@@ -1,5 +1,7 @@
-"""`kvnode verify`: is this data directory in order? Read-only, without the lock, of a stopped node or a running one.
-`kvnode repair`: heal the log of a stopped node with the records of running members, and verify it.
+"""`kvnode verify` and `kvnode repair`.
+
+`verify` checks a data directory or a backup. It is read-only and takes no lock, so the node may be running. `repair`
+fixes a stopped node's log with records from running members, then verifies it.
 """
 
 from __future__ import annotations
@@ -15,18 +17,23 @@ import click
 from kvnode.cli.common import INTERRUPTED, Refusal
 
 
-@click.command(short_help="Check a data directory, and what a start would do with it.")
+@click.command(short_help="Check a data directory or a backup for corruption.")
 @click.argument("data", type=click.Path(path_type=Path, readable=False))
-@click.option("--json", "as_json", is_flag=True, help="One JSON object instead of the lines.")
+@click.option("--json", "as_json", is_flag=True, help="Print the report as one JSON object.")
 def verify(data: Path, as_json: bool) -> None:
-    """Check the data directory DATA: whose it is, ballot, mark, segments, every record, their chain, the end.
+    """Check the data directory or backup file DATA for corruption.
 
-    Each check is OK, WARNING or FAILURE. Below that stand the entries that are damaged or missing, with their places,
-    and a sentence says what `kvnode start` would do. Nothing is changed. The node may be running.
+    For a directory, this checks the metadata files, log segments, record checksums and checkpoints. Each check reports
+    OK, WARNING or FAILURE, and corrupt or missing entries are listed with their file and offset. The last line says
+    what `kvnode start` would do. Nothing is modified, and the node may be running.
 
-    DATA may also be a backup: whether it is whole, and what is in it.
+    For a backup, this checks that the file is intact and summarizes its contents.
 
-    Exit code 0 without a FAILURE, 1 with one.
+    \b
+    Exit codes:
+      0  no check reported FAILURE
+      1  at least one check reported FAILURE
+      2  invalid usage, or DATA is not a readable data directory or backup
     """
     if os.path.isfile(data):  # noqa: PTH113 (Path.is_file raises if a parent directory is unreadable)
         from kvnode.cli.backup_file import path_of, seems_backup, verify_file
@@ -36,20 +43,25 @@ def verify(data: Path, as_json: bool) -> None:
     show(verify_directory(data), as_json=as_json)
 
 
-@click.command(short_help="Heal the log of a stopped node with records of running members.")
+@click.command(short_help="Repair a stopped node's log from running members.")
 @click.argument("data", type=click.Path(path_type=Path, readable=False))
 @click.option("--from", "members", metavar="HOST:PORT", multiple=True, required=True,
-              help="A running member, by its port for members; may be repeated.")  # fmt: skip
+              help="Peer address of a running member. May be repeated.")  # fmt: skip
 def repair(data: Path, members: tuple[str, ...]) -> None:
-    """Fetch what is damaged or missing in the log in DATA from running members of its cluster.
+    """Repair the log in DATA with entries fetched from running members.
 
-    The node of DATA must be stopped. Entries are put in place only where they continue what stands before the damage
-    and lead to what stands after it, so any member will do. What was interrupted goes on when it is run again.
+    The node that owns DATA must be stopped. Fetched entries must match the checksums on both sides of the corrupt or
+    missing range, so any member is a safe source. An interrupted repair resumes when you run it again.
 
-    `kvnode start` does the same by itself, from all members. It alone mends what takes a leader: the end of the log,
-    ballot, mark, identity; and checkpoints.
+    `kvnode start` does the same repair automatically. Only `kvnode start` can repair the end of the log, the metadata
+    files (ballot, mark, identity) and checkpoints.
 
-    Exit code 0 when nothing is damaged any more, 1 when something is.
+    \b
+    Exit codes:
+      0    no corruption remains
+      1    some corruption remains, or a disk I/O error occurred
+      2    invalid usage, the node is running, or no member is reachable
+      130  interrupted by Ctrl-C
     """
     from kvnode.cli.repair import heal
 
@@ -57,13 +69,13 @@ def repair(data: Path, members: tuple[str, ...]) -> None:
         heal(data, members)
         verdict = verify_directory(data)
     except KeyboardInterrupt:
-        click.echo("kvnode: interrupted. What was healed stays healed; run it again for the rest.", err=True)
+        click.echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)
         sys.exit(INTERRUPTED)
     show(verdict, only_bad=True)
 
 
 def verify_directory(data: Path) -> dict[str, Any]:
-    """What --json prints. With a progress bar. Raises Refusal where there is nothing that can be verified."""
+    """Verify a directory with a progress bar and return the JSON report. Raises Refusal if it cannot be read."""
     from kvnode.cli.progress import Bar
     from kvnode.cli.surroundings import refuse_no_directory
     from kvnode.cli.verify_report import examine
@@ -76,11 +88,11 @@ def verify_directory(data: Path) -> dict[str, Any]:
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:
-        raise Refusal(f"can not read {error.filename or data}: {error.strerror}.") from None
+        raise Refusal(f"cannot read {error.filename or data}: {error.strerror}.") from None
 
 
 def show(verdict: dict[str, Any], *, as_json: bool = False, only_bad: bool = False) -> NoReturn:
-    """On standard output, and then exit; for people with colours, and if so wanted without the checks that are OK."""
+    """Print the report and exit. `only_bad` omits the checks that passed."""
     from kvnode.cli.verify_report import lines
 
     click.echo(json.dumps(verdict, indent=2) if as_json else "\n".join(lines(verdict, only_bad=only_bad)))

@@ -1,8 +1,8 @@
-"""What is said of a data directory: named checks with a status, entries in ranges, and what `kvnode start` would do.
+"""The report of `kvnode verify`: named checks, ranges of entries, and what `kvnode start` would do.
 
-A survey of the log and what stands around it become the object that `verify --json` prints; `lines` shows it to people.
-A check is OK; WARNING where a start mends alone what is wrong, or where somebody should have a look; FAILURE where
-something is damaged or missing.
+`examine` builds the JSON report from a survey of the log and of the directory's other files. `lines` formats it as
+text. WARNING means that the node fixes the problem at startup or that an operator should take a look. FAILURE means
+that data is corrupt or missing.
 """
 
 from __future__ import annotations
@@ -31,29 +31,31 @@ from kvnode.log.segment import first_seq_of
 
 OK = "OK"
 COLOURS = {OK: "green", WARNING: "yellow", FAILURE: "red"}
-"""From best to worst."""
+"""The color of each status, ordered from best to worst."""
 
 Place = dict[str, Any]
-"""Entries of one status, or something that is not right, for JSON. `last_seq`: None where it is not known,
-first_seq - 1 where no entry is concerned."""
+"""A range of entries or a finding, in JSON form.
+
+`last_seq` is None if the end is unknown, and `first_seq - 1` if no entry is affected.
+"""
 
 
 def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> dict[str, Any]:
-    """Reads all of it, changes nothing, takes no lock.
+    """Read the whole directory, without modifying or locking it, and return the report.
 
-    What a running node does meanwhile (a new segment, a cut, another ballot) can look like damage to who reads one file
-    after the other. So where the directory changed while it was read, damage is believed only when a second look finds
-    the same. Raises LogError where it is not a log that this program can read, OSError.
+    The files are read one by one, so a running node's changes (a new segment, a truncation, a new hard state) can look
+    like corruption. If the directory changed during a pass, failures are reported only when a second pass finds the
+    same ones. Raises LogError if the directory is not a log that this version can read, or OSError.
     """
     before = None
     while True:
         state = _state(data)
         try:
-            refuse_strange_kinds(REAL, data)  # to open a pipe would wait for ever
+            refuse_strange_kinds(REAL, data)  # Opening a FIFO would block forever.
             around = look_around(data)
             found = survey_log(data, progress=progress)
         except (LogError, FileNotFoundError) as error:
-            # A file may have been there when its directory was read, and not when it was opened.
+            # A running node may have deleted a file after the directory was listed.
             if isinstance(error.__cause__ or error, FileNotFoundError) and _state(data) != state:
                 continue
             raise
@@ -64,7 +66,7 @@ def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> d
 
 
 def _state(directory: Path) -> set[tuple[str, int, int, int]]:
-    """What changes when something in the directory does."""
+    """Return a fingerprint that changes whenever a file in the directory changes."""
     state = set()
     for path in directory.iterdir():
         with suppress(FileNotFoundError):
@@ -74,11 +76,11 @@ def _state(directory: Path) -> set[tuple[str, int, int, int]]:
 
 
 def judge(survey: Survey, around: Surroundings) -> dict[str, Any]:
-    """What --json prints."""
+    """Build the JSON report."""
     identity, mark, hard_state = survey.identity, survey.mark, survey.hard_state
     checks = [_check(survey, around, *judged) for judged in _judge_all(survey, around)]
     outcome, text = _start(survey, around)
-    subject = "`kvnode start`" if around.holder is None else "The node runs. The next `kvnode start`"
+    subject = "`kvnode start`" if around.holder is None else "The node is running. The next `kvnode start`"
     return {
         "directory": str(survey.directory),
         "status": max((check["status"] for check in checks), key=list(COLOURS).index),
@@ -101,9 +103,7 @@ def judge(survey: Survey, around: Surroundings) -> dict[str, Any]:
 
 
 def lines(verdict: dict[str, Any], *, only_bad: bool = False) -> Iterator[str]:
-    """One line for each check (that is not OK), its status first; what is wrong stands indented below. The last line
-    is a sentence. With colours: click.echo takes them out where they do not belong.
-    """
+    """Yield the report as colored text: one line per check with its details below, then what a start would do."""
     shown = [check for check in verdict["checks"] if check["status"] != OK or not only_bad]
     for check in shown:
         status = check["status"]
@@ -130,32 +130,32 @@ def _places(directory: Path, check: dict[str, Any]) -> Iterator[str]:
 # The checks
 
 Judged = Iterator[tuple[str, str, str]]
-"""(check, status, summary)"""
+"""A sequence of (check, status, summary)."""
 
 
 def _judge_all(survey: Survey, around: Surroundings) -> Judged:
     yield from _judge_identity(survey, around)
     yield from _judge_notes(survey)
-    yield "lock", OK, "nobody has it open" if around.holder is None else f"process {around.holder} has it open"
-    yield "files", WARNING if around.remarks else OK, named(list(around.remarks), "; ") or "nothing strange"
+    yield "lock", OK, "not locked" if around.holder is None else f"locked by process {around.holder}"
+    yield "files", WARNING if around.remarks else OK, named(list(around.remarks), "; ") or "no unexpected files"
     yield from _judge_log(survey)
     yield from _judge_checkpoints(survey)
     yield "tail", *_judge_tail(survey, is_open=around.holder is not None)
     files, size = around.discarded
-    what = f"{count(files, 'file')}, {count(size, 'byte')}, cut off the log; nothing reads them"
+    what = f"{count(files, 'file')}, {count(size, 'byte')} removed from the log; the node does not use them"
     yield "discarded", OK, what if files else "empty"
 
 
 def _check(survey: Survey, around: Surroundings, name: str, status: str, summary: str) -> dict[str, Any]:
-    """A check for JSON."""
+    """Build the JSON object for one check."""
     findings = [finding for finding in survey.findings if finding.check == name]
     if name == "tail" and survey.tail is not None:
         findings = [survey.tail]
     ranges = list(_ranges(survey)) if name == "records" else []
     if around.is_new and (findings or name in ("records", "tail")):
-        status, summary = WARNING, "not there yet: the making of this directory was interrupted"
+        status, summary = WARNING, "not created yet: initialization of this directory was interrupted"
         findings, ranges = [], []
-    # Of the others the summary says it already.
+    # The other checks already give their findings in the summary or the ranges.
     is_said = status == OK or name not in ("segments", "chain", "tail")
     places = [] if is_said else [_place(finding) for finding in findings]
     return {"check": name, "status": status, "summary": summary, "findings": places, "ranges": ranges}
@@ -166,16 +166,16 @@ def _judge_identity(survey: Survey, around: Surroundings) -> Judged:
     if identity is None:
         owners = named(sorted({node_id for _, node_id in around.owners}))
         remark = f"; its segments belong to node {owners}" if owners else ""
-        yield "identity", FAILURE, f"can not be read: {_worst(survey)['identity'].reason}{remark}"
-        yield "vote", WARNING, "not known without the identity"
+        yield "identity", FAILURE, f"cannot be read: {_worst(survey)['identity'].reason}{remark}"
+        yield "vote", WARNING, "unknown without the identity file"
         return
     yield "identity", OK, f"node {identity.node_id} of {', '.join(identity.members)}, cluster {identity.cluster_id}"
     if identity.set_aside:
-        yield "vote", WARNING, f"taken away until a leader has brought this node up to date: {identity.set_aside}"
+        yield "vote", WARNING, f"non-voter until it has caught up with a leader: {identity.set_aside}"
     elif identity.may_vote:
-        yield "vote", OK, "this node may vote"
+        yield "vote", OK, "this node is a voter"
     else:
-        yield "vote", WARNING, "not given yet: all members have to be new, or a leader brings this node up to date"
+        yield "vote", WARNING, "non-voter until the cluster is bootstrapped or it has caught up with a leader"
 
 
 def _judge_notes(survey: Survey) -> Judged:
@@ -183,19 +183,19 @@ def _judge_notes(survey: Survey) -> Judged:
     if "ballot" in worst:
         yield "ballot", worst["ballot"].severity, worst["ballot"].reason
     elif ballot is not None:
-        vote = "no vote" if ballot.vote is None else f"vote for {ballot.vote}"
-        yield "ballot", OK, f"term {ballot.term}, {vote}; both copies are good"
+        vote = "no vote" if ballot.vote is None else f"voted for {ballot.vote}"
+        yield "ballot", OK, f"term {ballot.term}, {vote}; both copies are intact"
     if "mark" in worst:
-        yield "mark", FAILURE, f"{'can not be read: ' if mark is None else ''}{worst['mark'].reason}"
+        yield "mark", FAILURE, f"{'cannot be read: ' if mark is None else ''}{worst['mark'].reason}"
     elif mark is not None and mark.seq > survey.last_seq:
-        what = f"durable up to seq {mark.seq}, but the log can be read up to seq {survey.last_seq} only"
+        what = f"durable up to seq {mark.seq}, but the log is readable only up to seq {survey.last_seq}"
         yield "mark", FAILURE, what
     elif mark is not None:
         yield "mark", OK, f"durable up to seq {mark.seq}; the log covers it"
 
 
 def _worst(survey: Survey) -> dict[str, Damage]:
-    """The worst finding of each check that has one."""
+    """Return the most severe finding of each check that has one."""
     return {finding.check: finding for finding in sorted(survey.findings, key=lambda each: each.severity == FAILURE)}
 
 
@@ -203,21 +203,25 @@ def _judge_log(survey: Survey) -> Judged:
     segments, kept = survey.segments, survey.picture.kept
     bad = Counter(finding.check for finding in survey.findings)
     bad["records"] = sum(place["status"] in ("damaged", "missing") for place in _ranges(survey))
-    where = {check: f"at {count(number, 'place')}" for check, number in bad.items() if number}
+    where = {check: count(number, "error") for check, number in bad.items() if number}
 
     what = f"{count(len(segments), 'file')}, {count(sum(segment.end for segment in segments), 'byte')}"
-    how = f"not right {where['segments']}" if "segments" in where else "names, headers and owners are right"
+    how = where.get("segments", "names, headers and owners are valid")
     yield "segments", FAILURE if "segments" in where else OK, f"{what}; {how}"
     entries = count(sum(run.last_seq + 1 - run.first_seq for run in kept), "entry", "entries")
     what = f"{entries} in {count(sum(len(run.ends) for run in kept), 'record')} can be read"
-    how = f"; not right {where['records']}" if "records" in where else ""
+    how = f"; {where['records']}" if "records" in where else ""
     yield "records", FAILURE if "records" in where else OK, f"{what}{how}"
-    what = f"every record continues the one before it{', where that can be read' if survey.holes else ''}"
-    yield "chain", FAILURE if "chain" in where else OK, f"broken {where['chain']}" if "chain" in where else what
+    what = f"the checksum chain is intact{' within the readable ranges' if survey.holes else ''}"
+    yield (
+        "chain",
+        FAILURE if "chain" in where else OK,
+        f"{where['chain']} in the checksum chain" if "chain" in where else what,
+    )
 
 
 def _judge_checkpoints(survey: Survey) -> Judged:
-    """All of them, and what is kept of the log before the one that a start takes: history."""
+    """Check the checkpoints, and the retained log before the checkpoint that a start would load."""
     origin, directory = survey.origin, survey.directory
     seqs = checkpoint_seqs(REAL, directory)
     if not seqs:
@@ -233,9 +237,9 @@ def _judge_checkpoints(survey: Survey) -> Judged:
             bad[path] = str(error)
     newest = origin.checkpoint
     what = f"{count(len(seqs), 'file')}; " + (
-        f"that at seq {newest.end.seq} has {count(keys, 'key')}" if newest else "none can be read"
+        f"the checkpoint at seq {newest.end.seq} has {count(keys, 'key')}" if newest else "none can be read"
     )
-    damaged = "; ".join(f"{path.name} is damaged: {reason}" for path, reason in bad.items())
+    damaged = "; ".join(f"{path.name} is corrupt: {reason}" for path, reason in bad.items())
     yield "checkpoint", WARNING if bad else OK, damaged or what
     if newest is not None and survey.identity is not None:
         yield "history", *_judge_history(survey, (survey.identity.cluster_id, survey.identity.node_id))
@@ -248,10 +252,10 @@ def _judge_history(survey: Survey, whose: tuple[str, str]) -> tuple[str, str]:
         for found in segments_before(REAL, survey.directory, whose, base):
             first_seq = found[0].first_seq if found else first_seq
     except BadRecord as bad:
-        return WARNING, f"nothing before seq {first_seq} can be read: {bad.reason}; a start does not need it"
+        return WARNING, f"the log before seq {first_seq} cannot be read: {bad.reason}; the node can start without it"
     if first_seq > base.seq:
-        return OK, "nothing is kept from before the checkpoint"
-    return OK, f"entries {first_seq} to {base.seq}, from before the checkpoint, can be read"
+        return OK, "no entries are retained before the checkpoint"
+    return OK, f"retained entries {first_seq} to {base.seq}, before the checkpoint, can be read"
 
 
 def _judge_tail(survey: Survey, *, is_open: bool) -> tuple[str, str]:
@@ -259,17 +263,17 @@ def _judge_tail(survey: Survey, *, is_open: bool) -> tuple[str, str]:
     if survey.torn is not None and is_open:
         return OK, f"a record is being written, {size} so far"
     if survey.torn is not None:
-        return WARNING, f"a torn write of {size}, never known durable"
+        return WARNING, f"a torn write of {size}, not marked as durable"
     if survey.tail is not None:
-        return FAILURE, "what was durable at the end of the log can not be read"
+        return FAILURE, "durable entries at the end of the log cannot be read"
     if survey.last_seq == 0:
         return OK, "the log is empty"
-    return OK, f"the log ends with a whole record, at seq {survey.last_seq} of term {survey.end.term}"
+    return OK, f"the log ends with a complete record, at seq {survey.last_seq} of term {survey.end.term}"
 
 
 def _ranges(survey: Survey) -> Iterator[Place]:
-    """What can be read; then each place that cannot, in order."""
-    # A bad header alone takes no record away: it is for the check of segments to say.
+    """Yield the readable ranges, then the corrupt, missing and torn ones, in log order."""
+    # A corrupt header that affects no entries is reported only by the `segments` check.
     breaks = [
         gap for gap in survey.picture.breaks if gap.hole.check != "segments" or gap.hole.first_seq <= gap.hole.last_seq
     ]
@@ -280,7 +284,7 @@ def _ranges(survey: Survey) -> Iterator[Place]:
             nowhere = {"path": None, "offset": None, "reason": ""}
             yield {"status": "readable", "first_seq": first_seq, "last_seq": last_seq, **nowhere}
     for hole in [gap.hole for gap in breaks]:
-        # It begins before the file in which it was noticed: the file for it is not there.
+        # If a gap starts before the segment in which it was detected, a segment file is missing.
         is_missing = hole.first_seq < (first_seq_of(hole.path.name) or 0)
         yield {"status": "missing" if is_missing else "damaged", **_place(hole)}
     if (damage := survey.tail_damage) is not None:
@@ -296,7 +300,7 @@ def _place(damage: Damage) -> Place:
 
 
 def _range(place: Place) -> str:
-    """17-18; 17; 17- where the end is not known; "no entry" where none is concerned."""
+    """Format a range as "17-18", "17", "17-" (unknown end) or "no entry" (empty)."""
     first_seq, last_seq = place["first_seq"], place["last_seq"]
     if last_seq is None:
         return f"{first_seq}-"
@@ -306,7 +310,7 @@ def _range(place: Place) -> str:
 
 
 def _torn_bytes(survey: Survey) -> int:
-    """How much a start cuts off the end."""
+    """Return the number of bytes that a start would truncate from the end of the log."""
     torn = survey.torn
     if torn is None or torn.offset is None:
         return 0
@@ -315,52 +319,52 @@ def _torn_bytes(survey: Survey) -> int:
 
 # What a start would do
 
-_THINGS = {"identity": "its identity", "ballot": "its ballot", "mark": "its mark"}
+_THINGS = {"identity": "its identity file", "ballot": "its ballot file", "mark": "its mark file"}
 
 
 def _start(survey: Survey, around: Surroundings) -> tuple[Outcome, str]:
     if around.is_new:
-        return Outcome.STARTS, "make this directory anew, as nothing was ever recorded in it"
+        return Outcome.STARTS, "initialize this directory again, because nothing was ever written to it"
     if (why_foreign := _why_foreign(survey, around)) is not None:
         return Outcome.REFUSES, f"refuse this directory: {why_foreign}"
     outcome = survey.outcome(len(survey.identity.members) if survey.identity else 0)
     forgotten = [each.check for each in survey.forgotten if each is not survey.tail_damage]
     things = [thing for check, thing in _THINGS.items() if check in forgotten]
     things += ["the end of its log"] if survey.tail_damage else []
-    until = " without the right to vote until a leader has brought it up to date, because of " + " and ".join(things)
-    if outcome is Outcome.CUTS and around.holder is not None:  # a record is being written
+    until = " as a non-voter until it has caught up with a leader, because it lost " + " and ".join(things)
+    if outcome is Outcome.CUTS and around.holder is not None:  # The torn tail is a write in progress.
         outcome = Outcome.STARTS
     if outcome is Outcome.STARTS and things:
-        return outcome, "make the ballot anew, as nobody else can have had its vote, and start this node"
+        return outcome, "recreate the ballot file, which is safe in a single-node cluster, and start this node"
     size = count(_torn_bytes(survey), "byte")
     texts = {
-        Outcome.REFUSES: "refuse this directory: no other member can heal it. See `kvnode restore`",
-        Outcome.HEALS: f"set this node aside, {_heal(survey)}, and then start it{until if things else ''}",
+        Outcome.REFUSES: "refuse this directory: there is no other member to repair it from. See `kvnode restore`",
+        Outcome.HEALS: f"enter repair mode, {_heal(survey)}, and then start this node{until if things else ''}",
         Outcome.REJOINS: f"start this node{until}",
-        Outcome.CUTS: f"cut off a torn tail of {size}, keep a copy in discarded/, and start this node",
+        Outcome.CUTS: f"truncate a torn tail of {size}, keep a copy in discarded/, and start this node",
         Outcome.STARTS: "start this node",
     }
     return outcome, texts[outcome]
 
 
 def _why_foreign(survey: Survey, around: Surroundings) -> str | None:
-    """Why no start could take it for its own."""
+    """Return why the directory cannot be attributed to a single node, or None if it can."""
     identity = survey.identity
     owners = ", ".join(sorted({node_id for _, node_id in around.owners}))
     if identity is None:
         if len(around.owners) == 1:
             return None
-        whose = f"several nodes are named in it ({owners})" if owners else "nothing else says whose it is"
-        return f"its identity can not be read, and {whose}"
+        whose = f"its segments belong to several nodes ({owners})" if owners else "no segment identifies the node"
+        return f"its identity file cannot be read, and {whose}"
     if not around.owners or (identity.cluster_id, identity.node_id) in around.owners:
         return None
-    return f"it is node {identity.node_id}'s, and its log is of another node or another cluster ({owners})"
+    return f"it belongs to node {identity.node_id}, but its log belongs to another node or cluster ({owners})"
 
 
 def _heal(survey: Survey) -> str:
     missing = [hole for hole in survey.holes if hole.first_seq <= hole.last_seq]
     if not missing:
-        return "write what is bad in its log anew, where no entry is missing"
+        return "rewrite the corrupt parts of the log (no entries are missing)"
     is_one = len(missing) == 1 and missing[0].first_seq == missing[0].last_seq
     ranges = named([_range(_place(hole)) for hole in missing])
     return f"fetch {'entry' if is_one else 'entries'} {ranges} from the other members"

@@ -1,6 +1,6 @@
-"""A log on standard output: its entries, records or segments, as lines for people or as one JSON object in each line.
+"""Print a log's entries, records or segments as text or as one JSON object per line.
 
-Lines stand between others that begin with #. A table of records or segments has the fields of the JSON objects.
+In text, comment lines start with #. The record and segment tables have the same fields as the JSON objects.
 """
 
 from __future__ import annotations
@@ -30,11 +30,12 @@ POLL_SECONDS = 0.1
 
 
 def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_on: bool) -> int:
-    """The entries of the choice, or the records that hold one, as they are found. Returns how many places are damaged.
+    """Print the matching entries, or the records that contain them, and return the number of corrupt ranges.
 
-    `goes_on`: with those to come, until Ctrl-C."""
+    If `goes_on` is set, keep printing new entries until Ctrl-C.
+    """
     if goes_on and log.mark is None:
-        raise LogError(f"can not follow {log.path}: there is no file mark that says what is durable.")
+        raise LogError(f"cannot follow {log.path}: there is no mark file to show which entries are durable.")
     reader = Reader(log, choice.from_seq, choice.to_seq)
     view = View(choice, by_record=by_record, as_json=as_json, width=None if as_json else terminal_width())
     is_terminal = sys.stdout.isatty()
@@ -42,7 +43,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_o
     with Bar("reading", reader.bytes_to_read) as bar:
 
         def report(count: int) -> None:
-            """What was found so far is seen while the search goes on."""
+            """Flush the output, so that matches appear during a long search, and advance the bar."""
             sys.stdout.flush()
             end_if_unread()
             bar.add(count)
@@ -71,7 +72,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_o
             if not goes_on:
                 raise
             if is_terminal:
-                write([""])  # the terminal shows ^C
+                write([""])  # End the line on which the terminal echoed ^C.
         else:
             if not as_json:
                 write([view.summary()])
@@ -79,7 +80,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_o
 
 
 def _in_checkpoint(log: Listing, choice: Choice, *, as_json: bool) -> Iterator[str]:
-    """What the oldest checkpoint says of the key, where the log no longer begins with the first entry."""
+    """Yield the key's value in the oldest checkpoint, if the start of the log has been compacted."""
     seqs = checkpoint_seqs(REAL, log.path) if log.is_directory and log.segments[0].first_seq > 1 else []
     if log.backup and log.backup.state.end.seq:
         seqs = [log.backup.state.end.seq]
@@ -94,21 +95,21 @@ def _in_checkpoint(log: Listing, choice: Choice, *, as_json: bool) -> Iterator[s
             found = find_key(REAL, path, choice.key)
             time_ms = log_time(REAL, path)
     except (BadRecord, OSError):
-        return  # `kvnode verify` says so
+        return  # `kvnode verify` reports unreadable checkpoints.
     if as_json:
         yield json.dumps({"checkpoint_seq": seqs[0], **key_object(choice.key, found, time_ms)})
     else:
         width, begin = terminal_width(), f"# checkpoint at seq {seqs[0]}: "
         room = None if width is None else max(0, width - len(begin))
-        what = key_line(choice.key, found, time_ms, room) if found else "there is no such key"
+        what = key_line(choice.key, found, time_ms, room) if found else "the key does not exist"
         yield entries.cut(f"{begin}{what}", width)
 
 
 class View:
-    """What is shown of each item of a log."""
+    """Formats the items read from a log and keeps totals for the summary."""
 
     def __init__(self, choice: Choice, *, by_record: bool, as_json: bool, width: int | None) -> None:
-        """`width`: entries are cut to so many cells."""
+        """Lines are truncated to `width` terminal cells, unless it is None."""
         self._choice = choice
         self._by_record = by_record
         self._as_json = as_json
@@ -119,7 +120,7 @@ class View:
         if isinstance(item, Found):
             yield from self._record(item)
         elif isinstance(item, Replaced):
-            text = f"# the log was cut: what is shown above after seq {item.after_seq} is no longer in it"
+            text = f"# the log was truncated: the entries shown above after seq {item.after_seq} were removed"
             yield json.dumps({"replaced_after_seq": item.after_seq}) if self._as_json else text
         elif not self._as_json:
             yield f"# {fault_text(item)}"
@@ -153,7 +154,7 @@ class View:
 
 
 def show_segments(log: Listing, choice: Choice, *, as_json: bool) -> int:
-    """The segments that may hold an entry of the choice. Returns how many places are damaged."""
+    """Print the segments that overlap the seq range, and return the number of corrupt ranges."""
     first = log.position_of(choice.from_seq or 1)
     after = len(log.segments) if choice.to_seq is None else max(log.position_of(choice.to_seq), first) + 1
     last_seq = log.segments[after].first_seq - 1 if after < len(log.segments) else None
@@ -162,7 +163,7 @@ def show_segments(log: Listing, choice: Choice, *, as_json: bool) -> int:
     reader = Reader(log, log.segments[first].first_seq, last_seq)
     with Bar("reading", reader.bytes_to_read) as bar:
         for item in reader.read(bar.add):
-            if isinstance(item, Replaced) or item.path not in rows:  # what was counted holds no more
+            if isinstance(item, Replaced) or item.path not in rows:  # The log changed, so start over.
                 return show_segments(look_at(log.path), choice, as_json=as_json)
             if isinstance(item, Fault):
                 faults.append(item)
@@ -182,7 +183,7 @@ def show_segments(log: Listing, choice: Choice, *, as_json: bool) -> int:
 
 
 def segment_object(log: Listing, segment: SegmentFile) -> dict[str, Any]:
-    """A segment for JSON, before a record of it was read; null is what only a record tells."""
+    """Return a segment's initial JSON object. `_add_record` fills in the fields that depend on its records."""
     place = {"segment": segment.path.name, "first_seq": segment.first_seq, "last_seq": None}
     amount = {"records": 0, "entries": 0, "bytes": segment.size}
     unknown = dict.fromkeys(("first_term", "last_term", "first_time_ms", "last_time_ms"))
@@ -200,7 +201,7 @@ def _add_record(values: dict[str, Any], found: Found) -> None:
 
 
 def record_object(found: Found) -> dict[str, Any]:
-    """A good record for JSON."""
+    """Return a valid record as a JSON object."""
     record = found.record
     return {
         "segment": found.path.name,
@@ -214,7 +215,7 @@ def record_object(found: Found) -> dict[str, Any]:
 
 
 def fault_object(fault: Fault) -> dict[str, Any]:
-    """A fault for JSON; first_seq to last_seq are the entries that cannot be read for it, null for none."""
+    """Return a fault as a JSON object. `first_seq` and `last_seq` give the unreadable entries, or are null."""
     is_missing = not fault.size and fault.first_seq is not None
     state = "unfinished" if fault.is_torn else "missing" if is_missing else "damaged"
     fields = _fields(fault, "offset", "size", "first_seq", "last_seq")
@@ -228,11 +229,11 @@ def _fields(thing: object, *names: str) -> dict[str, Any]:
 def fault_text(fault: Fault) -> str:
     if fault.is_torn:
         return f"unfinished: {fault} ({count(fault.size, 'byte')} that are not known to be durable)"
-    return f"damage: {fault}"
+    return f"corrupt: {fault}"
 
 
 def describe(log: Listing) -> str:
-    """Whose log this is, in one line."""
+    """Describe a log and its owner in one line."""
     cluster_id, node_id = log.whose
     if log.backup:
         seq = log.backup.state.end.seq
@@ -242,22 +243,22 @@ def describe(log: Listing) -> str:
         return f"{log.path}: backup of cluster {cluster_id} {content}, {count(log.size, 'byte')}"
     return (
         f"{log.path}: node {node_id} of cluster {cluster_id}, {count(len(log.segments), 'segment')} "
-        f"from seq {log.segments[0].first_seq} on, {count(log.size, 'byte')}"
+        f"from seq {log.segments[0].first_seq}, {count(log.size, 'byte')}"
     )
 
 
 def count(number: int, one: str, many: str = "") -> str:
-    """A number with its noun: 1 entry, 2,000 entries."""
+    """Format a number with its noun, such as "1 entry" or "2,000 entries"."""
     return f"{number:,} {one if number == 1 else many or one + 's'}"
 
 
 def heading(values: dict[str, Any]) -> str:
-    """The names of the fields of a JSON object, above the columns of `row`."""
+    """Format the field names of a JSON object as the header for `row`."""
     return " ".join(f"{name.removesuffix('_ms'):>{width}}" for name, width in _widths(values).items())
 
 
 def row(values: dict[str, Any]) -> str:
-    """The fields of a JSON object in columns, lists apart. What is too wide moves the others: nothing is cut."""
+    """Format the fields of a JSON object, except lists, as a table row. Wide values are not truncated."""
     return " ".join(f"{_cell(name, values[name]):>{width}}" for name, width in _widths(values).items())
 
 
@@ -277,5 +278,5 @@ def write(lines: Iterable[str]) -> None:
 
 
 def terminal_width() -> int | None:
-    """None where standard output is no terminal: a pipe gets whole lines."""
+    """Return the terminal's width, or None if standard output is not a terminal."""
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
