@@ -1,6 +1,6 @@
-"""The world around a node: event loop, sockets, threads of the disk, clock, signals, the operator's log.
+"""The node's I/O layer: the event loop, sockets, disk threads, clocks, signals and the server log.
 
-It turns what happens into events, lets the node take a turn, and carries out the outputs. What it decides itself is
-small: when to dial a member again, when a client that does not read is cut off, and that an exception on the path of
-data ends the process. Begin with serve.py.
+The runtime converts I/O into events, passes them to the node in a turn, and performs the outputs that the node returns.
+It makes few decisions itself: it reconnects to peers, disconnects clients that do not read their replies, and exits on
+an exception in the data path. Start reading at serve.py.
 """

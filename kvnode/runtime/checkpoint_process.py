@@ -1,13 +1,14 @@
-"""Checkpoints are made by another process: folding takes seconds, and Python runs one thread at a time.
+"""Builds checkpoints in a child process, because a build takes seconds and would compete with the node for the GIL.
 
-It rests nine times as long as it works, so that clients hardly notice; less as the log grows meanwhile, and not at all
-when it is about to have twice the length at which a checkpoint is due, or when disk space is short.
+The child is throttled to limit its effect on clients: it sleeps nine times as long as it works. It sleeps less as the
+log grows, and not at all if disk space is low or the log is about to reach twice the size that triggers a checkpoint.
 
-The result travels over a socket of its own, because code such as `sitecustomize` may use the standard streams. The
-process exits when the node's end of that socket closes.
+The request and the result use a dedicated socket, because code such as `sitecustomize` may use the standard streams.
+The child exits when the node's end of that socket closes.
 
-Safety: the process runs only if the package's files are those that the node started with. Another version, or a partly
-installed one, could write a checkpoint with other contents, and the node would then delete the log that it replaces.
+Safety: the child runs only if the package's files are those that the node started with. Another version, or a partly
+installed one, could write a checkpoint with different contents, and the node would then delete the log that it
+replaces.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ WORK_S: Final = 0.005
 RESTS: Final = 9.0
 LOOK_S: Final = 0.25
 AHEAD_S: Final = 10.0
-"""About what a fold takes without rests: these go by how long the log will be by then, if it grows on as it has."""
+"""Approximate duration of an unthrottled build. Throttling is based on the log size projected this far ahead."""
 BOOTSTRAP: Final = """
 import sys
 sys.path[:] = sys.argv[2:]
@@ -49,7 +50,7 @@ except Exception as error:
 else:
     serve(int(sys.argv[1]))
 """
-"""Uses the node's module search path, so that it finds the same package."""
+"""The child's startup code. It uses the node's module search path, so that it imports the same package."""
 REPLACED: Final = "the kvnode package has been replaced since this node started; restart the node"
 
 
@@ -67,7 +68,7 @@ LOADED_FINGERPRINT: Final = _fingerprint()
 
 
 class FoldingProcess:
-    """Performs MakeCheckpoint for a log, in a process of its own; for a thread that waits for it (disk.py)."""
+    """Runs each MakeCheckpoint operation in a child process. A Worker thread (disk.py) calls it and waits."""
 
     pause_s: float | None = None
     rest_s = 0.0
@@ -91,7 +92,7 @@ class FoldingProcess:
                 self._post_all([self._fold(op)])
 
     def end(self) -> None:
-        """Whatever is under way ends now: the next start begins it anew."""
+        """Kill the running build, if any, and ignore further operations. The next incarnation starts over."""
         self._is_ended = True
         if self._process is not None:
             self._process.kill()
@@ -139,7 +140,7 @@ class FoldingProcess:
 
 
 class Pace:
-    """To be called now and then while there is work. `seq`: of the newest checkpoint that there is."""
+    """Throttles a build, which calls this object regularly. `seq` is the seq of the newest existing checkpoint."""
 
     def __init__(self, directory: Path, seq: int, due_bytes: int) -> None:
         self._directory = directory
@@ -177,11 +178,11 @@ def _exit_with_node(fd: int) -> None:
 
 
 def _answer(node_fd: int, directory: Path, seq: int, due_bytes: int) -> str:
-    """Run the job and return its result as JSON. The process exits as soon as `node_fd` reaches its end."""
+    """Run the job and return its result as JSON. The process exits as soon as `node_fd` reaches end of file."""
     seqs = checkpoint_seqs(REAL, directory)
     if seqs:
         due_bytes = max(due_bytes, file_size(REAL, checkpoint_path(directory, seqs[-1])))
-    gc.disable()  # nothing that it makes has cycles
+    gc.disable()  # The job creates no reference cycles.
     threading.Thread(target=_exit_with_node, args=(node_fd,), daemon=True).start()
     event, arguments = run_job(REAL, directory, seq, Pace(directory, max(seqs, default=0), due_bytes))
     if event == "on_no_checkpoint":
@@ -207,7 +208,7 @@ def serve(fd: int) -> None:
             os._exit(1)
         directory, seq, due_bytes = request
         answers.write(_answer(fd, Path(directory), seq, due_bytes).encode() + b"\n")
-    os._exit(0)  # without clearing up
+    os._exit(0)  # Skip interpreter cleanup.
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Connections as asyncio sees them, and what they share: bytes in become events, bytes out are written, and next to
-nothing is decided.
+"""The asyncio protocols for client and peer connections, and the state that they share.
 
-These have the methods of asyncio.Protocol and do not inherit from it: a class that does cannot be compiled.
+The protocols turn incoming bytes into events for the node and write its output. They implement the methods of
+asyncio.Protocol without inheriting from it, because mypyc cannot compile such a subclass.
 """
 
 from __future__ import annotations
@@ -25,18 +25,21 @@ from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.output_limits import Unread
 
 UNANSWERED_MS_MAX: Final = 5000
-"""A connection on which sent bytes are not acknowledged for so long is given up (TCP_USER_TIMEOUT)."""
+"""A peer connection is closed if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT)."""
 MUCH_BYTES: Final = 64 * 1024
-"""Who sends so much at once is read from again when the node has taken it. Else the event loop would read another 8 MB
-before the node sees any of it: of short commands, 100 MB of memory."""
+"""After a read of this size, reading from the client pauses until the node has processed the data. Otherwise the event
+loop could read another 8 MB first, which takes about 100 MB of memory when parsed into short commands."""
 TELL_OF_STRANGERS_S: Final = 60.0
-"""Not more often than this the operator hears of those that were closed."""
+"""Minimum interval between warnings about connections closed because of `handshakes_max`."""
 
 
 class Hub:
-    """`machine` takes the turns, None while the log is read; `node` is it where it serves. `loading`: clients that came
-    while there is none. `strangers`: who has connected to the members' port and not said yet who it is, the oldest
-    first. `events`: what has arrived since the last turn."""
+    """The state shared by all connections, and the queue of events for the next turn.
+
+    `machine` is the current state machine, or None while the log is being read. `node` is the same object if it is a
+    Node, and None otherwise. `loading` holds the clients that connected while there was no node. `strangers` holds the
+    accepted peer connections that have not completed the handshake, oldest first.
+    """
 
     def __init__(
         self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any, take_turn: Callable[[], None]
@@ -59,7 +62,7 @@ class Hub:
         self._tell_of_strangers_s = 0.0
 
     def post(self, handler: str, *arguments: Any) -> None:
-        """Let the node have an event in its next turn, which takes all that the event loop finds ready now."""
+        """Queue an event and schedule a turn. All events of one event-loop iteration go into the same turn."""
         self.events.append((handler, arguments))
         if not self.is_turn_due and self.machine is not None:
             self.want_turn()
@@ -69,8 +72,11 @@ class Hub:
         self._loop.call_soon(self._take_turn)
 
     def add_stranger(self, link: LinkConnection) -> None:
-        """Anybody can make such connections, and each takes a descriptor that the log may need next. A member says who
-        it is at once; so of too many the oldest are closed, and members still get in."""
+        """Track a connection that awaits its handshake, and close the oldest one if there are too many.
+
+        Anyone can open such connections, and each uses a file descriptor that the log may need. A real peer sends its
+        handshake immediately, so closing the oldest connection does not lock peers out.
+        """
         self.strangers[link.id] = link
         if len(self.strangers) <= self.config.handshakes_max:
             return
@@ -93,10 +99,12 @@ def _address(transport: asyncio.BaseTransport) -> str:
 
 
 class ClientConnection:
-    """A client. While the node loads its log, `loading` answers instead.
+    """A client connection. While there is no node, `loading` answers its commands.
 
-    `write` is that of the transport: looked up once, for it is called for every answer. `is_known`: the node knows of
-    this client. That may be gone before the connection is: no later one hears of it."""
+    `write` caches the transport's method, because it is called for every reply. `is_known` is true while the current
+    node has a session for this client. It is cleared when the incarnation ends, so that the next node gets no events
+    for this connection.
+    """
 
     def __init__(self, hub: Hub) -> None:
         self.id = hub.next_id()
@@ -135,7 +143,7 @@ class ClientConnection:
                 self.hub.post("on_client_taken", self.id)
 
     def loaded(self) -> None:
-        """There is a node now: it goes on with the session."""
+        """Hand the session over to the node that has just started."""
         if self.loading is not None:
             self.is_known = True
             self._post("on_client", _address(self.transport), self.loading.session)
@@ -143,8 +151,10 @@ class ClientConnection:
             del self.hub.loading[self.id]
 
     def cork(self) -> bool:
-        """Keep what is written until the connection is closed (TCP_CORK), unless something has arrived that was not
-        read. Whether it is so."""
+        """Hold back output until the connection closes (TCP_CORK), and return True.
+
+        Do nothing and return False if the connection has unread input or is already closing.
+        """
         if self.transport.is_closing():
             return False
         sock: socket.socket = self.transport.get_extra_info("socket")
@@ -157,7 +167,7 @@ class ClientConnection:
 
     def eof_received(self) -> bool:
         self._post("on_client_eof")
-        return self.loading is None  # it may still read
+        return self.loading is None  # Stay half-open, because the client may still read replies.
 
     def connection_lost(self, error: Exception | None) -> None:
         self.hub.clients.pop(self.id, None)
@@ -178,10 +188,11 @@ class ClientConnection:
 
 
 class LinkConnection:
-    """A connection with a member, dialed (`member` and `channel` are known) or accepted.
+    """A peer connection, either outgoing (`member` and `channel` are set) or accepted.
 
-    The first that this node says to who has dialed is that it is welcome, or why not: until then it may be anybody, and
-    is one of `hub.strangers`."""
+    An accepted connection is listed in the hub's `strangers` until the node's first write, which answers the
+    handshake.
+    """
 
     def __init__(self, hub: Hub, member: Member | None = None, channel: str = "") -> None:
         self.id = hub.next_id()
@@ -195,11 +206,11 @@ class LinkConnection:
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         if self.hub.machine is None:
-            self.transport.abort()  # between two incarnations: whoever dials tries again
+            self.transport.abort()  # The log is not open yet. The peer will reconnect.
             return
         self.hub.links[self.id] = self
         sock: socket.socket = transport.get_extra_info("socket")
-        with suppress(OSError):  # it may be over already
+        with suppress(OSError):  # The connection may already be closed.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
         self.write = self.transport.write
@@ -220,8 +231,10 @@ class LinkConnection:
             self.hub.post("on_link_bytes", self.id, data)
 
     def pause_writing(self) -> None:
-        """Who leaves its answers unread is not read from, or it could ask for ever more. Answers go to those who have
-        dialed; on what this node has dialed nothing comes in that could wait."""
+        """Stop reading from a peer that does not read its replies, so that they cannot pile up without limit.
+
+        This applies only to accepted connections, because requests arrive only on those.
+        """
         if self.member is None:
             self.transport.pause_reading()
 

@@ -1,9 +1,9 @@
-"""Reaching members: the addresses of their hosts, whatever the name server does, and a connection to each channel.
+"""Outgoing peer connections: resolves hostnames and keeps one connection open per peer and channel.
 
-The system looks names up in a call that can take a minute and cannot be broken off. So it is made in a thread that
-nobody has to wait for: who asked may give up, and a process ends without it. The event loop's own look-ups run two at a
-time and hold up the end of the process, and one that fails after `create_connection` was given up is a fault of the
-loop.
+getaddrinfo can block for a minute and cannot be canceled. Each lookup therefore runs in its own daemon thread, so the
+caller can time out and the process can exit without waiting. The event loop's resolver is not suitable: it runs only
+two lookups at a time, delays process exit, and reports a loop error if a lookup fails after `create_connection` was
+canceled.
 """
 
 from __future__ import annotations
@@ -19,21 +19,22 @@ from kvnode.config import Member
 from kvnode.runtime.connections import Hub, LinkConnection
 
 DIAL_TIMEOUT_S = 2.0
-"""For each address of a member."""
+"""Connection timeout for each of a peer's addresses."""
 DIAL_AGAIN_S = (0.05, 0.1, 0.2, 0.4)
-"""Waits between attempts to reach a member; the last one repeats."""
+"""Delays between connection attempts. The last one repeats."""
 
 PATIENCE_S = 2.0
+"""How long to wait for a DNS lookup before using the previous result."""
 _NUMERIC = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
 
 Addresses = tuple[str, ...]
-"""Numeric, at least one, in the order in which they should be tried."""
+"""One or more IP addresses, in the order in which they should be tried."""
 
 
 def look_up(host: str) -> Future[Addresses]:
-    """The addresses of a host, a numeric one at once. Fails with OSError alone."""
+    """Resolve `host` in the background. An IP address resolves immediately. The future fails only with OSError."""
     answer: Future[Addresses] = Future()
-    answer.set_running_or_notify_cancel()  # to be cancelled by who gives up would be one more end of it
+    answer.set_running_or_notify_cancel()  # A caller that times out must not cancel the future.
     with suppress(OSError):
         answer.set_result(_ask(host, socket.AI_NUMERICHOST))
         return answer
@@ -46,7 +47,7 @@ def look_up(host: str) -> Future[Addresses]:
 
     try:
         Thread(target=ask, name=f"look-up of {host}", daemon=True).start()
-    except RuntimeError as error:  # there are as many threads as there may be
+    except RuntimeError as error:  # The thread limit has been reached.
         answer.set_exception(OSError(str(error)))
     return answer
 
@@ -54,13 +55,13 @@ def look_up(host: str) -> Future[Addresses]:
 def _ask(host: str, flags: int = 0) -> Addresses:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=flags)
-    except ValueError:  # UnicodeError: a part of the name is empty, or longer than 63 characters
-        raise socket.gaierror(socket.EAI_NONAME, "there can be no such name") from None
+    except ValueError:  # UnicodeError: a label is empty or longer than 63 characters.
+        raise socket.gaierror(socket.EAI_NONAME, "invalid hostname") from None
     return tuple(dict.fromkeys(socket.getnameinfo(address, _NUMERIC)[0] for *_, address in found))
 
 
 class Name:
-    """A host whose addresses one task asks for again and again."""
+    """A hostname that one task resolves repeatedly, with the last successful result as a fallback."""
 
     def __init__(self, host: str) -> None:
         self.host = host
@@ -68,12 +69,12 @@ class Name:
         self._answer: Future[Addresses] | None = None
 
     async def addresses(self) -> Addresses:
-        """What the name server says; where it fails or takes long, what it said before, and () where it never did.
+        """Resolve the hostname. If the lookup fails or is slow, return the previous result, or () if there is none.
 
-        A look-up that takes long goes on: its answer is for the next call.
+        A slow lookup keeps running, and the next call uses its result.
         """
         answer = self._answer = self._answer or look_up(self.host)
-        with suppress(OSError):  # TimeoutError is one
+        with suppress(OSError):  # Includes TimeoutError.
             async with asyncio.timeout(PATIENCE_S):
                 await asyncio.wrap_future(answer)
         if answer.done():
@@ -84,12 +85,12 @@ class Name:
 
 
 async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
-    """Keep one connection to one channel of one member, for ever, while this node has a use for it."""
+    """Keep a connection to `member` open on `channel`, whenever the current state machine uses that channel."""
     loop = asyncio.get_running_loop()
     name = Name(member.peer_host)
     attempt = 0
     while True:
-        while hub.machine is None or channel not in hub.machine.channels:  # noqa: ASYNC110 - rare, and not for long
+        while hub.machine is None or channel not in hub.machine.channels:  # noqa: ASYNC110 - rare and brief
             await asyncio.sleep(DIAL_AGAIN_S[0])
         for address in await name.addresses():
             connection = LinkConnection(hub, member, channel)
@@ -97,7 +98,7 @@ async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
             try:
                 async with asyncio.timeout(DIAL_TIMEOUT_S):
                     await loop.create_connection(lambda: protocol, address, member.peer_port)  # noqa: B023 - called now
-            except OSError:  # TimeoutError is one. The node tells when members come and go
+            except OSError:  # Includes TimeoutError. The node logs peer connects and disconnects.
                 continue
             before = loop.time()
             await connection.closed.wait()

@@ -1,9 +1,10 @@
-"""The threads that wait for the disk, so that the event loop never does.
+"""Worker threads for disk I/O, so that the event loop never blocks on the disk.
 
-The writer performs disk operations in order. Appends that queued up while it waited for the disk are made one: one
-write, one fdatasync (group commit). The reader serves members that catch up. Whatever goes wrong in either is given to
-`on_failure` and ends the process: after a failed write or fsync nobody knows what is on the disk. A full disk is no
-failure: see log_writer.py.
+The writer thread performs operations in order. Appends that queue up during a write are merged into one write and one
+fdatasync (group commit). The reader thread serves peers that are catching up.
+
+Safety: any exception in a worker is passed to `on_failure`, which stops the process. After a failed write or fsync, the
+contents of the disk are unknown. A full disk is handled separately; see log_writer.py.
 """
 
 from __future__ import annotations
@@ -18,14 +19,16 @@ from kvnode.node.disk_ops import AppendRecords
 from kvnode.runtime.log_writer import Performable
 
 GROUP_BYTES: Final = 256 * 1024
-"""Appends that are written and synced together, unless one alone is larger. A member that catches up has megabytes of
-them, and an fsync of other nodes at the same disk waits until they are written: the p99 of writes meanwhile was a sixth
-higher without this limit, and nothing was quicker."""
+"""A group commit takes no more appends once it reaches this size. A node that is catching up has megabytes queued, and
+writing them at once would delay the fsyncs of other nodes on the same disk."""
 
 
 class Performer(Protocol):
-    """What a thread does. After `perform` it rests for `rest_s`, then waits for `pause_s` (None: as long as it takes)
-    for more, and calls `pause` where nothing comes."""
+    """The work that a Worker thread runs.
+
+    The thread calls `begin` once. After each `perform` it sleeps for `rest_s`. It then waits up to `pause_s`
+    (indefinitely if None) for more operations, and calls `pause` if none arrive.
+    """
 
     @property
     def pause_s(self) -> float | None: ...
@@ -38,7 +41,7 @@ class Performer(Protocol):
 
 
 class Worker:
-    """A thread that gives `performer` the disk operations that are put, until `stop`."""
+    """A thread that passes the operations queued with `put` to `performer`, until `stop` is called."""
 
     def __init__(self, name: str, performer: Performer, on_failure: Callable[[BaseException], None]) -> None:
         self._performer = performer
@@ -47,10 +50,13 @@ class Worker:
         self.put: Callable[[Performable], None] = self._queue.put
         self._runner = threading.Thread(target=self._run, name=name, daemon=True)
         self._runner.start()
-        self.thread_id = self._runner.native_id or 0  # the kernel's
+        self.thread_id = self._runner.native_id or 0  # The kernel's thread id.
 
     def stop(self) -> None:
-        """Perform what is queued, then end. What there is no room for is dropped: it was never acknowledged."""
+        """Finish the queued operations, then stop the thread.
+
+        Writes that are blocked by a full disk are dropped. This is safe because they were never acknowledged.
+        """
         self._queue.put(None)
         self._runner.join()
 
@@ -65,12 +71,14 @@ class Worker:
                         time.sleep(performer.rest_s)
                 else:
                     performer.pause()
-        except BaseException as error:  # no thread above this one could handle it
+        except BaseException as error:  # Hand the error to the event loop.
             self._on_failure(error)
 
     def _take(self) -> list[Performable] | None:
-        """What is queued, up to GROUP_BYTES, appends in a row made one. Waits for the first, [] if in vain. None: the
-        end."""
+        """Wait for operations and return up to GROUP_BYTES of them, with consecutive appends merged.
+
+        Return [] if none arrive within `pause_s`, and None if the thread must stop.
+        """
         try:
             op = self._queue.get(timeout=self._performer.pause_s)
         except Empty:

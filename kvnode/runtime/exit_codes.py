@@ -1,4 +1,4 @@
-"""Why a node ends: what the operator reads, and the exit code."""
+"""The node's exit codes, and the final server log line that gives the cause of a fatal error and what to do."""
 
 from __future__ import annotations
 
@@ -12,31 +12,37 @@ from kvnode.runtime.operator_log import log_traceback
 
 EXIT_STOPPED: Final = 0
 EXIT_FAILED: Final = 1
-"""A broken invariant, another defect, or the machine has no more to give. (2: it could not start, see kvnode/cli.)"""
+"""A bug, such as a violated invariant, or a resource limit. Codes 2 and 5 are startup errors; see StartError."""
 EXIT_DISK_FAILED: Final = 3
 EXIT_ENTRIES_LOST: Final = 4
 
 _MEMORY: Final = (
-    "there is no memory left: give this process more (ulimit -v, MemoryMax= of the systemd unit, the limit of the "
-    "container), or keep less in it"
+    "Out of memory. Raise the memory limit (ulimit -v, MemoryMax= in the systemd unit, or the container's limit) or "
+    "store less data, then restart the node."
 )
 _THREADS: Final = (
-    "no thread can be started: raise the limit (ulimit -u, TasksMax= of the systemd unit, the pids of the container), "
-    "or free some memory"
+    "Cannot start a thread. Raise the thread limit (ulimit -u, TasksMax= in the systemd unit, or the container's pids "
+    "limit) or free some memory, then restart the node."
 )
 _LIMITS: Final = {
-    errno.EMFILE: "this process may not open more files: raise the limit (ulimit -n, LimitNOFILE= of the systemd unit)",
-    errno.ENFILE: "this machine may not open more files: raise fs.file-max, or see who has so many open",
+    errno.EMFILE: (
+        "The process has too many open files. Raise the limit (ulimit -n, or LimitNOFILE= in the systemd unit), then "
+        "restart the node."
+    ),
+    errno.ENFILE: (
+        "The system has too many open files. Raise fs.file-max or stop the process that holds them, then restart the "
+        "node."
+    ),
     errno.ENOMEM: _MEMORY,
 }
 
 
 def limit_of_machine(error: BaseException | None) -> str:
-    """What to do where a limit of the machine is the error, or its cause; "" for any other."""
+    """Return the cause and remedy if `error` was caused by a resource limit, and "" otherwise."""
     while error is not None:
         if isinstance(error, MemoryError):
             return _MEMORY
-        if isinstance(error, RuntimeError) and "start new thread" in str(error):  # Python has no class for it
+        if isinstance(error, RuntimeError) and "start new thread" in str(error):  # There is no specific class.
             return _THREADS
         if isinstance(error, OSError) and error.errno in _LIMITS:
             return _LIMITS[error.errno]
@@ -45,14 +51,17 @@ def limit_of_machine(error: BaseException | None) -> str:
 
 
 def tell_why(logger: Any, error: BaseException) -> int:
-    """Tell why this node ends; the exit code."""
+    """Log the fatal error, and return the exit code for it."""
     advice = limit_of_machine(error)
     is_known = isinstance(error, (LogError, InvariantError, EntriesLost))
     if advice or is_known:
-        reason = f"{error} What to do: {advice}" if advice and is_known else advice or str(error)
+        reason = f"{error} {advice}" if advice and is_known else advice or str(error)
+        if isinstance(error, InvariantError) and not advice:
+            reason = f"Invariant violated: {error}. Save a copy of the data directory, restart, and report this bug."
         logger.error("this node has stopped itself", reason=reason)
     else:
-        logger.error("this node has stopped itself: a defect in kvnode", reason=repr(error))
+        reason = f"Unexpected {error!r}. Restart the node, and report this bug with the traceback below."
+        logger.error("this node has stopped itself: a defect in kvnode", reason=reason)
         log_traceback(error)
     if isinstance(error, EntriesLost):
         return EXIT_ENTRIES_LOST

@@ -1,7 +1,7 @@
-"""What clients hear while there is no node: its log is being read, or healed.
+"""Serves clients while the log is being replayed or repaired and there is no node yet.
 
-Commands that need no data are answered as a node answers them, by the same handlers, and what they set for the
-connection holds when a node takes it over. All others are answered -LOADING, and so certainly not applied.
+Commands that need no data use the node's own handlers, and the connection state that they set carries over to the node.
+All other commands get -LOADING, which guarantees that they were not applied.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from kvnode.store.commands.table import resolve
 from kvnode.store.script_sources import sha_of
 
 READING: Final = "this node is reading its log"
-SET_ASIDE: Final = "this node is set aside: it heals its log with the records of other members"
+SET_ASIDE: Final = "this node is repairing its log from peers"
 ANSWER_BYTES_MAX: Final = 256 * 1024
-"""To all that has arrived at once: some milliseconds' work."""
+"""Limit on the replies to one read from a client. It keeps the work per read to a few milliseconds."""
 COMMAND_BYTES: Final = 200
-"""What a command costs beside its reply, as if that were longer."""
+"""Fixed cost that each command counts toward ANSWER_BYTES_MAX, in addition to the size of its reply."""
 NOT_READ: Final = {"stats", "raft", "commandstats", "keyspace"}
-"""The sections of INFO that only a node can tell."""
+"""INFO sections that are unavailable until the log is loaded."""
 
 
 class Progress:
-    """Why there is no node, and how far the log is read. (A process reads one at a time.)"""
+    """The reason for the loading state and the progress of the replay. A process reads only one log at a time."""
 
     def __init__(self) -> None:
         self.begin()
@@ -48,7 +48,7 @@ class Progress:
         self.bytes = (0, 0)
 
     def note(self, done: int, total: int) -> None:
-        """From the thread that reads."""
+        """Record progress in bytes. Called from the thread that reads the log."""
         self.bytes = (done, total)
 
     @property
@@ -57,8 +57,11 @@ class Progress:
         return 100 * done / total if total else 0
 
     def fields(self) -> info.Fields:
-        """By Redis's names. Clients wait as long as the estimate says before they ask again: never less than a second,
-        also when all is read and something else is still to be done."""
+        """Yield the INFO fields about loading, under the names that Redis uses.
+
+        Clients wait for the estimated time before they retry, so the estimate is at least 1 s, even after the last byte
+        has been read.
+        """
         done, total = self.bytes
         took_s = time.monotonic() - self.started_s
         yield "loading", 1
@@ -73,8 +76,11 @@ PROGRESS: Final = Progress()
 
 
 class LoadingClient(SessionCommands):
-    """One connection. `session` goes on to the node, with whatever part of a command its parser holds. `all`: all such
-    connections, by their ids."""
+    """Answers one connection's commands while there is no node.
+
+    The node later takes over `session`, including any partial command in its parser. `all` maps client ids to all
+    connections in this state.
+    """
 
     def __init__(
         self, config: Config, all: Mapping[int, LoadingClient], transport: asyncio.Transport, id: int, address: str
@@ -85,8 +91,10 @@ class LoadingClient(SessionCommands):
         self.session = Session(id, address, Requests(config.request_bytes_max, config.arguments_max), _now_ms())
 
     def receive(self, data: bytes) -> None:
-        """Answer all that `data` completes. Nothing waits here for a next turn: what comes after ANSWER_BYTES_MAX is
-        refused, whatever it is."""
+        """Answer every command that `data` completes.
+
+        Commands cannot be deferred to a later turn here, so all commands beyond ANSWER_BYTES_MAX get -LOADING.
+        """
         session, refusal = self.session, _refusal()
         session.heard_ms = _now_ms()
         replies: list[bytes] = []
@@ -124,8 +132,11 @@ class LoadingClient(SessionCommands):
             return error
 
     def _transact(self, queue: Queue | None, name: str, refusal: CommandError) -> Reply:
-        """MULTI is taken, and what follows it refused, as by Redis. Were MULTI refused, a node might be there for what
-        follows it, and run that command by command."""
+        """Accept MULTI and reject the commands inside the transaction, as Redis does.
+
+        Safety: MULTI itself must not be rejected. Loading could finish before the following commands arrive, and the
+        node would then run them individually instead of atomically.
+        """
         session = self.session
         if name == "MULTI" and queue is None:
             session.queue = Queue()
@@ -137,7 +148,7 @@ class LoadingClient(SessionCommands):
         session.queue = None
         return OK if name == "DISCARD" else CommandError(queue.fault) if queue.fault else refusal
 
-    # What the handlers ask for
+    # Methods required by SessionCommands
 
     def here(self) -> CommandContext:
         return CommandContext(self.config, _now_ms(), time.time() * 1000, info.ReplicationInfo())
@@ -148,7 +159,7 @@ class LoadingClient(SessionCommands):
     def close_when_answered(self, session: Session) -> None:
         session.is_ending = True
         if session is not self.session:
-            self.all[session.id].transport.abort()  # it may be one that does not read
+            self.all[session.id].transport.abort()  # close() would wait for a client that does not read.
 
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
         if wanted & NOT_READ:

@@ -1,17 +1,20 @@
-"""Performing disk operations in order, and what becomes of them while the disk is full.
+"""Performs disk operations in order, and queues them while the disk is full.
 
-A disk operation that finds no room is no failure: it is kept, with all that comes after it, and tried again every now
-and then. The node hears ("on_disk_full", (why,)) once, and ("on_disk_room", ()) when all is written. Meanwhile
+A full disk is not a fatal error. The operation that failed and all later ones are queued and retried periodically. The
+node receives ("on_disk_full", (reason,)), and then ("on_disk_room", ()) once the queue is empty. In the meantime:
 
-    a ballot    overtakes what is kept, for the cluster must be able to elect another leader
-    a cut       takes what it cuts out of what is kept
-    an append   waits, unless it is small and nothing is before it: the no-op of a leader should not
+- A hard state write goes ahead of the queue, because the cluster must still be able to elect a leader.
+- A truncation removes the truncated records from the queue.
+- A small append at the head of the queue is tried at once, so that a new leader can write its no-op entry.
+- Log compaction runs at once, because it frees space.
 
-The first and the last have the reserve of the log, which is given up for them where it must be. Everything else is
-tried only with the reserve in its place, so that it cannot take that room. Appends are performed in order.
+Hard state writes, small appends and segment rollovers may use the log's reserve, which is released for them if needed.
+Other operations are retried only after the reserve has been restored, so they cannot consume it. Appends are never
+reordered.
 
-The node hears the same a little earlier, when little room is left: then it refuses new writes, and what makes room
-(DEL, FLUSHALL, a checkpoint) can still be written. With a record before it that finds no room it could not.
+The node also receives "on_disk_full" when free space is merely low. It then rejects new writes while operations that
+free space (DEL, FLUSHALL, a checkpoint) can still be written. On a completely full disk, they would be stuck behind the
+record that did not fit.
 """
 
 from __future__ import annotations
@@ -28,35 +31,35 @@ from kvnode.log.wal import WriteAheadLog
 from kvnode.node.disk_ops import AppendRecords, CompactLog, CutLog, Event, SaveHardState, SealSegment, SetAsideLog
 
 IDLE_S: Final = 0.25
-"""After this long without work the log counts as idle, and its mark is made durable."""
+"""After this long without work, the log is considered idle and the durable marker is synced."""
 MARK_S: Final = 1.0
-"""Under load the mark is made durable so often. Above it a start cannot always tell damage from a torn write."""
+"""Interval for syncing the durable marker under load. Beyond the marker, recovery cannot always distinguish corruption
+from a torn write."""
 RETRY_S: Final = 0.25
-"""How often it is tried whether there is room again."""
+"""Interval for checking free disk space and retrying queued operations."""
 RESERVE_APPEND_BYTES_MAX: Final = 64 * 1024
-"""How much of the reserve appends may use in all, until it is refilled: a part, for the rest is for ballots."""
+"""Total bytes of the reserve that appends may use until it is refilled. The rest is kept for hard state writes."""
 THROTTLE_S: Final = 4.0
 THROTTLE_REST_S_MIN: Final = 0.001
 THROTTLE_REST_S_MAX: Final = 0.25
 """While a checkpoint is needed to free space, appends are slowed to the rate at which the spare space would last for
 THROTTLE_S. Otherwise a fast client would fill a small disk before the checkpoint is finished."""
 SEGMENT_BYTES: Final = 4096
-"""What a new one takes of it."""
+"""Bytes of the reserve that a new segment is assumed to use."""
 RESTS: Final = 2.0
 REST_S_MAX: Final = 0.01
-"""After records that were missed the writer rests as many times as long as they took, up to so long. Other nodes at the
-same disk and the same processors serve meanwhile: the p99 of their writes rose to 2.0 times, not 2.4. The node is
-current a quarter later."""
+"""After writing catch-up records, the writer sleeps RESTS times as long as the write took, up to REST_S_MAX. This slows
+catch-up a little, but reduces write latency for other nodes that share the disk and CPUs."""
 
 
 class Performable(Protocol):
-    """One of kvnode.node.disk operations, with the log that it is for."""
+    """A disk operation from node/disk_ops.py. `perform` runs it on a log and returns the completion event."""
 
     def perform(self, log: Any) -> Event: ...
 
 
 class Reading:
-    """Performs what reads the log. There is nothing to wait for, ever."""
+    """Performs the operations that read the log. Reads are never retried or throttled."""
 
     pause_s: float | None = None
     rest_s = 0.0
@@ -69,7 +72,7 @@ class Reading:
         pass
 
     def perform(self, ops: Sequence[Performable]) -> None:
-        for op in ops:  # one by one: what was read is large, and may be wanted by nobody any more
+        for op in ops:  # Post each result at once, so that large results do not accumulate here.
             self._post_all([op.perform(self._log)])
 
     def pause(self) -> None:
@@ -77,8 +80,7 @@ class Reading:
 
 
 class LogWriter:
-    """Performs what changes the log, in one thread. After `perform` the caller rests for `rest_s`; then it pauses for
-    `pause_s` (None: as long as it takes) for the next disk operations to arrive, and calls `pause` where none do."""
+    """Performs the operations that modify the log, all in one thread. See Performer in disk.py for the protocol."""
 
     def __init__(
         self,
@@ -91,7 +93,7 @@ class LogWriter:
         self._post_all = post_all
         self._clock = clock
         self.rest_s = 0.0
-        self._unmarked_since_s: float | None = None  # since when the durable mark is behind the log
+        self._unmarked_since_s: float | None = None  # When the durable marker fell behind the log.
         self._is_full = self._is_low = False
         self._retry_at_s = self._look_at_s = 0.0
         self._look_at_bytes = 0
@@ -109,12 +111,12 @@ class LogWriter:
         return None if self._unmarked_since_s is None and not self._is_low else IDLE_S
 
     def begin(self) -> None:
-        """Before the first disk operation: make the reserve, if it is not there."""
+        """Create the reserve if it is missing. Called before the first operation."""
         if not self._has_reserve():
-            self._post_all([self._become_full("There is no room for the reserve in the data directory.")])
+            self._post_all([self._become_full("There is not enough free disk space to create the reserve file.")])
 
     def perform(self, ops: Sequence[Performable]) -> None:
-        """Post an event for each that is done."""
+        """Perform or queue each operation, and post an event for each one that completes."""
         last = ops[-1] if ops else None
         nobody_waits = isinstance(last, AppendRecords) and last.is_missed
         began_s = self._clock() if nobody_waits else 0.0
@@ -144,10 +146,10 @@ class LogWriter:
         if self._unmarked_since_s is None:
             self._unmarked_since_s = now_s
         elif now_s - self._unmarked_since_s >= MARK_S:
-            self._sync_mark()  # who waited for these disk operations has heard by now
+            self._sync_mark()  # The completion events are already posted, so this does not delay them.
 
     def pause(self) -> None:
-        """No disk operation has arrived for `pause_s`."""
+        """Do the idle work: retry queued operations, check free space and sync the durable marker."""
         if self._is_full:
             events: list[Event] = []
             self._retry(events)
@@ -159,14 +161,14 @@ class LogWriter:
 
     def _sync_mark(self) -> None:
         if self._reserved is not None:
-            with suppress(NoSpaceError):  # it is tried again later
+            with suppress(NoSpaceError):  # A later call retries.
                 self._reserved.idle()
                 self._unmarked_since_s = None
 
-    # While the disk is full
+    # Low and full disk
 
     def _look_for_room(self, log: WriteAheadLog, now_s: float) -> None:
-        """Measure the disk, and again after RETRY_S or when a quarter of the spare space has been used."""
+        """Measure free space. The next check is due after RETRY_S, or once 1/8 of the spare space has been written."""
         self._look_at_s = now_s + RETRY_S
         try:
             space = log.space()
@@ -213,12 +215,12 @@ class LogWriter:
             last = self._kept[-1] if self._kept else None
             if isinstance(op, AppendRecords) and isinstance(last, AppendRecords):
                 last.add(op.records, is_missed=op.is_missed)
-                return  # what is before it has been tried
+                return  # The head of the queue is unchanged and has already been tried.
             self._kept.append(op)
         self._go_on(events, has_disk_space=False)
 
     def _drop_after(self, after_seq: int) -> None:
-        """These records were never written, and never will be."""
+        """Remove the queued records after `after_seq`, which were truncated before they could be written."""
         kept: list[Performable] = []
         for op in self._kept:
             if isinstance(op, AppendRecords):
@@ -226,7 +228,7 @@ class LogWriter:
                 if not op.records:
                     continue
             elif isinstance(op, CutLog) and op.after_seq > after_seq:
-                op = CutLog(after_seq)  # the log may not even reach to where that one would have cut
+                op = CutLog(after_seq)  # The log may now end before the original truncation point.
             kept.append(op)
         self._kept = kept
 
@@ -238,8 +240,11 @@ class LogWriter:
         self._go_on(events, has_disk_space)
 
     def _go_on(self, events: list[Event], has_disk_space: bool) -> None:
-        """Perform what is kept, ballots first: all of it while there is room beside the reserve, then what that is
-        for."""
+        """Perform queued operations, hard state writes first.
+
+        `has_disk_space` means that the reserve is intact, so any operation may be tried. Without it, or after a write
+        runs out of space, only operations that may use the reserve are tried.
+        """
         for waiting in (self._hard_states, self._kept):
             while waiting:
                 size = 0.0 if isinstance(waiting[0], SaveHardState) else _append_bytes(waiting[0])
@@ -265,7 +270,10 @@ class LogWriter:
 
 
 def _append_bytes(op: Performable) -> float:
-    """inf for what is no append, nor the beginning of a segment: without that no checkpoint could make room."""
+    """Return the bytes of the reserve that `op` needs, or infinity if it may not use the reserve.
+
+    Starting a new segment may use it, because a checkpoint could not free any space otherwise.
+    """
     if isinstance(op, SealSegment):
         return SEGMENT_BYTES
     return sum(record.size for record in op.records) if isinstance(op, AppendRecords) else float("inf")

@@ -1,8 +1,8 @@
-"""Turns: what has arrived since the last one goes into the node, what comes out is carried out.
+"""Drives the node: each turn passes it the events that arrived since the last turn and performs its outputs.
 
-A process can have several incarnations: the machine that takes the turns is a node, or one that is set aside and heals
-its log first; when it says `restart`, everything of that incarnation is closed, and the log is opened anew for the
-next.
+An *incarnation* lasts from opening the log to closing it. It runs one state machine: a Node, or a RepairMode if the log
+must first be repaired from peers. When the state machine sets `outputs.restart`, the runtime closes the incarnation's
+connections and threads, and the same process reopens the log for the next incarnation.
 """
 
 from __future__ import annotations
@@ -27,18 +27,22 @@ from kvnode.runtime.log_writer import LogWriter, Reading
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.watchdog import Watchdog
 
-# The clock of the event loop, but finer than its whole milliseconds.
+# The same clock as the event loop's, without its rounding to milliseconds.
 _monotonic: Final = time.monotonic
 _wall: Final = time.time
 
 DRAIN_S_MAX: Final = 4.5
-"""A node that was asked to stop is gone after this long, whatever is still pending."""
+"""Time limit for a graceful shutdown. After it, the node stops even if requests are pending."""
 CLOSE_S_MIN: Final = 1.0
-"""Its disk has the rest of that to finish what it has begun, and at least so long."""
+"""Minimum time for pending disk operations at shutdown. They get the remainder of DRAIN_S_MAX if that is longer."""
 
 
 class Runtime:
-    """`stopped` ends the process, `over` ends an incarnation."""
+    """Connects the state machine to the event loop, the network and the disk threads.
+
+    `stopped` completes when the process must exit, with an exception after a fatal error. `over` completes when the
+    current incarnation ends.
+    """
 
     def __init__(self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any) -> None:
         self.config = config
@@ -61,7 +65,7 @@ class Runtime:
         self._affinity: Affinity | None = None
 
     def begin(self, machine: Node | RepairMode, log: WriteAheadLog | DamagedLog) -> None:
-        """The log is read: an incarnation begins."""
+        """Begin an incarnation on a log that has just been opened."""
         self.hub.machine = machine
         self.hub.node = machine if isinstance(machine, Node) else None
         if self.hub.node is None:
@@ -83,7 +87,7 @@ class Runtime:
         self._turn()
 
     async def end_incarnation(self) -> None:
-        """Before the log is opened anew. Clients that wait for the log to be read stay."""
+        """Close the incarnation's connections, threads and log. Clients in the loading state stay connected."""
         self.logger.info("opening the log anew")
         self.hub.machine = self.hub.node = None
         if self._timer is not None:
@@ -125,14 +129,17 @@ class Runtime:
         self.loop.call_soon_threadsafe(self.fail, error)
 
     def fail(self, error: BaseException) -> None:
-        """Nothing that follows could be trusted: end the process, without another word to anybody."""
+        """Stop after a fatal error. The node's state cannot be trusted, so it takes no more turns."""
         if not self.stopped.done():
             self.stopped.set_exception(error)
 
     def on_loop_error(self, context: dict[str, Any]) -> None:
-        """What the event loop met where nobody waited for it: a defect, and so an end. Not so what somebody has given
-        up waiting for (a member's name, looked for in vain), nor what concerns one connection alone (no memory for what
-        arrives there). What our own callbacks raise has a `handle`."""
+        """Handle an exception that the event loop caught. It is treated as a fatal bug, except in two cases.
+
+        An error in an abandoned future, such as a DNS lookup that timed out, is only logged. An OSError or MemoryError
+        in a transport closes only that connection. Errors in kvnode's own callbacks have a `handle` in their context
+        and are always fatal.
+        """
         error = context.get("exception")
         if "future" in context or "task" in context:
             self.logger.debug("an error that nobody waits for any more", reason=repr(error))
@@ -144,7 +151,7 @@ class Runtime:
             self.fail(error if isinstance(error, BaseException) else RuntimeError(str(context.get("message"))))
 
     def on_dialing_done(self, dialing: asyncio.Future[list[None]]) -> None:
-        """It goes on for ever: where it ends by itself it has met what it does not expect."""
+        """Treat an exception in a dialing task as fatal. These tasks normally run until they are canceled."""
         if not dialing.cancelled() and (error := dialing.exception()) is not None:
             self.fail(error)
 
@@ -223,13 +230,15 @@ class Runtime:
                 client.transport.resume_reading()
 
     def _cork(self, session_ids: tuple[int, ...]) -> list[int]:
-        """Those on which nothing has arrived that was not read: what is sent last and the end will arrive together, so
-        that their clients do not ask again before they know."""
+        """Cork the connections that have no unread input, and return their ids.
+
+        The last reply and the FIN then arrive together, so a client sees the close before it sends another request.
+        """
         clients = self.hub.clients
         return [session_id for session_id in session_ids if session_id in clients and clients[session_id].cork()]
 
     def every_second(self) -> None:
-        """What is looked at now and then. Called once; then it goes on by itself."""
+        """Run the periodic checks, and schedule the next call."""
         self.watchdog.wind_up()
         self.hub.unread.look()
         if self.hub.node is not None and isinstance(self._log, WriteAheadLog) and self._log.counters.slow_fsyncs:
@@ -237,7 +246,7 @@ class Runtime:
         self.loop.call_later(1, self.every_second)
 
     def _tell_of_slow_fsyncs(self, node: Node, slow: deque[tuple[str, int]]) -> None:
-        """Of the slowest, with the number, and how many more there were."""
+        """Log one warning with the slowest of the recent slow fsyncs and the number of others."""
         found = [slow.popleft() for _ in range(len(slow))]
         what, took_ms = max(found, key=lambda each: each[1])
         others = f" ({len(found) - 1} more took over {self.config.fsync_warn_ms:,} ms)" if len(found) > 1 else ""
@@ -251,7 +260,7 @@ class Runtime:
     def _set_timer(self, deadline_ms: float) -> None:
         if self._timer is not None:
             if self._timer_ms <= deadline_ms:
-                return  # it will wake us, and the next turn sets it anew
+                return  # The existing timer fires first, and that turn sets the next one.
             self._timer.cancel()
         self._timer_ms = deadline_ms
         self._timer = self.loop.call_at(deadline_ms / 1000, self._on_timer)
@@ -264,7 +273,7 @@ class Runtime:
     # Stopping
 
     def drain(self) -> None:
-        """SIGTERM: hand over, answer what is pending, stop."""
+        """Transfer leadership, answer pending requests, then stop. A second call stops the node at once."""
         if self._is_draining or self.hub.machine is None:
             self._stop()
             return
@@ -281,14 +290,17 @@ class Runtime:
             self.stopped.set_result(None)
 
     async def close(self) -> None:
-        """After a clean stop: let replies leave, and the disk finish what it has begun. What a stalled disk does not,
-        nobody was told of, and the next start mends it as after a crash."""
+        """Flush replies and wait a limited time for pending disk operations after a clean stop.
+
+        A stalled disk can be abandoned safely: its unfinished writes were never acknowledged, and the next start
+        recovers as it does after a crash.
+        """
         for client in self.hub.clients.values():
             client.transport.close()
         for link in self.hub.links.values():
             link.transport.close()
         deadline = self.loop.time() + 0.3
-        while self.hub.clients and self.loop.time() < deadline:  # noqa: ASYNC110 - none tells that it was the last
+        while self.hub.clients and self.loop.time() < deadline:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.01)
         if self.hub.machine is not None:
             closing = self.loop.run_in_executor(None, self._close_log)

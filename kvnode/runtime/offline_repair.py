@@ -1,12 +1,14 @@
-"""Closing the holes of a stopped node's log with records of running members: the healing of node/repair/repair_mode.py,
-without a node. For `kvnode repair`.
+"""Repairs the log of a stopped node with records from running members, for `kvnode repair`.
 
-Safety: As there, nothing is taken on trust: records count when they continue the good one before the hole, and the good
-one after it continues them. What no member has stays as it is. Only a node that runs may decide that it was never
-committed, for it also sees to it that a leader brings it up to date before it votes again.
+This is the offline counterpart of node/repair/repair_mode.py. A lost connection is retried for a limited time, and then
+the next member continues from the same position. If the process is interrupted, repaired gaps stay repaired, and the
+next run starts the unfinished gap again.
 
-A connection that breaks is made again, for a while; then the next member goes on where that was. What is closed stays
-closed; a hole that was not, when the process ends, is begun again by the next run.
+Safety: fetched records are accepted only if their checksums chain to the intact records before and after the gap.
+Otherwise a member with a diverged log could supply the wrong entries.
+
+Safety: a gap that no member can fill is left unchanged. Only a running node may decide that its entries were never
+committed, because that node also stays a non-voter until a leader has brought it up to date.
 """
 
 from __future__ import annotations
@@ -27,32 +29,32 @@ from kvnode.node.wire import Fetched
 from kvnode.runtime.records_client import RecordsClient, RecordsError, Unreachable
 
 PATIENCE_S = 10.0
-"""So long a member that was reached once, and cannot be now, is waited for."""
+"""How long to keep reconnecting to a member after its connection is lost."""
 PAUSE_S = 0.2
 _WHY = {
-    ENDS: "its log ends before them",
-    DIFFERS: "it has another history there",
-    BEHIND: "its log begins later",
-    DAMAGED: "its own log is damaged there",
+    ENDS: "its log ends before these entries",
+    DIFFERS: "its log has diverged",
+    BEHIND: "its log no longer has these entries",
+    DAMAGED: "its copy is also corrupt",
 }
 
 
 class NotGivenError(Exception):
-    """Nobody gave the records of this hole. `answers`: why each member did not, a phrase each."""
+    """No member supplied the records for a gap. `answers` holds each member's reason as a short phrase."""
 
     def __init__(self, hole: Hole, answers: Mapping[Address, str]) -> None:
         told = "; ".join(f"{address}: {why}" for address, why in answers.items())
         super().__init__(
-            f"no member gave {entries(hole.first_seq, hole.last_seq)}: {told}. Try it with other members, or start the "
-            "node: it asks all of them until one has it, and says so when none can."
+            f"no member could supply {entries(hole.first_seq, hole.last_seq)}: {told}. Retry with other members, or "
+            "start the node, which asks all members and reports an error if none has the entries."
         )
 
 
 class Source:
-    """A member that was reached once. When the connection breaks it is dialed again, for a while."""
+    """A member to fetch records from. A lost connection is retried for up to PATIENCE_S."""
 
     def __init__(self, address: Address, whose: Identity) -> None:
-        """Dials, as the node whose log is healed. Raises RecordsError."""
+        """Connect under the identity of the node that is being repaired. Raises RecordsError."""
         self.address = address
         self._whose = whose
         self._client: RecordsClient | None = self._dial()
@@ -61,7 +63,7 @@ class Source:
         return RecordsClient(self.address, self._whose.cluster_id, self._whose.node_id)
 
     def fetch(self, after_seq: int, after_checksum: int) -> Fetched:
-        """Raises RecordsError."""
+        """Fetch the records that follow (after_seq, after_checksum), reconnecting if needed. Raises RecordsError."""
         patience_ends = time.monotonic() + PATIENCE_S
         while True:
             try:
@@ -81,8 +83,11 @@ class Source:
 
 
 class Repair:
-    """`sources` are asked in this order. `closed`: the holes that are. `given`: how many of their entries came from
-    each member. `bytes`: all that was fetched; `progress` is called with that."""
+    """Fills the gaps of a corrupt log from `sources`, which are tried in order.
+
+    `closed` lists the repaired gaps, and `given` counts the entries in them that each member supplied. `bytes` is the
+    total size of the fetched records, and is passed to `progress` whenever it grows.
+    """
 
     def __init__(self, log: DamagedLog, sources: Sequence[Source], progress: Callable[[int], None]) -> None:
         self.closed: list[Hole] = []
@@ -93,7 +98,7 @@ class Repair:
         self._progress = progress
 
     def run(self) -> None:
-        """Close all holes, from the first on. Raises NotGivenError, LogError; what is closed then stays closed."""
+        """Fill all gaps in order. Raises `NotGivenError` or LogError; filled gaps stay repaired."""
         while self._log.holes:
             hole = self._log.holes[0]
             self._close(hole)
@@ -101,17 +106,18 @@ class Repair:
 
     def _close(self, hole: Hole) -> None:
         if hole.first_seq > hole.last_seq:
-            self._log.heal([], is_first=True)  # bytes between good records, or a segment's header alone
+            self._log.heal([], is_first=True)  # No entries are missing: only stray bytes or a header are corrupt.
             return
         answers: dict[Address, str] = {}
-        # What the first one gives may lead astray, if it has a history that never came to be: then without it.
+        # The first source may supply uncommitted records from a diverged log. If the gap cannot be completed, start
+        # again without that source.
         for first in range(len(self._sources)):
             if self._fill(hole, self._sources[first:], answers):
                 return
         raise NotGivenError(hole, answers)
 
     def _fill(self, hole: Hole, sources: Sequence[Source], answers: dict[Address, str]) -> bool:
-        """Fill the hole from its beginning; where one cannot go on, the next one may."""
+        """Fill the gap from its start, moving to the next source whenever one fails. Return whether it succeeded."""
         at = hole.before
         given: Counter[Address] = Counter()
         queue = deque(sources)
@@ -121,7 +127,7 @@ class Repair:
             try:
                 answer = source.fetch(at.seq, at.checksum)
                 if not answer.records:
-                    raise RecordsError(_WHY.get(answer.why, f"it answers {answer.why!r:.40}"))
+                    raise RecordsError(_WHY.get(answer.why, f"unexpected reply {answer.why!r:.40}"))
                 records, end = take_missing(hole, at, answer.records)
                 self._log.heal(records, is_first=at == hole.before)
             except (RecordsError, DoesNotFit) as error:

@@ -1,4 +1,4 @@
-"""Opening the log, in a thread of its own since it may be long: what comes out is a node, or one that is set aside."""
+"""Opens the log and creates the Node or RepairMode for it. The log is read in a thread, since that can take long."""
 
 from __future__ import annotations
 
@@ -31,23 +31,26 @@ from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 
 GC_THRESHOLDS = (50_000, 20, 100)
-"""What the hot path allocates has no cycles: collections are for the rest, and rare."""
+"""Garbage collection is made rare, because the hot path creates no reference cycles."""
 PATIENCE_S: Final = 2.0
-"""A log that takes longer to read is told of meanwhile."""
+"""If reading the log takes longer than this, a progress line is written to the server log."""
 NICENESS: Final = 10
-"""How much lower the priority of the thread is that reads the log."""
+"""Nice increment for the thread that reads the log."""
 
 T = TypeVar("T")
 
 
 class StartError(Exception):
-    """The node cannot start; the message is for the operator. Nothing was changed."""
+    """The node cannot start. The message is meant for the operator, and the data directory is unchanged."""
 
     exit_code = 2
 
 
 async def open_machine(config: Config, logger: Any) -> tuple[Node | RepairMode, WriteAheadLog | DamagedLog]:
-    """Read the log: a node, or, where others can heal it, one that is set aside. Raises StartError, DiskError."""
+    """Open the log, and return a state machine together with the log. Raises StartError or DiskError.
+
+    The state machine is a RepairMode if the log has corruption that peers can repair, and a Node otherwise.
+    """
     config = _with_the_name_of_its_log(config, logger)
     identity = cluster_id(config.member_ids, config.cluster_name)
     about = {
@@ -75,8 +78,11 @@ async def open_machine(config: Config, logger: Any) -> tuple[Node | RepairMode, 
 
 
 def _with_the_name_of_its_log(config: Config, logger: Any) -> Config:
-    """The id of a cluster is made of its name. Where that was given with quotes or blanks, an earlier version has made
-    them a part of it: a log of that name is opened by that name."""
+    """Return `config` with the cluster name that the data directory was created with.
+
+    The cluster id is derived from the name, and earlier releases kept surrounding quotes and whitespace as part of it.
+    If the stored id matches the name exactly as it was given, that form is used.
+    """
     given = config.cluster_name_as_given
     if given is None or given == config.cluster_name:
         return config
@@ -103,7 +109,7 @@ async def _open_node(config: Config, identity: str, about: dict[str, Any], logge
     reading = partial(open_log, config.data, begin_state=applier.begin_state, on_record=applier.recover, **about)
     recovered = await _tell_if_long(reading, config, logger)
     gc.collect()
-    gc.freeze()  # what was loaded stays: no collection needs to look at it
+    gc.freeze()  # The loaded data is long-lived, so exclude it from later collections.
     _report_opened(recovered, logger)
     logger.info(
         "log read",
@@ -147,9 +153,10 @@ async def _tell_if_long(read: Callable[[], T], config: Config, logger: Any) -> T
 
 
 async def below_others(work: Callable[[], T]) -> T:
-    """Do something long in a thread of its own that leaves the processors to other processes: to members that serve.
+    """Run `work` in a low-priority thread, so that it does not slow down other nodes on this machine.
 
-    In a thread that ends with it, since a priority can be lowered and not raised again."""
+    Each call uses a new thread, because an unprivileged thread cannot raise its priority again.
+    """
     pool = ThreadPoolExecutor(1, "log reader", _lower_priority)
     try:
         return await asyncio.get_running_loop().run_in_executor(pool, work)
@@ -158,9 +165,9 @@ async def below_others(work: Callable[[], T]) -> T:
 
 
 def _lower_priority() -> None:
-    """Of this thread. Elsewhere than on Linux it would be the whole process."""
+    """Lower the calling thread's priority. This is done only on Linux; elsewhere it would affect the whole process."""
     if sys.platform == "linux":
-        with suppress(OSError):  # it is a favour, and a service's filter of system calls may forbid it
+        with suppress(OSError):  # This is optional, and a seccomp filter may forbid it.
             os.nice(NICENESS)
 
 
@@ -171,7 +178,7 @@ def _report_opened(recovered: Recovered, logger: Any) -> None:
         level, event = logger.error, "damage in the data directory"
     for finding in recovered.findings:
         level(event, what=finding)
-    if identity.set_aside:
+    if identity.set_aside:  # The node runs as a non-voter until it has caught up.
         logger.warning("set aside: no vote until a leader has brought this node up to date", why=identity.set_aside)
         logger.info("if the directories of all members are copies like this, `kvnode restore` makes a cluster of them")
     elif not identity.may_vote:
@@ -184,6 +191,7 @@ async def _open_set_aside(
     log = await _tell_if_long(partial(DamagedLog.open, config.data, **about), config, logger)
     for damage in (*log.origin.findings, *log.holes):
         logger.error("damage in the log", what=str(damage))
+    # The node enters repair mode.
     logger.warning("set aside until the log is healed: asking the other members for the missing records")
     now_ms, origin = time.monotonic() * 1000, log.identity.origin
     return RepairMode(config, identity, tuple(log.holes), random=Random(), now_ms=now_ms, origin=origin), log

@@ -1,7 +1,7 @@
-"""The operator's log: one event per line on standard error, for people on a terminal and for programs in a pipe.
+"""The server log: one event per line on standard error, as text on a terminal and as logfmt otherwise.
 
-Lines are written by a thread of their own: whoever reads them may stop reading, and that must not stop the node (etcd
-#22214). What does not fit into the queue, or cannot be written, is dropped, and counted in the next line that is.
+A separate thread writes the lines, so that a blocked reader cannot stall the node (etcd #22214). Lines that do not fit
+into the queue or cannot be written are dropped, and the next successful write reports how many.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from contextlib import suppress
 from queue import Full, Queue
 from typing import Any, TextIO
 
-# structlog imports rich where it is there, to print tracebacks in colours. A node prints none, and it would be a fifth
-# of what its start takes. None is Python's own way to say: cannot be imported.
+# structlog imports rich, if it is installed, for colored tracebacks. The node does not use them, and the import slows
+# down startup. A None entry in sys.modules makes the import fail.
 sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
 import structlog  # noqa: E402
 
@@ -27,10 +27,11 @@ FLUSH_S_MAX = 1.0
 
 
 def make_logger(node_id: str, level: str, log_format: str) -> Any:
-    """A structlog logger that names the node on each line. Control characters in values are escaped. `close_log` is to
-    be called at the end.
+    """Return a structlog logger that adds the node id to each line and escapes control characters in values.
 
-    `log_format`: "text" for people, "logfmt" for programs, "auto" for whichever reads standard error."""
+    `log_format` is "text", "logfmt" or "auto", which selects text if standard error is a terminal. Call `close_log`
+    before the process exits.
+    """
     is_text = log_format == "text" or (log_format == "auto" and sys.stderr.isatty())
     renderer: Any = (
         structlog.dev.ConsoleRenderer(colors=not os.environ.get("NO_COLOR"), pad_event_to=28, sort_keys=False)
@@ -53,12 +54,12 @@ def make_logger(node_id: str, level: str, log_format: str) -> Any:
 
 
 def log_traceback(error: BaseException) -> None:
-    """After the line that tells of the error."""
+    """Write the traceback of `error` to the server log. Call this after logging the error itself."""
     _lines.write("".join(traceback.format_exception(error)))
 
 
 class _Lines:
-    """A text file, as far as a logger needs one: `write` never waits, and never fails."""
+    """A minimal file object for the logger. `write` never blocks and never raises."""
 
     def __init__(self) -> None:
         self._dropped = 0
@@ -66,7 +67,7 @@ class _Lines:
         self._thread: threading.Thread | None = None
 
     def open(self, file: TextIO) -> None:
-        """Begin to write what has come, and what comes."""
+        """Start the thread that writes queued lines to `file`."""
         thread = threading.Thread(target=self._run, args=(file,), name="log lines", daemon=True)
         thread.start()
         self._thread = thread
@@ -78,22 +79,22 @@ class _Lines:
             self._dropped += 1
 
     def flush(self) -> None:
-        """The thread flushes after each line."""
+        """Do nothing, because the writer thread flushes after each line."""
 
     def _run(self, file: TextIO) -> None:
         while (text := self._lines.get()) is not None:
             dropped = self._dropped
             if dropped:
-                text = f"({dropped} lines were dropped: nobody read them, or there was no room)\n{text}"
+                text = f"({dropped} log lines were dropped: stderr was blocked or could not be written)\n{text}"
             try:
                 file.write(text)
                 file.flush()
                 self._dropped -= dropped
-            except (OSError, ValueError):  # a full disk may have room again; a file that cannot show it, or is closed
+            except (OSError, ValueError):  # For example, a full disk, an encoding error or a closed file.
                 self._dropped += 1
 
     def close(self) -> None:
-        """Everything is written, unless nobody reads it: then what fits into a second."""
+        """Wait up to FLUSH_S_MAX for the queued lines to be written."""
         if self._thread is not None:
             with suppress(Full):
                 self._lines.put_nowait(None)
@@ -105,7 +106,7 @@ close_log = _lines.close
 
 
 def _escape(_logger: Any, _method: str, event: Any) -> Any:
-    """What others sent may stand in a line, but must not make new ones or move the cursor."""
+    """Escape control characters, so that untrusted values cannot forge log lines or control the terminal."""
     for name, value in event.items():
         if isinstance(value, str) and not value.isprintable():
             event[name] = value.encode("unicode_escape").decode("ascii")

@@ -1,10 +1,11 @@
-"""Replies that clients leave unread: who does not read is cut off before it costs memory that others need.
+"""Output buffer limits: disconnects clients whose unread replies use too much memory.
 
-A node runs nothing more for a client whose replies the kernel does not take (`pause_writing`), so what is kept for it
-is little, or one large reply. Only such clients are looked at here; the others have less than 64 KiB each.
+The node stops executing a client's commands when its output backs up (`pause_writing`), so the buffer is either small
+or holds one large reply. Only these paused clients are tracked here. Every other client has less than 64 KiB buffered.
 
-    output_bytes_max            of one client: who has more, and has taken nothing for a while, is cut off
-    unread_replies_bytes_max    of all together: beyond it who takes nothing goes first, then who has most
+    output_bytes_max            Limit per client. A client above it is disconnected if stalled for `STILL_S`.
+    unread_replies_bytes_max    Limit for all clients together. Above it, stalled clients are disconnected first, then
+                                those with the largest buffers.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ from typing import Any, Final
 from kvnode.config import Config
 
 STILL_S: Final = 5.0
-"""Who has taken nothing for so long does not read."""
+"""A client that has read nothing for this long is considered stalled."""
 COUNT_AGAIN: Final = 32
-"""All are counted when as much as this part of the limit has been written at once since the last time."""
+"""The limits are checked early once large writes add up to `unread_replies_bytes_max` divided by this number."""
 
 
 @dataclass(slots=True)
 class _Waiting:
-    """`size`: bytes that were left when it was looked at last; `taken_s`: when it took some of them."""
+    """A paused client. `size` is its buffer size at the last check, and `taken_s` is when it last read data."""
 
     client_id: int
     transport: asyncio.Transport
@@ -33,6 +34,8 @@ class _Waiting:
 
 
 class Unread:
+    """Tracks the output buffers of paused clients and enforces the limits."""
+
     def __init__(self, config: Config, clock: Callable[[], float], logger: Any) -> None:
         self._config = config
         self._clock = clock
@@ -41,22 +44,22 @@ class Unread:
         self._written = 0
 
     def add(self, client_id: int, transport: asyncio.Transport) -> None:
-        """The kernel does not take what is written to it."""
+        """Start tracking a client whose output has backed up."""
         size = transport.get_write_buffer_size()
         self._waiting[client_id] = _Waiting(client_id, transport, size, self._clock())
 
     def discard(self, client_id: int) -> None:
-        """It has taken nearly all, or is gone."""
+        """Stop tracking a client that has caught up or disconnected."""
         self._waiting.pop(client_id, None)
 
     def wrote(self, size: int) -> None:
-        """So much was written to a client at once: more than a second's look can wait for, if many ask for it."""
+        """Account for a large write. Many of them could exceed the limit before the next periodic check."""
         self._written += size
         if self._written >= self._config.unread_replies_bytes_max // COUNT_AGAIN:
             self.look()
 
     def look(self) -> None:
-        """Every second, and when much has been written."""
+        """Disconnect clients that exceed a limit. Called every second and after many large writes."""
         self._written = total = 0
         now_s = self._clock()
         for waiting in list(self._waiting.values()):

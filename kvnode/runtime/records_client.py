@@ -1,13 +1,16 @@
-"""Asking a running member for records or a checkpoint, one question at a time, from a process that is no node: `kvnode
-repair` and `kvnode backup`.
+"""A blocking client that fetches records and checkpoints from a running node, for `kvnode repair` and `kvnode backup`.
 
-    dial    ["kvnode peer", version, cluster id, my id, "", "records"]     my id: "" for `backup`, which is no member;
-                                                                           "": whichever member you are
-            ["welcome", version]  or  ["refused", reason] and close
-    then    Fetch and Fetched, FetchCheckpoint and CheckpointPiece (node/wire.py), on the same connection
+The client connects to the peer port and sends one request at a time:
 
-What a member sends is bounded as between nodes: HELLO_BYTES_MAX until it has welcomed us, then the largest record. That
-records fit is not looked at here: who puts them into a log verifies them.
+    handshake   ["kvnode peer", version, cluster id, own id, "", "records"]
+    reply       ["welcome", version], or ["refused", reason] followed by a close
+    requests    Fetch -> Fetched, FetchCheckpoint -> CheckpointPiece (see node/wire.py)
+
+The own id is "" for `kvnode backup`, which is not a member. The empty field after it is the expected id of the other
+side, and means that any member will do.
+
+Incoming frames have the same limits as between nodes: HELLO_BYTES_MAX during the handshake, then the maximum record
+size. This module does not verify records. The caller must do so before it writes them to a log.
 """
 
 from __future__ import annotations
@@ -23,11 +26,11 @@ from kvnode.node import wire
 from kvnode.runtime.dialing import look_up
 
 NAME_S = 15.0
-"""The system gives up a name server after 5 s and asks the next one."""
+"""Timeout for DNS resolution. It allows for the resolver to try several servers, for 5 s each."""
 CONNECT_S = 5.0
-"""For each address of a member."""
+"""Connection timeout for each of a member's addresses."""
 SILENCE_S = 10.0
-"""A member from which nothing at all came for so long is given up."""
+"""Receive timeout. A request fails if no bytes arrive for this long."""
 RECEIVE_BYTES = 256 * 1024
 _RESP_BEGINS = b"-+:$*"
 
@@ -35,26 +38,26 @@ Answer = TypeVar("Answer", wire.Fetched, wire.CheckpointPiece)
 
 
 class RecordsError(Exception):
-    """The member gave no records; the text is a sentence without a full stop."""
+    """A request to a member failed. The message is a sentence without a final period."""
 
 
 class Unreachable(RecordsError):
-    """Nothing listens there, or the connection broke: it may be tried again."""
+    """The connection could not be established, or was lost. A retry may succeed."""
 
 
 class Refused(RecordsError):
-    """The member, or what answers in its place, will not serve us: trying again does not help."""
+    """The other side refused the handshake or violated the protocol. A retry will not help."""
 
 
 class ClientPort(Refused):
-    """What listens there speaks RESP: it is the port for clients."""
+    """The other side replied in RESP, so the address is a client port."""
 
 
 class RecordsClient:
-    """One connection; it ends with the first error, or `close`."""
+    """One connection to a member. It must not be used after an error or after `close`."""
 
     def __init__(self, address: Address, cluster_id: str, node_id: str, silence_s: float = SILENCE_S) -> None:
-        """Connect and shake hands, as the member `node_id`, or as none where that is "". Raises RecordsError."""
+        """Connect and perform the handshake. `node_id` is "" if the caller is not a member. Raises RecordsError."""
         self.address = address
         self._frames = Frames(wire.HELLO_BYTES_MAX)
         self._bodies: list[bytes] = []
@@ -62,16 +65,16 @@ class RecordsClient:
         try:
             found = look_up(address.host).result(NAME_S)
         except TimeoutError:
-            raise Unreachable(f"{address} can not be reached: its name was not found within {NAME_S:.0f} s") from None
+            raise Unreachable(f"cannot connect to {address}: DNS lookup timed out after {NAME_S:.0f} s") from None
         except OSError as error:
-            raise Unreachable(f"{address} can not be reached: {_reason(error)}") from None
+            raise Unreachable(f"cannot connect to {address}: {_reason(error)}") from None
         for number, host in enumerate(found, 1):
             try:
                 self._socket = socket.create_connection((host, address.port), CONNECT_S)
                 break
-            except OSError as error:  # TimeoutError is one
+            except OSError as error:  # Includes TimeoutError.
                 if number == len(found):
-                    raise Unreachable(f"{address} can not be reached: {_reason(error)}") from None
+                    raise Unreachable(f"cannot connect to {address}: {_reason(error)}") from None
         try:
             self._shake_hands([wire.MAGIC, wire.VERSION, cluster_id, node_id, "", wire.RECORDS])
             self._socket.settimeout(silence_s)
@@ -83,11 +86,11 @@ class RecordsClient:
         self._socket.close()
 
     def fetch(self, after_seq: int, after_checksum: int, bytes_max: int) -> wire.Fetched:
-        """The records that follow (after_seq, after_checksum) at the member. Raises RecordsError."""
+        """Fetch the records that follow (after_seq, after_checksum) in the member's log. Raises RecordsError."""
         return self._fetch(lambda token: wire.Fetch(token, after_seq, after_checksum, bytes_max), wire.Fetched)
 
     def fetch_checkpoint(self, seq: int, offset: int, bytes_max: int) -> wire.CheckpointPiece:
-        """A piece of its checkpoint at `seq`; of its newest for 0, of its oldest for 1. Raises RecordsError."""
+        """Fetch a piece of the checkpoint at `seq`, where 0 means the newest and 1 the oldest. Raises RecordsError."""
         return self._fetch(lambda token: wire.FetchCheckpoint(token, seq, offset, bytes_max), wire.CheckpointPiece)
 
     def _fetch(self, make: Callable[[int], wire.RecordsMessage], kind: type[Answer]) -> Answer:
@@ -96,23 +99,23 @@ class RecordsClient:
         try:
             answer = wire.decode(self._ask(question))
         except FrameError as error:
-            raise Refused(f"{self.address} answers what no member does: {error}") from None
+            raise Refused(f"{self.address} sent an invalid reply: {error}") from None
         if not isinstance(answer, kind) or answer.token != self._last_token:
-            raise Refused(f"{self.address} answers what it was not asked: {type(answer).__name__}")
+            raise Refused(f"{self.address} sent an unexpected reply: {type(answer).__name__}")
         return answer
 
     def _shake_hands(self, hello: list[object]) -> None:
         try:
             answer = unpack(self._ask(frame(hello)))
         except FrameError as error:
-            raise Refused(f"{self.address} is no member of a kvnode cluster: {error}") from None
+            raise Refused(f"{self.address} is not a kvnode peer port: {error}") from None
         if answer[:1] != ["welcome"]:
-            reason = str(answer[1]) if answer[:1] == ["refused"] and len(answer) > 1 else "it does not say why"
-            raise Refused(f"the member at {self.address} refuses: {reason:.300}")
+            reason = str(answer[1]) if answer[:1] == ["refused"] and len(answer) > 1 else "no reason given"
+            raise Refused(f"the member at {self.address} refused the handshake: {reason:.300}")
         self._frames.frame_bytes_max = RECORD_BYTES_MAX + wire.ENVELOPE_BYTES_MAX
 
     def _ask(self, question: bytes) -> bytes:
-        """Send a frame; the body of the next one that comes."""
+        """Send a frame, and return the body of the next frame received."""
         is_first = self._last_token == 0
         try:
             self._socket.sendall(question)
@@ -121,15 +124,15 @@ class RecordsClient:
                 if not data:
                     raise Unreachable(f"{self.address} closed the connection")
                 if is_first and data[:1] in _RESP_BEGINS:
-                    raise ClientPort(f"{self.address} is a port for clients")
+                    raise ClientPort(f"{self.address} is a client port, not a peer port")
                 is_first = False
                 self._bodies += self._frames.feed(data)
                 if not self._bodies and self._frames.fault is not None:
                     raise FrameError(self._frames.fault)
         except TimeoutError:
-            raise Unreachable(f"nothing came from {self.address} for {self._socket.gettimeout():g} s") from None
+            raise Unreachable(f"no data received from {self.address} for {self._socket.gettimeout():g} s") from None
         except OSError as error:
-            raise Unreachable(f"the connection to {self.address} broke: {_reason(error)}") from None
+            raise Unreachable(f"lost the connection to {self.address}: {_reason(error)}") from None
         return self._bodies.pop(0)
 
 

@@ -1,7 +1,7 @@
-"""From a Config to an exit code: bind, then in each incarnation read the log and take part, stop.
+"""The life cycle of a node process: bind the ports, open the log, serve, and return an exit code.
 
-The ports are bound first, so that a second process on them is refused before it looks at the data, and so that clients
-hear -LOADING instead of nothing while a long log is read, or healed.
+The ports are bound first, for two reasons. A second process with the same ports fails before it touches the data
+directory, and clients get -LOADING while the log is being replayed or repaired.
 """
 
 from __future__ import annotations
@@ -34,30 +34,31 @@ from kvnode.runtime.tuning.huge_pages import HugePages
 
 BACKLOG = 1024
 FILES_KEPT = 100
-"""Descriptors that are not for clients: those of the log, of members, of the ports."""
+"""File descriptors reserved for the log, peer connections and listening sockets."""
 KEEPALIVE_S: Final = 300
-"""A client that is silent for so long is asked whether it is still there, three times, a third of that apart, as Redis
-does (tcp-keepalive). Else those that vanished without a word would fill `clients_max`."""
+"""Idle time after which a client gets TCP keepalive probes. As with Redis's tcp-keepalive, three probes are sent at
+intervals of a third of this time. Without them, dead connections would eventually use up `clients_max`."""
 NO_FAST_CHECKSUMS: Final = (
     "google-crc32c is here without its C part, and so a thousand times slower: a write of some MiB takes seconds, and "
     "may fail; use a Python with glibc (python:3-slim, not -alpine), or install libcrc32c with its headers, and then "
     "run: pip install --force-reinstall --no-binary google-crc32c google-crc32c"
 )
 INCARNATIONS_WITHOUT_NODE_MAX = 10
-"""A log that has new damage each time that it was healed: the disk cannot be used."""
+"""Limit on consecutive repairs. If the log is still corrupt after this many, the disk is considered faulty."""
 
 
 class NotYetError(StartError):
-    """The address or the name to listen on is not there. It may come with the network: another start can succeed."""
+    """The listen address or hostname is not available. A later start may succeed once the network is up."""
 
     exit_code = 5
 
 
 def serve(config: Config) -> int:
-    """Run the node until it is told to stop; the exit code. Raises StartError.
+    """Run the node until it stops, and return the exit code. Raises StartError.
 
-    The process is to end then, without clearing up: what is still under way in its threads, a name that is looked for,
-    may take a minute, and nobody needs it. So the loop is not closed either, which would wait for that."""
+    The caller must then exit without interpreter cleanup, because a background thread may be blocked in a DNS lookup
+    for up to a minute. The event loop is left open for the same reason.
+    """
     me = config.me
     clients = _listen(config.listen or me.host, me.client_port)
     peers = _listen(config.listen or me.peer_host, me.peer_port)
@@ -66,7 +67,7 @@ def serve(config: Config) -> int:
 
 
 def _listen(host: str, port: int) -> list[socket.socket]:
-    """At each address that the name has, and that is here; `::` takes IPv4 too."""
+    """Listen on every local address that `host` resolves to. `::` also accepts IPv4 connections."""
     listeners: list[socket.socket] = []
     missing: OSError | None = None
     try:
@@ -85,7 +86,7 @@ def _listen(host: str, port: int) -> list[socket.socket]:
         may_come = isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
         refusal = NotYetError if may_come else StartError
-        raise refusal(f"can not listen on {host}:{port}: {reason}") from error
+        raise refusal(f"cannot listen on {host}:{port}: {reason}") from error
     return listeners
 
 
@@ -97,7 +98,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _keep_alive(listeners: list[socket.socket]) -> None:
-    """Of all connections that they accept, for these inherit it."""
+    """Enable TCP keepalive on the listeners. Accepted connections inherit the options."""
     for listener in listeners:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if hasattr(socket, "TCP_KEEPIDLE"):
@@ -107,8 +108,10 @@ def _keep_alive(listeners: list[socket.socket]) -> None:
 
 
 def _within_file_limit(config: Config, logger: Any) -> Config:
-    """The limit is raised as far as it goes. With so many connections that they cannot take the descriptor that the log
-    needs next."""
+    """Raise the open file limit to its hard limit, and return `config` with connection limits that fit within it.
+
+    Otherwise connections could use up the file descriptors that the log needs.
+    """
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     if config.clients_max + config.handshakes_max + FILES_KEPT <= files_max:
@@ -132,10 +135,10 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
     runtime.every_second()
     if google_crc32c.implementation == "c":
         runtime.watchdog.start()
-    else:  # which may take longer over a long value than the watchdog waits
+    else:  # The pure-Python checksum of a large value could trigger the watchdog.
         logger.warning(NO_FAST_CHECKSUMS)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        if signal.getsignal(number) != signal.SIG_IGN:  # as nohup starts it
+        if signal.getsignal(number) != signal.SIG_IGN:  # Keep ignoring an ignored signal, as under nohup.
             loop.add_signal_handler(number, runtime.drain)
     others = [member.peer_host for member in config.peers]
     if all(_is_loopback(peer.getsockname()[0]) for peer in peers) and not all(map(_is_loopback, others)):
@@ -170,19 +173,19 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
 
 
 async def _live(config: Config, runtime: Runtime, logger: Any) -> None:
-    """Open the log and take part, again and again, until the process is told to stop or has to."""
+    """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
         opening = asyncio.ensure_future(open_machine(config, logger))
         waits: list[asyncio.Future[Any]] = [opening, runtime.stopped]
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        if not opening.done():  # stopped while reading: nothing has been changed
-            runtime.stopped.result()  # or something has ended it, the last incarnation's disk for instance
+        if not opening.done():  # The process is stopping while the log is still being read.
+            runtime.stopped.result()  # Raises the fatal error, if any, such as an earlier disk failure.
             return
         runtime.begin(*opening.result())
         incarnations_without_node = 0 if runtime.hub.node else incarnations_without_node + 1
         if incarnations_without_node > INCARNATIONS_WITHOUT_NODE_MAX:
-            raise DiskError("The log was healed again and again, and each time there was damage: replace the disk.")
+            raise DiskError(f"The log in {config.data} is still corrupt after repeated repairs. Replace the disk.")
         if runtime.hub.node:
             me = config.me
             logger.info("serving", clients=me.client_address, members=me.peer_address, process_id=os.getpid())

@@ -1,1 +1,1 @@
-"""What only makes a node faster. Nothing depends on it."""
+"""Performance optimizations that do not affect correctness. See "Built-in optimizations" in docs/BENCHMARKS.md."""

@@ -1,15 +1,14 @@
-"""The process's memory in pages of 2 MiB (Linux 6.1 or newer).
+"""Moves the process's memory into 2 MiB huge pages (Linux 6.1 or newer).
 
-Overwriting one of many keys touches memory that no cache holds; and with pages of 4 KiB the processor has to look up
-first where it is, in tables that no cache holds either, and in a virtual machine in those of the host, too. How much
-that costs is in docs/PERFORMANCE.md.
+With 4 KiB pages, random access to a large keyspace causes frequent TLB misses, which are especially expensive in a
+virtual machine. For measurements, see "Built-in optimizations" in docs/BENCHMARKS.md.
 
-Python's memory comes in arenas of 1 MiB, for which the kernel cannot take a page of 2 MiB when they are first used.
-It can move them into one later (`MADV_COLLAPSE`), a piece in half a millisecond to five. A thread asks for that, piece
-after piece, whenever the process has grown, and rests nine times as long as each took.
+Python allocates memory in 1 MiB arenas, so the kernel cannot back them with a huge page on first use. It can merge the
+pages later with MADV_COLLAPSE. Whenever the process has grown, a background thread requests this for one 2 MiB region
+at a time, and sleeps nine times as long as each request took.
 
-It is a matter of speed alone: what the kernel refuses stays as it was. Where an administrator has said "never" to huge
-pages, it is not asked.
+A region that the kernel refuses keeps its small pages. The thread does nothing if transparent huge pages are set to
+"never".
 """
 
 from __future__ import annotations
@@ -26,22 +25,24 @@ from typing import Final
 from kvnode.node.info import resident_bytes
 
 PIECE: Final = 2 * 1024 * 1024
-"""Bytes of a huge page, on x86-64, and on ARM with pages of 4 KiB. Where they are larger the kernel refuses."""
+"""Size of a huge page on x86-64, and on ARM with 4 KiB pages. With larger huge pages, the kernel refuses the
+request."""
 PAGE: Final = 4096
 RESIDENT_MIN: Final = PIECE // PAGE * 3 // 4
-"""Pages of a piece that must be in use already: the others will be, too. (The stack of a thread is nearly empty.)"""
+"""Resident pages that a region needs to be collapsed. Collapsing makes the whole region resident, which would waste
+memory on sparse regions such as thread stacks."""
 LOOK_S: Final = 1.0
-"""How often the size of the process is looked at."""
+"""Interval for checking the resident size of the process."""
 GROWTH: Final = 1 / 32
-"""When it has grown by so much since a pass began, another one begins. A piece that needs nothing takes 10 µs."""
+"""A new pass starts when the process has grown by this fraction since the last pass started."""
 REST: Final = 9
-"""The rest after each piece, by the time that it took."""
+"""Ratio of sleep time to work time after each region."""
 SHORT_S: Final = 0.0001
-"""A piece that took less was in a huge page already."""
+"""A request that returns faster than this found a huge page already in place, and needs no sleep."""
 
 _MADV_COLLAPSE: Final = 25
 _MODE: Final = Path("/sys/kernel/mm/transparent_hugepage/enabled")
-# Where the interpreter's lock is given up meanwhile, and where it is not.
+# CDLL releases the GIL during a call, and PyDLL keeps it.
 _madvise: Final = ctypes.CDLL(None, use_errno=True).madvise
 _mincore: Final = ctypes.PyDLL(None).mincore
 _madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
@@ -49,7 +50,7 @@ _mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p)
 
 
 class HugePages(threading.Thread):
-    """Moves this process's memory into huge pages, until `stopping` is set, where the kernel can."""
+    """A thread that moves this process's memory into huge pages until `stopping` is set."""
 
     def __init__(self) -> None:
         super().__init__(name="huge pages", daemon=True)
@@ -60,14 +61,13 @@ class HugePages(threading.Thread):
         while can_use_huge_pages() and not self.stopping.wait(LOOK_S):
             size = resident_bytes()
             if size > size_before * (1 + GROWTH):
-                with suppress(OSError):  # too many open files, for instance
+                with suppress(OSError):  # For example, too many open files.
                     self.collapse_all()
-                size_before = size  # not what it is by now: a pass does not see what comes meanwhile
+                size_before = size  # Use the size before the pass, which may miss memory allocated since.
 
     def collapse_all(self) -> None:
-        """Go through all memory of the process's own, until the kernel has no huge page left.
-
-        Any other refusal is of one piece."""
+        """Collapse all eligible regions. Stop if the kernel runs out of huge pages, and skip a region on other
+        errors."""
         for start, end in _own_memory():
             for piece in range(-(-start // PIECE) * PIECE, end - PIECE + 1, PIECE):
                 if not _is_in_use(piece):
@@ -81,10 +81,10 @@ class HugePages(threading.Thread):
 
 
 def can_use_huge_pages() -> bool:
-    """Whether the kernel knows how, tells what it has to, and nobody has forbidden it."""
+    """Whether huge pages are allowed, the resident size is available and the kernel supports MADV_COLLAPSE."""
     try:
         is_forbidden = "[never]" in _MODE.read_text()
-    except OSError:  # a kernel without huge pages, or another system
+    except OSError:  # The kernel has no transparent huge pages, or this is not Linux.
         return False
     return not is_forbidden and resident_bytes() > 0 and _collapse(0, 0)
 
@@ -94,14 +94,14 @@ def _collapse(address: int, size: int) -> bool:
 
 
 def _is_in_use(piece: int) -> bool:
-    """Whether most of it is there. Of what has been given back meanwhile nothing is."""
+    """Whether most of the region is resident. A region that has been unmapped in the meantime is not."""
     is_resident = (ctypes.c_char * (PIECE // PAGE))()
     return _mincore(piece, PIECE, is_resident) == 0 and is_resident.raw.count(1) >= RESIDENT_MIN
 
 
 def _own_memory() -> Iterator[tuple[int, int]]:
-    """From where to where, in bytes: what is private, writable, and of no file."""
-    for line in Path("/proc/self/maps").read_bytes().split(b"\n")[:-1]:  # names of files have any bytes but that
+    """Yield the start and end address of each private, writable, anonymous mapping."""
+    for line in Path("/proc/self/maps").read_bytes().split(b"\n")[:-1]:  # File names can contain any other byte.
         addresses, permissions, _, _, inode, *name = line.split()
         if permissions == b"rw-p" and inode == b"0" and name in ([], [b"[heap]"]):
             start, _, end = addresses.partition(b"-")
