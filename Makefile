@@ -1,4 +1,4 @@
-# Two commands do everything on a fresh machine with python3 and make: `make run` and `make test`.
+# Start with `make run` or `make test`. Both create the virtual environment, and need only python3 and make.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -12,7 +12,7 @@ REPORTS := $(VENV)/reports
 PYTEST = $(BIN)/pytest --junitxml=$(REPORTS)/$@.xml
 SHOW_SKIPPED := $(BIN)/python -m tests.skipped
 
-# Without what Python remembers of a module, each of some thousand processes would compile the source anew.
+# The tests start thousands of processes. Without cached bytecode, each would have to compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run build lint types sim torture costs bench lock clean
@@ -20,24 +20,24 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: test-all test-long test-fault-matrix test-programs test-mutants test-sample
 .DEFAULT_GOAL := help
 
-help:            ## this list
+help:            ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 19
 
-# Python compiles what is imported, when it is; pip would compile everything, which takes as long as to install it.
+# --no-compile speeds up the installation. Python compiles each module on first import instead.
 $(READY): requirements.lock pyproject.toml
 	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	@$(PIP) install --no-compile --require-hashes -r requirements.lock 1>&2
 	@touch $@
 
-# The commands in $(BIN) run the source as it stands, until there is a build.
+# Editable install: the commands in $(BIN) run the source directly until a build replaces them.
 $(LINKED): $(READY)
 	@rm -f $(BUILT)
 	@KVNODE_PURE=1 $(PIP) install --no-deps --no-build-isolation --editable . 1>&2
 	@touch $@
 
-# As `pip install .` does it, with the versions of the lock. A test installs the same wheel elsewhere.
+# Build and install a wheel as `pip install .` would, but with the locked versions. A test reuses the wheel.
 $(BUILT): $(READY) setup.py $(shell find kvnode kvclient -name '*.py' -o -name '*.lua')
-	@echo "building kvnode: two or three minutes where there is a C compiler" 1>&2
+	@echo "Building kvnode. With a C compiler, this takes 2 to 3 minutes." 1>&2
 	@rm -rf build $(LINKED) $(WHEEL)
 	@sed -e '/^ /d' -e 's/ *\\$$//' requirements.lock > $(VENV)/constraints.txt
 	@PIP_CONSTRAINT=$(VENV)/constraints.txt PIP_BUILD_CONSTRAINT=$(VENV)/constraints.txt \
@@ -45,25 +45,25 @@ $(BUILT): $(READY) setup.py $(shell find kvnode kvclient -name '*.py' -o -name '
 	@$(PIP) install --no-deps --force-reinstall $(WHEEL)/*.whl 1>&2
 	@touch $@
 
-# Programs over Redis, which tests drive: apart from ours, for they bring other versions of what we use.
+# Third-party libraries used by tests. They get their own environment, because their dependencies conflict with ours.
 $(PROGRAMS)/.python: tests/programs/requirements.txt $(READY)
 	@test -x $(PROGRAMS)/bin/python || $(BIN)/python -m venv $(PROGRAMS)
 	@$(PROGRAMS)/bin/python -m pip --quiet --disable-pip-version-check install --no-compile --no-deps -r $< 1>&2
 	@$(PROGRAMS)/bin/python -m pip --disable-pip-version-check check 1>&2
 	@touch $@
 
-# Node looks for packages beside the file that imports them.
+# Node.js resolves packages relative to the importing file, so node_modules is linked into tests/programs.
 $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
 	@cp $< $(PROGRAMS)
 	@npm install --prefix $(PROGRAMS) --no-package-lock --no-audit --no-fund --loglevel=error 1>&2
 	@ln -sfn ../../$(PROGRAMS)/node_modules tests/programs/node_modules
 	@touch $@
 
-run: $(READY)    ## three nodes on localhost and a shell; leaving the shell stops them
+run: $(READY)    ## start three local nodes and a client shell; exiting the shell stops them
 	@$(MAKE) --no-print-directory --question $(BUILT) 2>/dev/null || $(MAKE) --silent $(LINKED)
 	@$(BIN)/kvnode cluster --shell
 
-build: $(BUILT)  ## compile what every command passes through; from then on `make run` uses that
+build: $(BUILT)  ## compile the hot path with mypyc; `make run` then uses the compiled build
 
 # The build and the cluster tests take longest, so everything that needs no build runs in parallel with them.
 test: $(READY)   ## lint, types, and the unit, cluster, simulation and serial tests
@@ -143,16 +143,16 @@ MINUTES ?= 10
 torture: $(BUILT)  ## real clusters under faults: make torture MINUTES=10 SEED=1
 	$(BIN)/python -m tests.torture --minutes $(MINUTES) --seed $(SEED)
 
-costs: $(BUILT)  ## instructions that commands take at a node, by callgrind: the same on a busy machine
+costs: $(BUILT)  ## count CPU instructions per command with callgrind
 	$(BIN)/python -m tests.costs.instructions
 
-bench: $(BUILT)  ## all of docs/BENCHMARKS.md: beside Redis, etcd and PySyncObj, over an hour
+bench: $(BUILT)  ## benchmark against Redis, etcd and PySyncObj for docs/BENCHMARKS.md (over an hour)
 	$(BIN)/python -m benchmarks $(BENCH)
 
-lock: $(READY)   ## renew requirements.lock from pyproject.toml, for every Python that it allows
+lock: $(READY)   ## regenerate requirements.lock from pyproject.toml for all supported Python versions
 	@$(PIP) install uv
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --extra dev --generate-hashes --no-header \
 	  --output-file requirements.lock pyproject.toml
 
-clean:           ## the virtual environment and caches, not data/
+clean:           ## remove the virtual environment, build output and caches; keep data/
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .hypothesis build *.egg-info tests/programs/node_modules

@@ -1,8 +1,8 @@
-"""What every command passes through is compiled by mypyc: the same Python, two to three times as fast.
+"""Builds kvnode, compiling the modules on the hot path with mypyc.
 
-Dialing, opening and healing the log, and the command line stay interpreted, and so do tests that look inside of a
-node: they import the source. Without a C compiler and Python's headers, or with KVNODE_PURE=1 in the environment,
-nothing is compiled, and everything works.
+Other modules, such as dialing, log repair and the command line, stay interpreted. Tests that inspect a node's internals
+import the source. If the C compiler or the Python headers are missing, or KVNODE_PURE=1 is set, nothing is compiled and
+kvnode runs as pure Python.
 """
 
 from __future__ import annotations
@@ -34,10 +34,12 @@ COMPILED = {
     "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",
     "kvnode/store/types": "hashes interface strings table",
 }
-"""What a command passes through, and what inherits from that: compiling all of it would take three times as long, and
-make nothing faster. Constants in them are Final: any other is looked up by its name each time it is used. Not so the
-limits that the simulator draws (tests/simulation/options.py), for a Final is compiled in. mypyc does not know classes
-that are made of built-in ones, as in net/refused.py."""
+"""The modules on the hot path, and those that subclass their classes. Compiling more would only slow down the build.
+
+Declare constants in these modules as Final, or they are looked up by name on every use. The limits that the simulator
+overrides (tests/simulation/options.py) must not be Final, because mypyc inlines such values. net/refused.py is left out
+because mypyc does not support its subclass of list.
+"""
 
 
 def extensions() -> list[Extension]:
@@ -48,16 +50,16 @@ def extensions() -> list[Extension]:
     from mypyc.build import mypycify
 
     paths = [f"{package}/{name}.py" for package, names in COMPILED.items() for name in names.split()]
-    # -O2: a record costs some percent less than with -O1, which compiles in half the time; -O3 gains nothing.
+    # -O2 produces faster code than -O1, at the cost of a longer build. -O3 brings no further gain.
     found: list[Extension] = mypycify(paths, opt_level="2", debug_level="0")
     for extension in found:
-        # One module's functions call another's directly: 3 to 5 % fewer instructions for a SET or a GET.
+        # Hidden symbols let the compiled modules call each other directly.
         extension.extra_compile_args.append("-fvisibility=hidden")
-        # Python's -Wall has gcc read lines of the source again for this warning: half of all the time that it takes.
+        # Python's -Wall enables this warning, which makes gcc reread the source and slows down the build considerably.
         extension.extra_compile_args.append("-Wno-misleading-indentation")
     return found
 
 
-# pip runs this file three times, and translating takes longest in it: what only names the package needs none of that.
+# pip runs this file three times. Skip the slow mypyc translation in the runs that only collect package metadata.
 is_asked_for_names_alone = not {"egg_info", "dist_info"}.isdisjoint(sys.argv)
 setup(ext_modules=[] if is_asked_for_names_alone else extensions())
