@@ -177,7 +177,7 @@ def _exit_with_node(fd: int) -> None:
     os._exit(1)
 
 
-def _answer(node_fd: int, directory: Path, seq: int, due_bytes: int) -> str:
+def build_checkpoint(node_fd: int, directory: Path, seq: int, due_bytes: int) -> str:
     """Run the job and return its result as JSON. The process exits as soon as `node_fd` reaches end of file."""
     seqs = checkpoint_seqs(REAL, directory)
     if seqs:
@@ -207,12 +207,5 @@ def serve(fd: int) -> None:
         if fingerprint != LOADED_FINGERPRINT:
             os._exit(1)
         directory, seq, due_bytes = request
-        answers.write(_answer(fd, Path(directory), seq, due_bytes).encode() + b"\n")
+        answers.write(build_checkpoint(fd, Path(directory), seq, due_bytes).encode() + b"\n")
     os._exit(0)  # Skip interpreter cleanup.
-
-
-if __name__ == "__main__":
-    # A running node of release 0.2.0 starts this after its package has been upgraded. Its cluster version is at most 1,
-    # so the checkpoint has the same bytes that 0.2.0 would write.
-    print(_answer(0, Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])), flush=True)
-    os._exit(0)
