@@ -227,7 +227,7 @@ def _refuse_peer_port(address: Address) -> None:
     try:
         RecordsClient(address, "?", "").close()
     except Refused as error:
-        if "refuses" in str(error):
+        if "refused the handshake" in str(error):
             raise Refusal(f"{address} is a peer port; use the node's client port") from None
     except RecordsError:
         pass

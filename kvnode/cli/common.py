@@ -81,8 +81,8 @@ config_option = click.option(
 cluster_option = click.option(
     "--cluster",
     metavar="MEMBERS",
-    help="All members of the cluster, as ID=host:port[/peerport],… The peer port defaults to the client port plus "
-    f"10000. [default: {DEFAULT_CLUSTER}]",
+    help="Comma-separated list of all members, each as ID=host:port[/peerport]. The peer port defaults to the client "
+    f"port plus 10000. [default: {DEFAULT_CLUSTER}]",
 )
 
 
@@ -94,7 +94,7 @@ def key_options(command: FC) -> FC:
         if key.default != "":
             text += f" [default: {describe_default(name, key.default)}]"
         kind = "BYTES" if "bytes" in name else "MS" if name.endswith("_ms") else "N" if key.default else "TEXT"
-        kind = "LEVEL" if name == "log_level" else kind
+        kind = {"log_level": "LEVEL", "log_format": "FORMAT", "listen": "HOST", "cluster_name": "NAME"}.get(name, kind)
         is_hidden = summary == WITHOUT_EFFECT
         command = click.option("--" + name.replace("_", "-"), name, metavar=kind, help=text, hidden=is_hidden)(command)
     return command

@@ -25,7 +25,7 @@ from kvnode.config import Config, load
 def start(file: Path | None, **options: str | None) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
 
-    Each option can also be set in the --config file (heartbeat_ms) or as an environment variable (KVNODE_HEARTBEAT_MS).
+    An option such as --heartbeat-ms can also be set as KVNODE_HEARTBEAT_MS, or as heartbeat_ms in the --config file.
     Options override the environment, which overrides the file. Sizes accept KiB, MiB and GiB. Times accept ms, s, min
     and h. Use the same --cluster on every node.
 

@@ -95,13 +95,13 @@ def test_all_faults_of_all_sources_come_together(tmp_path: Path) -> None:
     file = write(tmp_path / "kvnode.toml", 'hartbeat_ms = 20\n[cluster]\nA = "here"\nB = "127.0.0.1:70000"\n')
     environment = {"KVNODE_LOG_LEVEL": "loud", "KVNODE_CLUSTR": "A=a:1"}
     assert faults({"clients_max": "0"}, environment, file) == [
-        f"hartbeat_ms in {file}: there is no such key; did you mean heartbeat_ms?",
-        "KVNODE_CLUSTR: there is no such key; did you mean KVNODE_CLUSTER?",
+        f"hartbeat_ms in {file}: unknown setting; did you mean heartbeat_ms?",
+        "KVNODE_CLUSTR: unknown setting; did you mean KVNODE_CLUSTER?",
         f"cluster in {file}: member A: 'here' has no port (host:port)",
-        f"cluster in {file}: member B: '127.0.0.1:70000' has no usable port ('70000'; 1 to 65535 are possible)",
-        "id is missing: say with --id, KVNODE_ID or the file's id which member this node is",
-        "KVNODE_LOG_LEVEL: 'loud' is none of debug, info, warning, error",
-        "--clients-max: 0 is out of range, 1 to 1000000 are possible",
+        f"cluster in {file}: member B: '127.0.0.1:70000' has an invalid port ('70000'; expected 1 to 65535)",
+        "id is missing: set --id, KVNODE_ID or id in the config file to this node's member id",
+        "KVNODE_LOG_LEVEL: 'loud' is not one of debug, info, warning, error",
+        "--clients-max: 0 is out of range (1 to 1000000)",
     ]
 
 
@@ -125,7 +125,7 @@ def test_the_longest_request_and_batch_fit_into_a_record() -> None:
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"id = ", "is not TOML"),
+        (b"id = ", "is not valid TOML"),
         (b"\xff", "line 1 is not UTF-8"),
         ('id = "A"\n'.encode("utf-16"), "saved as UTF-16"),
         ('id = "A"\n'.encode("utf-16-le"), "saved as UTF-16"),
@@ -133,8 +133,8 @@ def test_the_longest_request_and_batch_fit_into_a_record() -> None:
         ("id = “A”".encode(), "curly quotes"),
         ("id =\u00a0'A'".encode(), "a no-break space"),
         (b"```toml\nid = 'A'\n```", "Markdown"),
-        (b'[cluster]\nA = "a:1"\nlisten = "0.0.0.0"', "listen stands below [cluster]"),
-        (b'[cluster]\nA = "a:1"\nheartbeat_ms = 50', "heartbeat_ms stands below [cluster]"),
+        (b'[cluster]\nA = "a:1"\nlisten = "0.0.0.0"', "listen is in the [cluster] table"),
+        (b'[cluster]\nA = "a:1"\nheartbeat_ms = 50', "heartbeat_ms is in the [cluster] table"),
         (b"cluster = 3", "a table like"),
         (b"[cluster]\nA = 3000", "a table like"),
         (b"[cluster]", "there are no members"),
@@ -172,7 +172,7 @@ def test_a_variable_that_looks_like_none_of_ours_is_told_of_and_ignored() -> Non
     load({"id": "A"}, others, warn=told.append)
     assert [text.split()[0] for text in told] == ["KVNODE_IMAGE_TAG", "KVNODE_USER", "KVNODE_VERSION"]
     assert faults({"id": "A"}, {"KVNODE_DATA_DIR": "/vol"}) == [
-        "KVNODE_DATA_DIR: there is no such key; did you mean KVNODE_DATA?"
+        "KVNODE_DATA_DIR: unknown setting; did you mean KVNODE_DATA?"
     ]
 
 
@@ -265,24 +265,24 @@ def test_addresses(text: str, member: Member) -> None:
     [
         ("", "not a member"),
         ("A", "not a member"),
-        ("A=node-b..internal:1", "can be no name"),
+        ("A=node-b..internal:1", "invalid hostname"),
         ("A=redis://h:1", "has a scheme (redis://)"),
-        ("A=h:1 B=h:2", "more than one member: part them by commas"),
+        ("A=h:1 B=h:2", "more than one member; separate members with commas"),
         ("=h:1", "not a member id"),
         ("../x=h:1", "not a member id"),
         ("A=h", "no port"),
-        ("A=h:0", "no usable port"),
-        ("A=h:65536", "no usable port"),
-        ("A=h:+5", "no usable port"),
-        ("A=h:", "no usable port"),
+        ("A=h:0", "invalid port"),
+        ("A=h:65536", "invalid port"),
+        ("A=h:+5", "invalid port"),
+        ("A=h:", "invalid port"),
         ("A=:3000", "no host"),
         ("A=::1:3000", "brackets"),
         ("A=[x]:3000", "IPv6"),
-        ("A=a b:3000", "no usable host"),
+        ("A=a b:3000", "invalid host ("),
         ("A=h:60000", "peer port 70000"),
-        ("A=h:1/", "no usable port"),
-        ("A=h:1/x", "no usable port"),
-        ("A=h:1,A=h:2", "A is there twice"),
+        ("A=h:1/", "invalid port"),
+        ("A=h:1/x", "invalid port"),
+        ("A=h:1,A=h:2", "A is listed twice"),
         ("A=h:1,B=h:1/2", "h:1 is used twice, by A for clients and by B for clients"),
         ("A=h:1/2,B=h:2", "h:2 is used twice, by A for peers and by B for clients"),
         ("A=h:1/1", "h:1 is used twice, by A for clients and by A for peers"),

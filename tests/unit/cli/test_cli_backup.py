@@ -71,10 +71,10 @@ def digest_in(text: str) -> str:
 
 def test_a_directory_comes_back() -> None:
     told = done("backup", "A", "one")
-    assert "the state at seq 80 " in told
+    assert " keys at seq 80 " in told
     shown = done("verify", "one")
     assert digest_in(told) == digest_in(shown) == digest_in(done("restore", "one", *NEW, "--data", "new"))
-    assert "none: this state alone" in shown
+    assert "not included" in shown
     assert "`kvnode start` would start this node" in done("verify", "new")
     assert json.loads(done("verify", "one", "--json"))["seq"] == 80
     assert not list(Path().glob("*.unfinished"))
@@ -106,20 +106,18 @@ def test_a_backup_without_log_is_one_moment() -> None:
 
 def test_what_is_no_source_of_a_backup() -> None:
     Path("empty").mkdir()
-    assert "there is no directory 'nowhere', and as the address of a node it has no port" in refused(
-        "backup", "nowhere", "one"
-    )
+    assert "'nowhere' is neither a directory nor a node address: it has no port" in refused("backup", "nowhere", "one")
     assert "it is empty" in refused("backup", "empty", "one")
     assert "has a scheme" in refused("backup", "redis://127.0.0.1:3000", "one")
 
 
 def test_where_no_backup_belongs() -> None:
     Path("text").write_text("mine")
-    assert refused("backup", "A", "A") == "A is a directory: give the name of a file for the backup"
-    assert refused("backup", "A", "") == ". is a directory: give the name of a file for the backup"
-    assert refused("backup", "A", "A/one") == "A is a data directory: put the backup elsewhere"
-    assert refused("backup", "A", "no/one") == "there is no directory no for the backup"
-    assert refused("backup", "A", "text") == "text is there already, and is no backup: it is not replaced"
+    assert refused("backup", "A", "A") == "A is a directory; expected a file name for the backup"
+    assert refused("backup", "A", "") == ". is a directory; expected a file name for the backup"
+    assert refused("backup", "A", "A/one") == "A is a data directory; write the backup elsewhere"
+    assert refused("backup", "A", "no/one") == "the target directory no does not exist"
+    assert refused("backup", "A", "text") == "text exists and is not a backup; refusing to overwrite it"
 
 
 def test_an_older_backup_stays_until_the_new_one_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,7 +129,7 @@ def test_an_older_backup_stays_until_the_new_one_is_whole(monkeypatch: pytest.Mo
 
     with monkeypatch.context() as context:
         context.setattr(RealFiles, "pwrite", full)
-        assert "no backup was made" in refused("backup", "A", "one", code=1)
+        assert "backup failed" in refused("backup", "A", "one", code=1)
         assert "No space left on device" in refused("restore", "one", *NEW, "--data", "A.new", code=1)
     assert Path("one").read_bytes() == before
     done("backup", "A", "one", "--with-log")
@@ -174,10 +172,10 @@ def test_a_backup_that_rots() -> None:
         Path("one").write_bytes(bad)
         result = run("verify", "one")
         assert (result.exit_code, result.stdout[:8]) == (1, "FAILURE ")
-        assert "Nothing can be restored from it" in result.stdout
+        assert "This backup cannot be restored" in result.stdout
         damage = json.loads(run("verify", "one", "--json").stdout)["damage"]
         assert damage["reason"]
-        assert "one is damaged: " in refused("restore", "one", *NEW, "--data", "new")
+        assert "one is corrupt: " in refused("restore", "one", *NEW, "--data", "new")
 
 
 def test_what_can_not_be_restored() -> None:
@@ -199,13 +197,13 @@ def test_the_name_of_the_old_cluster_is_refused() -> None:
     done("backup", "new", "two")
     assert "that is the name of the old cluster" in refused("restore", "two", *NEW, "--data", "newer")
     both = refused("restore", "one", "two", "--cluster-name", "x", "--id", "A")
-    assert both == "one and two are of different clusters"
+    assert both == "one and two belong to different clusters"
 
 
 def test_directories_that_were_restored_from_different_states_are_refused():
     done("restore", "A", *NEW, "--data", "right", "--until-seq", "10")
     done("restore", "A", *NEW, "--data", "wrong")
-    assert "different histories" in refused("restore", "right", "wrong", "--cluster-name", "x", "--id", "A")
+    assert "have diverged" in refused("restore", "right", "wrong", "--cluster-name", "x", "--id", "A")
 
 
 @pytest.mark.parametrize("count", [5, 40, 60])
@@ -220,7 +218,7 @@ def test_sources_from_unrelated_clusters_with_the_same_name_are_refused(count, a
         for source in sources:
             done("backup", source, f"{source}.backup", "--with-log")
         sources = [f"{source}.backup" for source in sources]
-    assert "different histories" in refused("restore", *sources, *NEW, "--data", "new")
+    assert "have diverged" in refused("restore", *sources, *NEW, "--data", "new")
 
 
 def test_an_uncommitted_suffix_is_not_a_different_history():
@@ -229,7 +227,7 @@ def test_an_uncommitted_suffix_is_not_a_different_history():
     common = records(39)
     log.append([*common, *chain(1, entries=1, term=3, after=common[-1])])
     log.close()
-    assert "keys of B at seq 79, " in done("restore", "A", "B", *NEW, "--data", "new")
+    assert "keys from B at seq 79, " in done("restore", "A", "B", *NEW, "--data", "new")
 
 
 def test_a_terminated_backup_leaves_no_files(monkeypatch):
@@ -243,11 +241,11 @@ def test_copies_say_how_far_they_go() -> None:
     shutil.copytree("A", "B")
     segments[2].unlink()
     told = done("restore", "A", "B", *NEW, "--data", "new")
-    assert "where it has a gap: " in told
+    assert "followed by a gap: " in told
     assert "at seq 80, " in told
     told = done("restore", "A", *NEW, "--data", "newer")
-    assert "there were entries up to seq 80 at least" in told
-    assert "the disks of B, C are not here" in told
+    assert "the log reached at least seq 80" in told
+    assert "no copy of B, C was given" in told
 
 
 @pytest.mark.parametrize(
@@ -310,9 +308,11 @@ def test_nodes_that_give_no_backup(replies: tuple[str, dict[bytes, bytes]]) -> N
     about = "kvnode_version:0.0.9\r\nnode:A\r\npeer_port:1\r\nmembers:A=127.0.0.1:1/2\r\n"
     table |= {b"DBSIZE": b":1\r\n", b"CONFIG": b"*2\r\n" + bulk("cluster_name") + bulk("")}
     table[b"INFO"] = bulk(about + "commit_seq:7\r\n")
-    assert "runs kvnode 0.0.9, which gives no backups: name its data directory" in refused("backup", address, "one")
+    assert "runs kvnode 0.0.9, which cannot serve backups; back up its data directory" in refused(
+        "backup", address, "one"
+    )
     table[b"INFO"] = bulk("node:A\r\nstate:loading 43 %\r\n")
-    assert "does not serve yet (loading 43 %)" in refused("backup", address, "one")
+    assert "is not ready (loading 43 %)" in refused("backup", address, "one")
     table[b"INFO"] = bulk("redis_version:7\r\n")
     assert "is not a kvnode" in refused("backup", address, "one")
 

@@ -50,8 +50,8 @@ def test_verify_in_order(data: Path) -> None:
     result = run("verify", data)
     assert result.exit_code == 0
     assert said(result) == [
-        "OK checkpoint 2 files; that at seq 54 has 27 keys",
-        "OK history entries 19 to 54, from before the checkpoint, can be read",
+        "OK checkpoint 2 files; the checkpoint at seq 54 has 27 keys",
+        "OK history retained entries 19 to 54, before the checkpoint, can be read",
         STARTS,
     ]
     ranges = next(check for check in json.loads(run("verify", "--json", data).stdout)["checks"] if check["ranges"])
@@ -64,8 +64,8 @@ def test_verify_damage_that_costs_history_alone(data: Path) -> None:
     result = run("verify", data)
     assert result.exit_code == 0
     checkpoint, history, start = said(result)
-    assert checkpoint.startswith("WARNING checkpoint 00000000000000000036.checkpoint is damaged: the checksum")
-    assert history.startswith("WARNING history nothing before seq 55 can be read")
+    assert checkpoint.startswith("WARNING checkpoint 00000000000000000036.checkpoint is corrupt: the checksum")
+    assert history.startswith("WARNING history the log before seq 55 cannot be read")
     assert start == STARTS
 
 
@@ -92,7 +92,7 @@ def test_the_state_at_a_seq(data: Path) -> None:
 def test_a_state_that_can_not_be_had(data: Path, seq: int, reason: str) -> None:
     result = run("inspect-log", data, "--state-at", seq)
     assert (result.exit_code, result.stdout) == (2, "")
-    assert f"The state at seq {seq} can not be had" in result.stderr
+    assert f"Cannot rebuild the state at seq {seq} from" in result.stderr
     assert reason in result.stderr
 
 
@@ -102,7 +102,7 @@ def test_the_history_of_a_key_begins_with_the_checkpoint(data: Path) -> None:
         f'# checkpoint at seq 36: "key 0005" {"v" * 40}',
         "# 0 of 62 entries in 31 records, 3,007 bytes",
     ]
-    assert "there is no such key" in run("inspect-log", data, "--key", "nobody").stdout
+    assert "the key does not exist" in run("inspect-log", data, "--key", "nobody").stdout
     (line,) = run("inspect-log", data, "--key", "key 0005", "--json").stdout.splitlines()
     assert json.loads(line) == {"checkpoint_seq": 36, "key": "key 0005", "value": "v" * 40}
 

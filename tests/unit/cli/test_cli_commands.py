@@ -16,10 +16,8 @@ from kvnode.cli import main
 from kvnode.cli.common import describe_default
 from kvnode.config import KEYS, WITHOUT_EFFECT
 
-DOCUMENT = "".join(
-    (Path(__file__).parents[3] / "docs" / name).read_text("utf-8")
-    for name in ("OPERATIONS.md", "DAMAGE.md", "DISKS.md")
-)
+DOCS = Path(__file__).parents[3] / "docs"
+DOCUMENT = "".join(path.read_text("utf-8") for path in sorted(DOCS.glob("*.md")))
 
 
 def commands(command: click.Command, path: str = "kvnode") -> Iterator[tuple[str, click.Command]]:
@@ -55,7 +53,8 @@ def test_keys_of_earlier_versions_are_accepted_and_not_shown() -> None:
 @pytest.mark.parametrize("name", USED)
 def test_every_key_is_an_option_and_stands_in_the_document_with_its_default(name: str) -> None:
     assert f"--{name.replace('_', '-')}" in CliRunner().invoke(main, ["start", "--help"]).output
-    row = next(line for line in DOCUMENT.splitlines() if line.startswith(f"| `{name}`"))
+    lines = (DOCS / "CONFIGURATION.md").read_text("utf-8").splitlines()
+    row = next(line for line in lines if line.startswith(f"| `{name}`"))
     assert KEYS[name].metadata["summary"] in row
     assert row.split("|")[2].strip() == describe_default(name, KEYS[name].default)
 
@@ -69,7 +68,7 @@ def test_version() -> None:
 def test_a_bad_configuration_is_one_line_and_exit_code_2(command: str, tmp_path: Path) -> None:
     result = CliRunner().invoke(main, [command, "--cluster", "A=h,A=h:1", "--config", str(tmp_path / "none")])
     assert result.exit_code == 2
-    assert result.stderr.startswith("kvnode: bad configuration: can not read the config file")
+    assert result.stderr.startswith("kvnode: bad configuration: cannot read the config file")
     assert "member A: 'h' has no port" in result.stderr
     assert result.stderr.count("\n") == 1
 

@@ -19,7 +19,7 @@ def found(directory: Path) -> list[Found]:
 def titles(directory: Path) -> list[str]:
     sizes = [(directory / name / FIRST).stat().st_size for name in "AB"]
     return [
-        f"{name}  {directory}/{name}: node {name} of cluster {CLUSTER}, 1 segment from seq 1 on, {size} bytes"
+        f"{name}  {directory}/{name}: node {name} of cluster {CLUSTER}, 1 segment from seq 1, {size} bytes"
         for name, size in zip("AB", sizes, strict=True)
     ]
 
@@ -39,7 +39,7 @@ def test_two_logs_that_part(tmp_path: Path) -> None:
     common = found(tmp_path / "A")[2].record.checksum
     size = sum((tmp_path / name / FIRST).stat().st_size for name in "AB")
     lines = result.stdout.splitlines()
-    assert lines[:3] == [*titles(tmp_path), f"equal up to seq 5 (checksum {common:08x}); they part at seq 6:"]
+    assert lines[:3] == [*titles(tmp_path), f"equal up to seq 5 (checksum {common:08x}); the logs diverge at seq 6:"]
     assert [line.split()[:6] for line in lines[3:6]] == [
         ["segment", "offset", "size", "first_seq", "last_seq", "term"],
         ["A", FIRST, str(one.offset), str(one.record.size), "6", "7"],
@@ -84,8 +84,8 @@ def test_the_same_as_json(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("first", "text"),
     [
-        ("A", "equal up to seq 5 (checksum {}); A ends there, it is the beginning of B, which goes on:"),
-        ("B", "equal up to seq 5 (checksum {}); B ends there, it is the beginning of A, which goes on:"),
+        ("A", "equal up to seq 5 (checksum {}); A ends there and is a prefix of B, which continues with:"),
+        ("B", "equal up to seq 5 (checksum {}); B ends there and is a prefix of A, which continues with:"),
     ],
 )
 def test_one_is_the_beginning_of_the_other(tmp_path: Path, first: str, text: str) -> None:
@@ -109,7 +109,7 @@ def test_equal_logs(tmp_path: Path) -> None:
     result = inspect("--diff", tmp_path / "A", tmp_path / "B")
     checksum = found(tmp_path / "A")[-1].record.checksum
     assert result.stdout.splitlines()[2] == (
-        f"equal up to seq 5 (checksum {checksum:08x}); both end there: they are equal"
+        f"equal up to seq 5 (checksum {checksum:08x}); both logs end there and are identical"
     )
     assert (result.exit_code, result.stderr) == (0, "")
     assert json.loads(inspect("--diff", tmp_path / "A", tmp_path / "A", "--json").stdout)["result"] == "equal"
@@ -130,9 +130,9 @@ def test_records_of_the_same_entries(tmp_path: Path) -> None:
         append(log, ["NOOP"], term=term)
         log.close()
     lines = inspect("--diff", tmp_path / "A", tmp_path / "B").stdout.splitlines()
-    assert lines[2] == "nothing is equal; they part at seq 1:"
+    assert lines[2] == "no common prefix; the logs diverge at seq 1:"
     assert lines[6:9] == [
-        "their entries are the same; the first of them:",
+        "both records have the same entries, starting with:",
         f"A         1    1  {SHOWN}  NOOP",
         f"B         1    2  {SHOWN}  NOOP",
     ]

@@ -60,14 +60,14 @@ def test_what_is_appended_is_shown_across_new_segments_and_a_cut(tmp_path: Path)
         assert seqs(lines(process, 12)) == [str(seq) for seq in range(4, 16)]
         assert len(list((tmp_path / "A").glob("*.log"))) == 4
         log.cut(5)
-        told = "# the log was cut: what is shown above after seq 5 is no longer in it"
+        told = "# the log was truncated: the entries shown above after seq 5 were removed"
         assert lines(process, 1) == [told]
         append(log, ["SET", b"a", b"2"], term=2)
         assert lines(process, 1) == [f"       6    2  {SHOWN}  SET      a 2"]
         log.cut(3)
         append(log, ["SET", b"a", b"3"], ["SET", b"a", b"4"], ["SET", b"a", b"5"], ["SET", b"a", b"6"], term=3)
         assert lines(process, 5) == [
-            "# the log was cut: what is shown above after seq 3 is no longer in it",
+            "# the log was truncated: the entries shown above after seq 3 were removed",
             *(f"       {seq}    3  {SHOWN}  SET      a {seq - 1}" for seq in range(4, 8)),
         ]
         assert interrupt(process) == (0, "", "")
@@ -148,11 +148,11 @@ def test_damage_is_told_and_followed_past(tmp_path: Path) -> None:
     (tmp_path / "A" / FIRST).write_bytes(data)
     with following(tmp_path / "A") as process:
         shown = lines(process, 14)[2:]
-        assert shown[1].startswith("# damage: ")
+        assert shown[1].startswith("# corrupt: ")
         assert seqs(shown[:1] + shown[2:]) == ["1", *(str(seq) for seq in range(3, 13))]
         code, stdout, stderr = interrupt(process)
         assert (code, stdout) == (1, "")
-        assert "damaged in 1 place" in stderr
+        assert "has 1 corrupt range" in stderr
 
 
 def test_on_a_terminal_the_prompt_comes_on_a_line_of_its_own(tmp_path: Path) -> None:
@@ -174,4 +174,4 @@ def test_what_can_not_be_followed_is_refused(tmp_path: Path) -> None:
     for path in (tmp_path / "A" / FIRST, tmp_path / "A"):
         result = inspect(path, "--follow")
         assert (result.exit_code, result.stdout) == (2, "")
-        assert "there is no file mark that says what is durable" in result.stderr
+        assert "there is no mark file to show which entries are durable" in result.stderr

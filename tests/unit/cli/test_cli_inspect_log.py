@@ -36,7 +36,7 @@ def test_one_line_per_entry_between_a_header_and_a_count(tmp_path: Path) -> None
     result = inspect(tmp_path / "A")
     size = (tmp_path / "A" / FIRST).stat().st_size
     assert result.stdout == (
-        f"# {tmp_path}/A: node A of cluster {CLUSTER}, 1 segment from seq 1 on, {size} bytes\n"
+        f"# {tmp_path}/A: node A of cluster {CLUSTER}, 1 segment from seq 1, {size} bytes\n"
         "     seq term  time                      verb     key value\n"
         f"       1    1  {SHOWN}  NOOP\n"
         f"       2    1  {SHOWN}  SET      a 1\n"
@@ -134,7 +134,7 @@ def test_an_empty_log_and_one_of_several_segments(tmp_path: Path) -> None:
     open_or_make(tmp_path / "A").close()
     assert "# 0 of 0 entries in 0 records, 0 bytes" in inspect(tmp_path / "A").stdout
     result = inspect(make_long(tmp_path / "B"))
-    assert "4 segments from seq 1 on" in result.stdout
+    assert "4 segments from seq 1," in result.stdout
     assert first_words(result) == [str(seq) for seq in range(1, 13)]
 
 
@@ -174,10 +174,10 @@ def test_damage_is_told_in_its_place_and_what_comes_after_it_is_shown(tmp_path: 
     result = inspect(tmp_path / "A")
     offset = path.read_bytes().find(b"\x92\xce", 80 + 1000)
     line = f"{path} at offset {offset}: the checksum does not match; entry 2 can not be read"
-    assert result.stdout.splitlines()[3] == f"# damage: {line}"
+    assert result.stdout.splitlines()[3] == f"# corrupt: {line}"
     assert first_words(result) == ["1", *(str(seq) for seq in range(3, 13))]
     assert result.exit_code == 1
-    assert result.stderr == "kvnode: the log is damaged in 1 place; `kvnode verify` says what follows from that\n"
+    assert result.stderr == "kvnode: the log has 1 corrupt range; run `kvnode verify` for details\n"
     result = inspect(tmp_path / "A", "--json")
     assert (result.exit_code, len(result.stdout.splitlines())) == (1, 11)
     assert result.stderr.startswith(f"kvnode: damage: {line}\n")
@@ -195,13 +195,13 @@ def test_a_log_that_is_shorter_than_its_mark_says_is_damaged(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (("--from", 4, "--to", 3), "--from 4 is above --to 3"),
-        (("--last", 2, "--from", 1), "--last and --from exclude each other"),
-        (("--segments", "--records"), "--segments and --records exclude each other"),
-        (("--segments", "--key", ""), "--segments and --key exclude each other"),
-        (("--diff", "--follow"), "--diff and --follow exclude each other"),
-        (("--diff",), "--diff compares two logs: give both"),
-        (("B",), "give one DATA; two are for --diff"),
+        (("--from", 4, "--to", 3), "--from 4 is greater than --to 3"),
+        (("--last", 2, "--from", 1), "--last and --from are mutually exclusive"),
+        (("--segments", "--records"), "--segments and --records are mutually exclusive"),
+        (("--segments", "--key", ""), "--segments and --key are mutually exclusive"),
+        (("--diff", "--follow"), "--diff and --follow are mutually exclusive"),
+        (("--diff",), "--diff needs two DATA arguments"),
+        (("B",), "expected one DATA argument, or two with --diff"),
     ],
 )
 def test_what_makes_no_sense_is_refused_in_one_line(
@@ -216,11 +216,11 @@ def test_what_makes_no_sense_is_refused_in_one_line(
     [
         ("--from", "0", "0 is not in the range x>=1"),
         ("--verb", "get", "'get' is not one of"),
-        ("--term", "x", "x: give a term, or two with a - between them"),
-        ("--term", "3-2", "3-2: give a term, or two with a - between them"),
-        ("--term", "0", "0: give a term, or two with a - between them"),
-        ("--key", "a\\q", "\\q is no escape; a backslash itself is written as \\\\"),
-        ("--key", "\\U00110000", "\\U00110000 is no character"),
+        ("--term", "x", "x: expected a term (3) or a range of terms (3-5)"),
+        ("--term", "3-2", "3-2: expected a term (3) or a range of terms (3-5)"),
+        ("--term", "0", "0: expected a term (3) or a range of terms (3-5)"),
+        ("--key", "a\\q", "\\q is not a valid escape; write a literal backslash as \\\\"),
+        ("--key", "\\U00110000", "\\U00110000 is not a valid character"),
     ],
 )
 def test_a_value_that_makes_no_sense_is_refused(tmp_path: Path, option: str, value: str, message: str) -> None:
@@ -261,7 +261,7 @@ def test_lines_are_whole_in_a_pipe_and_cut_on_a_terminal(tmp_path: Path) -> None
     assert code == 0
     assert lines[-2] == f"       1    1  {SHOWN}  SET      key vvvvv…"
     assert lines[-1] == "# 1 of 1 entry in 1 record, 239 bytes"
-    assert lines[0].endswith("1 segment from seq 1 on, 302 bytes"), "what is no entry is not cut"
+    assert lines[0].endswith("1 segment from seq 1, 302 bytes"), "what is no entry is not cut"
     code, text = run_on_terminal([*COMMAND, str(tmp_path / "A"), "--json"], columns=60)
     assert json.loads(text)["value"] == "v" * 200
     done = subprocess.run([*COMMAND, str(tmp_path / "A")], capture_output=True, text=True, check=True)

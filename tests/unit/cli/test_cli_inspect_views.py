@@ -103,12 +103,12 @@ def test_the_list_of_records_goes_on_after_damage(tmp_path: Path) -> None:
     lines = result.stdout.splitlines()[2:]
     size = offsets[2] - offsets[1]
     place = f"{path} at offset {offsets[1]}"
-    assert lines[1] == f"# damage: {place}: the checksum does not match; entry 2 can not be read"
+    assert lines[1] == f"# corrupt: {place}: the checksum does not match; entry 2 can not be read"
     assert lines[4].endswith("the record's length field says 4278190111; entry 5 can not be read")
     assert [row["first_seq"] for row in rows(result.stdout)] == ["1", "3", "4", "6"]
     assert lines[6] == f"# 4 of 4 entries in 4 records, {4 * size - 4} bytes"
     assert result.exit_code == 1
-    assert "damaged in 2 places" in result.stderr
+    assert "has 2 corrupt ranges" in result.stderr
     objects = [json.loads(line) for line in inspect(tmp_path / "A", "--records", "--json").stdout.splitlines()]
     assert [item["valid"] for item in objects] == [True, False, True, True, False, True]
     assert objects[1] == {
@@ -129,9 +129,9 @@ def test_what_is_missing_has_a_line_of_its_own(tmp_path: Path) -> None:
     third = look_at(tmp_path / "A").segments[2]
     second.path.unlink()
     result = inspect(tmp_path / "A", "--records")
-    (told,) = [line for line in result.stdout.splitlines() if "damage" in line]
+    (told,) = [line for line in result.stdout.splitlines() if line.startswith("# corrupt")]
     what = f"entries {second.first_seq} to {third.first_seq - 1} can not be read"
-    assert told == f"# damage: {third.path} at offset 0: the records before this segment are gone; {what}"
+    assert told == f"# corrupt: {third.path} at offset 0: the records before this segment are gone; {what}"
     assert result.exit_code == 1
     segments = inspect(tmp_path / "A", "--segments")
     assert [row["valid"] for row in rows(segments.stdout)] == ["yes", "no", "yes"]
@@ -228,9 +228,9 @@ def test_a_damaged_segment_says_so_and_how_below_the_table(tmp_path: Path) -> No
     valid = {row["segment"]: row["valid"] for row in rows(result.stdout)}
     assert (valid[first.name], valid[second.name]) == ("yes", "no")
     told = result.stdout.splitlines()[-3:]
-    assert told[0].startswith(f"# damage: {second} at offset 0: the segment's header can not be read")
-    assert told[1].startswith(f"# damage: {second} at offset 1")
-    assert told[2].startswith(f"# damage: {last} at offset 0: the segment's header can not be read")
+    assert told[0].startswith(f"# corrupt: {second} at offset 0: the segment's header can not be read")
+    assert told[1].startswith(f"# corrupt: {second} at offset 1")
+    assert told[2].startswith(f"# corrupt: {last} at offset 0: the segment's header can not be read")
     assert result.exit_code == 1
     objects = [json.loads(line) for line in inspect(tmp_path / "A", "--segments", "--json").stdout.splitlines()]
     assert [(item["valid"], len(item["faults"])) for item in objects] == [(True, 0), (False, 2), (True, 0), (False, 1)]
@@ -289,4 +289,4 @@ def test_a_discarded_file_is_neither_sealed_nor_open(tmp_path: Path) -> None:
     assert cut is not None
     result = inspect(cut.copy, "--segments")
     assert rows(result.stdout)[0]["sealed"] == "-"
-    assert f"# {cut.copy}: node A of cluster {CLUSTER}, 1 segment from seq 2 on" in result.stdout
+    assert f"# {cut.copy}: node A of cluster {CLUSTER}, 1 segment from seq 2," in result.stdout

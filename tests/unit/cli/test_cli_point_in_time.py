@@ -58,7 +58,7 @@ def test_restore_prints_the_parsed_time_and_the_first_entry_left_out(source):
 def test_the_earlier_of_seq_and_time_applies(source, time, seq):
     make()
     output = done("restore", source, *NEW, "--until-seq", "5", "--until-time", time)
-    assert f"{seq} keys of" in output
+    assert f"{seq} keys from" in output
     assert f" key{seq + 1} " in output
 
 
@@ -79,26 +79,26 @@ def test_a_time_that_is_crossed_more_than_once_is_refused(source, time, candidat
     assert result.exit_code == 2
     assert re.findall(r"--until-seq (\d+)", result.stderr) == candidates
     assert not Path("data").exists()
-    assert "4 keys of" in done("restore", source, *NEW, "--until-time", "@30")
+    assert "4 keys from" in done("restore", source, *NEW, "--until-time", "@30")
 
 
 @SOURCES
 def test_the_oldest_of_many_checkpoints_is_used(source):
     make(checkpoints=[4, 6, 8, 10], deleted=[1, 3])
     assert "starts with seq 4 at 1970-01-01T00:00:20" in refused("restore", source, *NEW, "--until-time", "@15")
-    assert "4 keys of" in done("restore", source, *NEW, "--until-time", "@25")
+    assert "4 keys from" in done("restore", source, *NEW, "--until-time", "@25")
 
 
 def test_unusable_checkpoints_are_skipped():
     make(checkpoints=[2, 4, 6, 8, 10], deleted=[1, 3])
     flip(checkpoint_path(Path("A"), 4), 200)
-    assert "its log from seq 7 on" in done("backup", "A", "full", "--with-log")
+    assert "with the log from seq 7;" in done("backup", "A", "full", "--with-log")
 
 
 def test_a_gap_before_the_requested_time_is_reported():
     make(deleted=[5])
     result = run("restore", "A", *NEW, "--until-time", "@50")
-    assert "where it has a gap" in result.stdout
+    assert "followed by a gap" in result.stdout
     assert "ends at seq 4," in result.stderr
 
 

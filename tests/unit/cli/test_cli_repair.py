@@ -65,26 +65,26 @@ def spoil_a_header(data: Path) -> None:
 
 HEALED = {
     spoil_a_record: """\
-{data}: node A, 1 place in its log to heal
+{data}: node A, 1 range to repair
   {data}/00000000000000000019.log at offset 261: entries 23 to 24: the checksum does not match.
-healed 1 of 1 place: 2 entries from {member}, 97 bytes
+repaired 1 of 1 range: 2 entries from {member}, 97 bytes
 """,
     spoil_two_places: """\
-{data}: node A, 2 places in its log to heal
+{data}: node A, 2 ranges to repair
   {data}/00000000000000000019.log at offset 261: entries 23 to 24: the checksum does not match.
   {data}/00000000000000000073.log at offset 0: entries 55 to 72: the segment before it is missing.
-healed 2 of 2 places: 20 entries from {member}, 970 bytes
+repaired 2 of 2 ranges: 20 entries from {member}, 970 bytes
 """,
     lose_the_first_segment: """\
-{data}: node A, 1 place in its log to heal
+{data}: node A, 1 range to repair
   {data}/00000000000000000019.log at offset 0: entries 1 to 18: the segment before it is missing.
-healed 1 of 1 place: 18 entries from {member}, 869 bytes
+repaired 1 of 1 range: 18 entries from {member}, 869 bytes
 """,
     spoil_a_header: """\
-{data}: node A, 1 place in its log to heal
+{data}: node A, 1 range to repair
   {data}/00000000000000000037.log at offset 0: no entry, before seq 37: the segment's header can not be read: \
 the checksum does not match.
-healed 1 of 1 place
+repaired 1 of 1 range
 """,
 }
 
@@ -116,7 +116,7 @@ def test_a_log_in_order_is_left_alone(good: Path, data: Path) -> None:
 
 # What it leaves to a start
 
-UNTIL = "without the right to vote until a leader has brought it up to date, because of"
+UNTIL = "as a non-voter until it has caught up with a leader, because it lost"
 
 
 def test_the_end_of_the_log_takes_a_leader(data: Path) -> None:
@@ -128,11 +128,11 @@ def test_the_end_of_the_log_takes_a_leader(data: Path) -> None:
         result.stdout
         == f"""\
 {data}: node A, nothing to fetch
-FAILURE  mark       durable up to seq 80, but the log can be read up to seq 78 only
-FAILURE  records    78 entries in 39 records can be read; not right at 1 place
+FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 78
+FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-78
           damaged   79-80  00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
-FAILURE  tail       what was durable at the end of the log can not be read
+FAILURE  tail       durable entries at the end of the log cannot be read
           00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
 
 `kvnode start` would start this node {UNTIL} the end of its log.
@@ -151,8 +151,10 @@ def test_holes_are_healed_where_something_else_takes_a_leader(good: Path, data: 
     flip(data / "identity", 20)
     with member() as giver:
         result = repair(data, giver.address)
-    assert "healed 2 of 2 places" in result.stdout
-    assert result.stdout.endswith(f"\n`kvnode start` would start this node {UNTIL} its identity and its ballot.\n")
+    assert "repaired 2 of 2 ranges" in result.stdout
+    assert result.stdout.endswith(
+        f"\n`kvnode start` would start this node {UNTIL} its identity file and its ballot file.\n"
+    )
     assert result.exit_code == 1
     assert logs(data) == logs(good)
 
@@ -165,7 +167,7 @@ def test_two_members_with_damage_of_their_own_have_all_of_it_together(good: Path
     with member(damaged=[23, 61]) as first, member(damaged=[57, 65]) as second:
         result = repair(data, first.address, second.address)
     fetched = f"6 entries from {second.address}, 14 entries from {first.address}"
-    assert f"healed 2 of 2 places: {fetched}, 970 bytes\n" in result.stdout
+    assert f"repaired 2 of 2 ranges: {fetched}, 970 bytes\n" in result.stdout
     assert (result.exit_code, result.stderr) == (0, "")
     assert logs(data) == logs(good)
 
@@ -179,7 +181,7 @@ def test_what_nobody_has_is_named_and_the_rest_stays_healed(good: Path, data: Pa
         "its log ends before them. Try it with other members, or start the node: it asks all of them until one has it, "
         "and says so when none can.\n"
     )
-    assert f"healed 1 of 2 places: 2 entries from {first.address}, " in result.stdout
+    assert f"repaired 1 of 2 ranges: 2 entries from {first.address}, " in result.stdout
     assert "missing   55-72  00000000000000000073.log: the segment before it is missing\n" in result.stdout
     assert result.exit_code == 1
     assert logs(data).keys() == logs(good).keys() - {segment(data, 55).name}
@@ -202,7 +204,7 @@ def test_a_member_with_another_history_does_not_lead_astray(count: int, good: Pa
     segment(data, 55).unlink()
     with FakeMember(CLUSTER, other_history(count)) as wrong, member() as right:
         result = repair(data, wrong.address, right.address)
-        assert f"healed 1 of 1 place: 18 entries from {right.address}, " in result.stdout
+        assert f"repaired 1 of 1 range: 18 entries from {right.address}, " in result.stdout
         assert result.exit_code == 0
         assert logs(data) == logs(good)
         segment(data, 55).unlink()
@@ -232,7 +234,7 @@ def test_a_member_that_stays_away_and_once_more_later(good: Path, data: Path, mo
     with member(hangs_up_after=3) as giver:
         result = repair(data, giver.address)
     assert f"no member gave entries 55 to 72: {giver.address}: {giver.address} closed the connection" in result.stderr
-    assert "healed 1 of 2 places" in result.stdout
+    assert "repaired 1 of 2 ranges" in result.stdout
     assert result.exit_code == 1
     with member() as giver:
         assert repair(data, giver.address).exit_code == 0
@@ -259,8 +261,8 @@ def test_the_node_runs(data: Path) -> None:
         text = refusal(repair(data, giver.address))
     log.close()
     assert text == (
-        f"{data} is in use by process {os.getpid()}: node A runs. A node heals itself, running and when it is started; "
-        "to repair it by hand, stop it first."
+        f"{data} is in use by process {os.getpid()}: node A is running. A node repairs its log automatically; "
+        "to repair it manually, stop the node first."
     )
     assert giver.hellos == []
 
@@ -319,7 +321,7 @@ def test_the_port_for_clients_leads_to_the_one_for_members(good: Path, data: Pat
     spoil_a_record(data)
     with member() as giver, ClientPort(giver.address.port) as clients:
         result = repair(data, clients.address)
-    text = f"kvnode: {clients.address} is a port for clients, so {giver.address} is asked, for members\n"
+    text = f"kvnode: {clients.address} is a client port; using the peer port {giver.address} instead\n"
     assert result.stderr == text
     assert result.exit_code == 0
     assert logs(data) == logs(good)
@@ -333,7 +335,9 @@ def test_addresses_and_directories_that_are_none(data: Path, tmp_path: Path) -> 
     )
     for path in (data / "identity", *data.glob("*.log")):
         path.write_bytes(b"\0" * 100)
-    text = f"{data}: its identity can not be read (no record begins here), so it is not known whose it is."
+    text = (
+        f"{data}: the identity file cannot be read (no record begins here), and the segments do not identify one node."
+    )
     assert refusal(repair(data, "h:1")) == text
     os.mkfifo(data / "reserve")
     assert "reserve is not a file" in refusal(repair(data, "h:1"))

@@ -94,7 +94,7 @@ def test_the_table_shows_every_member_and_fits_a_terminal() -> None:
     assert rows[2] == ["A", "127.0.0.1:3000", "follower", "3", "31", "39", "38", "37", "9", "ok"]
     assert rows[3] == ["B", "127.0.0.1:3001", "leader", "3", "40", "39", "38", "37", "0", "ok"]
     assert rows[4] == ["C", "127.0.0.1:3009", "no", "answer", "-"]
-    assert summary(statuses, "B") == "B leads; 2 of 3 answer.\nC at 127.0.0.1:3009: connection refused"
+    assert summary(statuses, "B") == "B is the leader; 2 of 3 members are up.\nC at 127.0.0.1:3009: connection refused"
 
 
 def test_json_has_numbers_where_there_are_numbers() -> None:
@@ -163,3 +163,14 @@ def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
         "Clock skew: A -2,500 ms, B +1 ms.",
         "Cluster version: 1; kvnode releases: A 0.3.0 (holds version 1), B 0.3.0, C 0.2.0 or older.",
     ]
+
+
+def test_the_table_shows_standard_terms_for_states():
+    statuses = [
+        member("A", "follower") | {"state": "cut off, disk full, no vote"},
+        member("B", "follower") | {"state": "damage, strays"},
+        silent("C") | {"node": "C", "state": "set aside"},
+    ]
+    states = [line.rpartition("  ")[2] for line in shown(statuses).splitlines()[2:]]
+    assert states == ["no quorum, disk full, non-voter", "corrupt, diverged", "repairing"]
+    assert statuses[1]["state"] == "damage, strays"

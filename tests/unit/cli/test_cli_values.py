@@ -56,9 +56,9 @@ def test_the_state_at_a_seq(data: Path, seq: int) -> None:
     assert large.startswith(f'large {{"field 00000" {"v" * 20}; "field 00001" ')
     assert large.endswith(f'"field 07999" {"v" * 20}}}')
     assert lines == [
-        f"past x  should have gone {SHOWN}",
+        f"past x  expired {SHOWN}",
         r"text \x00\x00\xff",
-        f'user {{"a b" ""; name Ada}}  goes {SOON}',
+        f'user {{"a b" ""; name Ada}}  expires {SOON}',
         f"# 4 keys at seq {seq}",
     ]
     assert state(data, 10, "--key", "user") == ["user {name Ada}", "# 1 key at seq 10"]
@@ -74,7 +74,7 @@ def test_the_state_as_json(data: Path) -> None:
 def test_a_large_hash_on_a_terminal() -> None:
     fields = [word for field in FIELDS for word in (field, b"v")]
     shown = key_line(b"large", [("HSET", b"large", *fields), ("EXPIREAT", b"large", TIME)], 0, 70)
-    assert shown == f'large {{"field 00000" v; "field 00001"…  goes {SHOWN}'
+    assert shown == f'large {{"field 00000" v; "field 0000…  expires {SHOWN}'
 
 
 def test_the_history_of_a_hash(data: Path) -> None:
@@ -93,8 +93,8 @@ def test_the_history_begins_with_the_checkpoint(data: Path, tmp_path: Path) -> N
     for path in shortened.glob("*[1-7].log"):
         path.unlink()
     for key, shown in (
-        ("past", f"past x  should have gone {SHOWN}"),
-        ("user", f'user {{"a b" ""; name Ada}}  goes {SOON}'),
+        ("past", f"past x  expired {SHOWN}"),
+        ("user", f'user {{"a b" ""; name Ada}}  expires {SOON}'),
     ):
         assert run("inspect-log", shortened, "--key", key).stdout.splitlines()[2] == f"# checkpoint at seq 7: {shown}"
     found = json.loads(run("inspect-log", shortened, "--key", "large", "--json").stdout)
@@ -103,11 +103,11 @@ def test_the_history_begins_with_the_checkpoint(data: Path, tmp_path: Path) -> N
 
 def test_backup_and_restore(data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    assert "checkpoint 1 file; that at seq 7 has 4 keys" in run("verify", data).stdout
+    assert "checkpoint 1 file; the checkpoint at seq 7 has 4 keys" in run("verify", data).stdout
     _, digest = run("backup", data, "state").stdout.splitlines()
     assert digest in run("backup", "--with-log", data, "log").stdout
     assert "3 keys" in run("verify", "log").stdout
     member = ("--cluster", "A=127.0.0.1:1", "--cluster-name", "second", "--id", "A")
     assert digest in run("restore", "state", *member, "--data", "whole").stdout
     assert "4 keys" in run("restore", "log", *member, "--data", "earlier", "--until-seq", 8).stdout
-    assert state(Path("earlier"), 8)[3] == f"user {{name Ada}}  goes {SOON}"
+    assert state(Path("earlier"), 8)[3] == f"user {{name Ada}}  expires {SOON}"

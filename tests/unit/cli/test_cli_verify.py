@@ -42,15 +42,15 @@ from tests.unit.cli.terminal import run_on_terminal
 
 IN_ORDER = f"""\
 OK       identity   node A of A, B, C, cluster {CLUSTER}
-OK       vote       this node may vote
-OK       ballot     term 2, vote for B; both copies are good
+OK       vote       this node is a voter
+OK       ballot     term 2, voted for B; both copies are intact
 OK       mark       durable up to seq 80; the log covers it
-OK       lock       nobody has it open
-OK       files      nothing strange
-OK       segments   5 files, 4,207 bytes; names, headers and owners are right
+OK       lock       not locked
+OK       files      no unexpected files
+OK       segments   5 files, 4,207 bytes; names, headers and owners are valid
 OK       records    80 entries in 40 records can be read
-OK       chain      every record continues the one before it
-OK       tail       the log ends with a whole record, at seq 80 of term 1
+OK       chain      the checksum chain is intact
+OK       tail       the log ends with a complete record, at seq 80 of term 1
 OK       discarded  empty
 
 `kvnode start` would start this node.
@@ -88,7 +88,7 @@ def test_a_log_in_order(data: Path) -> None:
 def test_an_empty_log(tmp_path: Path) -> None:
     open_one(tmp_path / "A").close()
     assert what_is_wrong(verify(tmp_path / "A")) == (
-        "WARNING  vote       not given yet: all members have to be new, or a leader brings this node up to date\n"
+        "WARNING  vote       non-voter until the cluster is bootstrapped or it has caught up with a leader\n"
         "\n`kvnode start` would start this node.\n"
     )
 
@@ -209,128 +209,128 @@ def give_to_another_node(data: Path) -> None:
 
 
 NO_VOTE = ", so it is not known whom this node voted for"
-UNTIL = "without the right to vote until a leader has brought it up to date, because of"
+UNTIL = "as a non-voter until it has caught up with a leader, because it lost"
 
 BAD = {
     spoil_a_record: """\
-FAILURE  records    78 entries in 39 records can be read; not right at 1 place
+FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-22, 25-80
           damaged   23-24  00000000000000000019.log at offset 261: the checksum does not match
 
-`kvnode start` would set this node aside, fetch entries 23-24 from the other members, and then start it.
+`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, and then start this node.
 """,
     spoil_two_places: """\
-FAILURE  segments   4 files, 3,267 bytes; not right at 1 place
+FAILURE  segments   4 files, 3,267 bytes; 1 error
           00000000000000000073.log: the segment before it is missing
-FAILURE  records    60 entries in 30 records can be read; not right at 2 places
+FAILURE  records    60 entries in 30 records can be read; 2 errors
           readable  1-22, 25-54, 73-80
           damaged   23-24  00000000000000000019.log at offset 261: the checksum does not match
           missing   55-72  00000000000000000073.log: the segment before it is missing
 
-`kvnode start` would set this node aside, fetch entries 23-24, 55-72 from the other members, and then start it.
+`kvnode start` would enter repair mode, fetch entries 23-24, 55-72 from the other members, and then start this node.
 """,
     lose_the_first_segment: """\
-FAILURE  segments   4 files, 3,275 bytes; not right at 1 place
+FAILURE  segments   4 files, 3,275 bytes; 1 error
           00000000000000000019.log: the segment before it is missing
-FAILURE  records    62 entries in 31 records can be read; not right at 1 place
+FAILURE  records    62 entries in 31 records can be read; 1 error
           readable  19-80
           missing   1-18  00000000000000000019.log: the segment before it is missing
 
-`kvnode start` would set this node aside, fetch entries 1-18 from the other members, and then start it.
+`kvnode start` would enter repair mode, fetch entries 1-18 from the other members, and then start this node.
 """,
     spoil_a_header: """\
-FAILURE  segments   5 files, 4,207 bytes; not right at 1 place
+FAILURE  segments   5 files, 4,207 bytes; 1 error
           00000000000000000037.log: the segment's header can not be read: the checksum does not match
 
-`kvnode start` would set this node aside, write what is bad in its log anew, where no entry is missing, and then \
-start it.
+`kvnode start` would enter repair mode, rewrite the corrupt parts of the log (no entries are missing), and then \
+start this node.
 """,
     insert_bytes: """\
-FAILURE  records    80 entries in 40 records can be read; not right at 1 place
+FAILURE  records    80 entries in 40 records can be read; 1 error
           readable  1-36, 37-80
           damaged   no entry  00000000000000000019.log at offset 940: no record begins here
 
-`kvnode start` would set this node aside, write what is bad in its log anew, where no entry is missing, and then \
-start it.
+`kvnode start` would enter repair mode, rewrite the corrupt parts of the log (no entries are missing), and then \
+start this node.
 """,
     replace_by_another_history: """\
-FAILURE  records    74 entries in 37 records can be read; not right at 1 place
+FAILURE  records    74 entries in 37 records can be read; 1 error
           readable  1-18, 25-80
           damaged   19-24  00000000000000000019.log: the records that stand here do not lead to those after them
-FAILURE  chain      broken at 1 place
+FAILURE  chain      1 error in the checksum chain
           00000000000000000019.log: the records that stand here do not lead to those after them
 
-`kvnode start` would set this node aside, fetch entries 19-24 from the other members, and then start it.
+`kvnode start` would enter repair mode, fetch entries 19-24 from the other members, and then start this node.
 """,
     take_a_segment_of_another_cluster: f"""\
-FAILURE  segments   5 files, 4,207 bytes; not right at 1 place
+FAILURE  segments   5 files, 4,207 bytes; 1 error
           00000000000000000037.log: the segment belongs to another cluster (id {cluster_id(("A", "B", "Z"))})
-FAILURE  records    62 entries in 31 records can be read; not right at 1 place
+FAILURE  records    62 entries in 31 records can be read; 1 error
           readable  1-36, 55-80
           damaged   37-54  00000000000000000037.log: the segment belongs to another cluster \
 (id {cluster_id(("A", "B", "Z"))})
 
-`kvnode start` would set this node aside, fetch entries 37-54 from the other members, and then start it.
+`kvnode start` would enter repair mode, fetch entries 37-54 from the other members, and then start this node.
 """,
     cut_into_the_last_record: f"""\
-FAILURE  mark       durable up to seq 80, but the log can be read up to seq 78 only
-FAILURE  records    78 entries in 39 records can be read; not right at 1 place
+FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 78
+FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-78
           damaged   79-80  00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
-FAILURE  tail       what was durable at the end of the log can not be read
+FAILURE  tail       durable entries at the end of the log cannot be read
           00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
 
 `kvnode start` would start this node {UNTIL} the end of its log.
 """,
     lose_the_last_segment: f"""\
-FAILURE  mark       durable up to seq 80, but the log can be read up to seq 72 only
-FAILURE  records    72 entries in 36 records can be read; not right at 1 place
+FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 72
+FAILURE  records    72 entries in 36 records can be read; 1 error
           readable  1-72
           missing   73-80  00000000000000000055.log at offset 940: the log ends here, though it was durable up to seq 80
-FAILURE  tail       what was durable at the end of the log can not be read
+FAILURE  tail       durable entries at the end of the log cannot be read
           00000000000000000055.log at offset 940: the log ends here, though it was durable up to seq 80
 
 `kvnode start` would start this node {UNTIL} the end of its log.
 """,
     lose_all_segments: f"""\
-FAILURE  mark       durable up to seq 80, but the log can be read up to seq 0 only
-FAILURE  segments   0 files, 0 bytes; not right at 1 place
+FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 0
+FAILURE  segments   0 files, 0 bytes; 1 error
           all segments of the log are missing
-FAILURE  records    0 entries in 0 records can be read; not right at 1 place
+FAILURE  records    0 entries in 0 records can be read; 1 error
           missing   1-  all segments of the log are missing
-FAILURE  tail       what was durable at the end of the log can not be read
+FAILURE  tail       durable entries at the end of the log cannot be read
           all segments of the log are missing
 
 `kvnode start` would start this node {UNTIL} the end of its log.
 """,
     tear_the_tail: """\
-WARNING  tail       a torn write of 92 bytes, never known durable
+WARNING  tail       a torn write of 92 bytes, not marked as durable
           00000000000000000073.log at offset 358: the log ends within a record
 
-`kvnode start` would cut off a torn tail of 92 bytes, keep a copy in discarded/, and start this node.
+`kvnode start` would truncate a torn tail of 92 bytes, keep a copy in discarded/, and start this node.
 """,
     leave_garbage: """\
-WARNING  tail       a torn write of 7 bytes, never known durable
+WARNING  tail       a torn write of 7 bytes, not marked as durable
           00000000000000000073.log at offset 455: the log ends with garbage
 
-`kvnode start` would cut off a torn tail of 7 bytes, keep a copy in discarded/, and start this node.
+`kvnode start` would truncate a torn tail of 7 bytes, keep a copy in discarded/, and start this node.
 """,
     tear_before_a_segment: """\
-FAILURE  records    78 entries in 39 records can be read; not right at 1 place
+FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-70, 73-80
           damaged   71-72  00000000000000000055.log at offset 843: the data ends within a record of 97 bytes
 
-`kvnode start` would set this node aside, fetch entries 71-72 from the other members, and then start it.
+`kvnode start` would enter repair mode, fetch entries 71-72 from the other members, and then start this node.
 """,
     spoil_the_mark: f"""\
-FAILURE  mark       can not be read: the checksum does not match, so it is not known how much of the log was durable
+FAILURE  mark       cannot be read: the checksum does not match, so it is not known how much of the log was durable
 
-`kvnode start` would start this node {UNTIL} its mark.
+`kvnode start` would start this node {UNTIL} its mark file.
 """,
     lose_the_mark: f"""\
-FAILURE  mark       can not be read: the file is missing, so it is not known how much of the log was durable
+FAILURE  mark       cannot be read: the file is missing, so it is not known how much of the log was durable
 
-`kvnode start` would start this node {UNTIL} its mark.
+`kvnode start` would start this node {UNTIL} its mark file.
 """,
     spoil_a_hard_state: """\
 WARNING  ballot     one of its two copies can not be read
@@ -340,63 +340,63 @@ WARNING  ballot     one of its two copies can not be read
     spoil_both_hard_states: f"""\
 FAILURE  ballot     neither copy of the ballot can be read (the checksum does not match){NO_VOTE}
 
-`kvnode start` would start this node {UNTIL} its ballot.
+`kvnode start` would start this node {UNTIL} its ballot file.
 """,
     spoil_hard_state_and_record: f"""\
 FAILURE  ballot     neither copy of the ballot can be read (the checksum does not match){NO_VOTE}
-FAILURE  records    78 entries in 39 records can be read; not right at 1 place
+FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-22, 25-80
           damaged   23-24  00000000000000000019.log at offset 261: the checksum does not match
 
-`kvnode start` would set this node aside, fetch entries 23-24 from the other members, and then start it {UNTIL} \
-its ballot.
+`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, and then start this node {UNTIL} \
+its ballot file.
 """,
     spoil_the_identity: f"""\
-FAILURE  identity   can not be read: the checksum does not match; its segments belong to node A
-WARNING  vote       not known without the identity
+FAILURE  identity   cannot be read: the checksum does not match; its segments belong to node A
+WARNING  vote       unknown without the identity file
 
-`kvnode start` would start this node {UNTIL} its identity.
+`kvnode start` would start this node {UNTIL} its identity file.
 """,
     lose_identity_and_mark: f"""\
-FAILURE  identity   can not be read: the file is missing; its segments belong to node A
-WARNING  vote       not known without the identity
-FAILURE  mark       can not be read: the file is missing, so it is not known how much of the log was durable
+FAILURE  identity   cannot be read: the file is missing; its segments belong to node A
+WARNING  vote       unknown without the identity file
+FAILURE  mark       cannot be read: the file is missing, so it is not known how much of the log was durable
 
-`kvnode start` would start this node {UNTIL} its identity and its mark.
+`kvnode start` would start this node {UNTIL} its identity file and its mark file.
 """,
     put_strange_things_in: """\
-WARNING  files      'notes.txt' is none of kvnode's files; ballot has mode 0640, so others can touch it; mark.tmp was \
-left behind, a start removes it
+WARNING  files      unexpected file 'notes.txt'; ballot has mode 0640, so other users can access it; mark.tmp is \
+left over and will be removed at startup
 
 `kvnode start` would start this node.
 """,
     turn_into_zeros: f"""\
-FAILURE  identity   can not be read: no record begins here
-WARNING  vote       not known without the identity
+FAILURE  identity   cannot be read: no record begins here
+WARNING  vote       unknown without the identity file
 FAILURE  ballot     neither copy of the ballot can be read (no record begins here){NO_VOTE}
-FAILURE  mark       can not be read: no record begins here, so it is not known how much of the log was durable
-WARNING  files      nothing but zeros stands in 00000000000000000001.log, 00000000000000000019.log, \
+FAILURE  mark       cannot be read: no record begins here, so it is not known how much of the log was durable
+WARNING  files      only zero bytes found in 00000000000000000001.log, 00000000000000000019.log, \
 00000000000000000037.log, 00000000000000000055.log, 00000000000000000073.log, ballot, identity, mark
-FAILURE  segments   5 files, 0 bytes; not right at 1 place
+FAILURE  segments   5 files, 0 bytes; 1 error
           00000000000000000001.log: the segment's header can not be read: the data ends within a record's header
-FAILURE  records    0 entries in 0 records can be read; not right at 1 place
+FAILURE  records    0 entries in 0 records can be read; 1 error
           damaged   1-  00000000000000000001.log: the segment's header can not be read: the data ends within \
 a record's header
-FAILURE  tail       what was durable at the end of the log can not be read
+FAILURE  tail       durable entries at the end of the log cannot be read
           00000000000000000001.log: the segment's header can not be read: the data ends within a record's header
 
-`kvnode start` would refuse this directory: its identity can not be read, and nothing else says whose it is.
+`kvnode start` would refuse this directory: its identity file cannot be read, and no segment identifies the node.
 """,
     give_to_another_node: """\
-FAILURE  mark       durable up to seq 80, but the log can be read up to seq 0 only
-FAILURE  segments   5 files, 4,207 bytes; not right at 1 place
+FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 0
+FAILURE  segments   5 files, 4,207 bytes; 1 error
           00000000000000000001.log: the segment belongs to node A
-FAILURE  records    0 entries in 0 records can be read; not right at 1 place
+FAILURE  records    0 entries in 0 records can be read; 1 error
           damaged   1-80  00000000000000000001.log: the segment belongs to node A
-FAILURE  tail       what was durable at the end of the log can not be read
+FAILURE  tail       durable entries at the end of the log cannot be read
           00000000000000000001.log: the segment belongs to node A
 
-`kvnode start` would refuse this directory: it is node B's, and its log is of another node or another cluster (A).
+`kvnode start` would refuse this directory: it belongs to node B, but its log belongs to another node or cluster (A).
 """,
 }
 
@@ -418,11 +418,13 @@ def test_the_right_to_vote_was_taken_away(data: Path) -> None:
     kept = sum(path.stat().st_size for path in (data / "discarded").iterdir())
     result = verify(data)
     assert what_is_wrong(result) == (
-        "WARNING  vote       taken away until a leader has brought this node up to date: "
+        "WARNING  vote       non-voter until it has caught up with a leader: "
         "The records were not those of the others.\n"
         "\n`kvnode start` would start this node.\n"
     )
-    assert f"OK       discarded  1 file, {kept} bytes, cut off the log; nothing reads them\n" in result.stdout
+    assert (
+        f"OK       discarded  1 file, {kept} bytes removed from the log; the node does not use them\n" in result.stdout
+    )
     assert result.exit_code == 0
 
 
@@ -430,11 +432,13 @@ def test_a_cluster_of_one_has_nobody_to_heal_it(tmp_path: Path) -> None:
     alone = make(tmp_path / "A", ("A",))
     flip(alone / "ballot", 20)
     flip(alone / "ballot", 4096 + 20)
-    last = "`kvnode start` would make the ballot anew, as nobody else can have had its vote, and start this node.\n"
+    last = (
+        "`kvnode start` would recreate the ballot file, which is safe in a single-node cluster, and start this node.\n"
+    )
     assert verify(alone).stdout.endswith(last)
     flip(segment(alone, 19), 300)
-    last = "`kvnode start` would refuse this directory: no other member can heal it. See `kvnode restore`.\n"
-    assert verify(alone).stdout.endswith(last)
+    last = "would refuse this directory: there is no other member to repair it from. See `kvnode restore`.\n"
+    assert verify(alone).stdout.endswith(f"`kvnode start` {last}")
 
 
 def test_a_directory_whose_making_was_interrupted(data: Path) -> None:
@@ -443,7 +447,7 @@ def test_a_directory_whose_making_was_interrupted(data: Path) -> None:
             path.unlink()
     (data / "mark.tmp").write_bytes(b"")
     result = verify(data)
-    last = "`kvnode start` would make this directory anew, as nothing was ever recorded in it.\n"
+    last = "`kvnode start` would initialize this directory again, because nothing was ever written to it.\n"
     assert what_is_wrong(result).endswith("\n\n" + last)
     assert FAILURE not in result.stdout
     assert result.exit_code == 0
@@ -487,7 +491,7 @@ def test_json_is_one_object_with_all_that_the_lines_say(data: Path) -> None:
     readable = {"status": "readable", "path": None, "offset": None, "reason": ""}
     assert checks["records"] == {
         "status": "FAILURE",
-        "summary": "78 entries in 39 records can be read; not right at 1 place",
+        "summary": "78 entries in 39 records can be read; 1 error",
         "findings": [],
         "ranges": [
             {**readable, "first_seq": 1, "last_seq": 22},
@@ -513,8 +517,8 @@ def test_json_is_one_object_with_all_that_the_lines_say(data: Path) -> None:
         "commit_seq": 78,
         "start": {
             "outcome": "heals",
-            "text": "`kvnode start` would set this node aside, fetch entries 23-24 from the other members, and then "
-            "start it.",
+            "text": "`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, and then "
+            "start this node.",
         },
     }
 
@@ -587,7 +591,7 @@ def test_files_of_another_user(data: Path) -> None:
     os.chown(data / "mark", 4711, 4711)
     os.chown(segment(data, 1), 4711, 4711)
     assert what_is_wrong(verify(data)).startswith(
-        "WARNING  files      another user than the directory's owns 00000000000000000001.log, mark\n"
+        "WARNING  files      a user other than the directory's owner owns 00000000000000000001.log, mark\n"
     )
 
 
@@ -642,9 +646,9 @@ def test_who_has_it_open_is_told_and_what_is_being_written_is_no_fault(data: Pat
     add(segment(data, 73), records(1, records()[-1])[0].raw[:50])
     result = verify(data)
     log.close()
-    assert f"OK       lock       process {os.getpid()} has it open\n" in result.stdout
+    assert f"OK       lock       locked by process {os.getpid()}\n" in result.stdout
     assert "OK       tail       a record is being written, 50 bytes so far\n" in result.stdout
-    assert result.stdout.endswith("\nThe node runs. The next `kvnode start` would start this node.\n")
+    assert result.stdout.endswith("\nThe node is running. The next `kvnode start` would start this node.\n")
     assert result.exit_code == 0
     assert "a torn write of 50 bytes" in verify(data).stdout
 
@@ -674,7 +678,7 @@ def test_files_that_are_no_directory(data: Path, tmp_path: Path) -> None:
         assert refusal(file).startswith(f"{file} is not a log of kvnode: ")
     assert refusal(tmp_path / "none") == f"can not read {tmp_path / 'none'}: there is no such file or directory."
     one = segment(data, 19)
-    text = f"{one} is one segment of a log, not a data directory: give {data}."
+    text = f"{one} is a log segment, not a data directory; use {data} instead."
     assert refusal(one) == f"{text} `kvnode inspect-log` reads a single segment."
     flip(one, 20)
     assert refusal(one).startswith(text)
@@ -688,7 +692,7 @@ def test_directories_of_something_else(data: Path, tmp_path: Path) -> None:
     (place / "appendonly.aof.1.incr.aof").write_bytes(b"*1")
     assert refusal(place) == f"{text}there is no segment of a log in it."
     assert str(data) in refusal(tmp_path)
-    text = f"{data / 'discarded'} holds what was cut off a log"
+    text = f"{data / 'discarded'} only holds records that were removed from a log"
     assert refusal(data / "discarded").startswith(text)
 
 
