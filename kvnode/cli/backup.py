@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import signal
-import sys
-
 import click
 
-from kvnode.cli.common import INTERRUPTED
+from kvnode.cli.common import interruptible
 
 
 @click.command(short_help="Back up a cluster's data to a file.")
@@ -33,12 +30,5 @@ def backup(source: str, file: str, with_log: bool) -> None:
     """
     from kvnode.cli.backing_up import back_up
 
-    # An exception, unlike the default action, removes the unfinished files.
-    handler = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
-    try:
+    with interruptible("no backup was written"):
         back_up(source, file, with_log=with_log)
-    except KeyboardInterrupt:
-        click.echo("kvnode: interrupted; no backup was written", err=True)
-        sys.exit(INTERRUPTED)
-    finally:
-        signal.signal(signal.SIGTERM, handler)

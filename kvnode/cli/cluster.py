@@ -21,13 +21,22 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import cycle
 from pathlib import Path
-from types import FrameType
-from typing import NoReturn, TextIO
+from typing import TextIO
 
 import click
 
 from kvclient.streams import end_if_unread
-from kvnode.cli.common import INTERRUPTED, NoAnswer, Refusal, ask_info, cluster_option, config_option, styled, warn
+from kvnode.cli.common import (
+    INTERRUPTED,
+    NoAnswer,
+    Refusal,
+    ask_info,
+    cluster_option,
+    config_option,
+    exit_on_signal,
+    styled,
+    warn,
+)
 from kvnode.config import LOG_LEVELS, Member, load, load_members, without_ignored
 
 POLL_SECONDS = 0.05
@@ -108,7 +117,7 @@ def cluster(
     """
     members = _checked(data, cluster, cluster_name, file, log_level)
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, _leave)
+        signal.signal(number, exit_on_signal)
     arguments = ["--cluster", ",".join(map(str, members))]
     if cluster_name is not None:
         arguments += ["--cluster-name", cluster_name]
@@ -230,7 +239,3 @@ def _run_shell(nodes: Sequence[Node], data: Path) -> int:
             shell.terminate()
             shell.wait()
     return return_code if return_code >= 0 else 128 - return_code
-
-
-def _leave(number: int, frame: FrameType | None) -> NoReturn:
-    raise SystemExit(128 + number)

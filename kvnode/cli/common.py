@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import os
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import Any
+from types import FrameType
+from typing import Any, NoReturn
 
 import click
 from click.decorators import FC
@@ -42,6 +47,28 @@ class Refusal(Failure):
     """The command could not start. Prints the message on standard error and exits with 2."""
 
     exit_code = 2
+
+
+class Terminated(SystemExit, Exception):
+    """Exits after a signal. It is also an Exception, so that code that cleans up after errors runs for it too."""
+
+
+def exit_on_signal(number: int, frame: FrameType | None) -> NoReturn:
+    """Exit with 128 plus the signal number. Unlike the default action, this handler unwinds the stack."""
+    raise Terminated(128 + number)
+
+
+@contextmanager
+def interruptible(message: str) -> Iterator[None]:
+    """Let the block clean up after SIGTERM or Ctrl-C, then exit. `message` is printed after Ctrl-C."""
+    previous = signal.signal(signal.SIGTERM, exit_on_signal)
+    try:
+        yield
+    except KeyboardInterrupt:
+        click.echo(f"kvnode: interrupted; {message}", err=True)
+        sys.exit(INTERRUPTED)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
 
 
 def address_of(option: str, text: str) -> Address:

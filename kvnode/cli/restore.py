@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import click
 
-from kvnode.cli.common import INTERRUPTED, Refusal, cluster_option, config_option, warn
+from kvnode.cli.common import Refusal, cluster_option, config_option, interruptible, warn
 from kvnode.config import load
 
 
@@ -51,7 +50,7 @@ def restore(
       0    the data directory was created
       1    the restore failed; partial output is removed
       2    invalid usage, an unusable source, or DIR is not empty
-      130  interrupted by Ctrl-C
+      130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     from kvnode.cli.restoring import restore_member
     from kvnode.cli.timestamps import parse_moment
@@ -63,8 +62,5 @@ def restore(
         raise Refusal(f"--until-time: {error}") from None
     given = {"--cluster": options["cluster"], "--config": file, "--cluster-name": options["cluster_name"]}
     again = [*sources, *(str(word) for item in given.items() if item[1] is not None for word in item)]
-    try:
+    with interruptible("nothing was restored"):
         restore_member(sources, until_seq or SEQ_MAX, time_ms, load(options, os.environ, file, warn), again)
-    except KeyboardInterrupt:
-        click.echo("kvnode: interrupted; nothing was restored", err=True)
-        sys.exit(INTERRUPTED)

@@ -236,6 +236,27 @@ def test_a_terminated_backup_leaves_no_files(monkeypatch):
     assert not list(Path().glob("one*"))
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_an_interrupted_restore_leaves_no_files(monkeypatch, number):
+    write = restoring.write_founding_state
+
+    def write_then_signal(*arguments):
+        write(*arguments)
+        assert list(Path("new/checkpoints").iterdir())
+        assert signal.getsignal(signal.SIGTERM) is not handler  # The default action would kill pytest.
+        signal.raise_signal(number)
+
+    monkeypatch.setattr(restoring, "write_founding_state", write_then_signal)
+    handler = signal.getsignal(signal.SIGTERM)
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs ignore SIGINT.
+    try:
+        assert run("restore", "A", *NEW, "--data", "new").exit_code == 128 + number
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert not Path("new").exists()
+    assert signal.getsignal(signal.SIGTERM) is handler
+
+
 def test_copies_say_how_far_they_go() -> None:
     segments = sorted(Path("A").glob("*.log"))
     shutil.copytree("A", "B")
