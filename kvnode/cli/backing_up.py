@@ -126,6 +126,7 @@ class Node:
 
 
 def _ask(text: str) -> Node:
+    """Choose the node to back up: the one at address `text`, or another member if only that one is up to date."""
     try:
         address = parse_address(text)
     except ValueError as error:
@@ -154,8 +155,14 @@ def _ask(text: str) -> Node:
         )
     if warning:
         click.echo(f"kvnode: {warning}", err=True)
+    return _plan_fetch(address, fields, cluster_name, is_committed=not warning)
+
+
+def _plan_fetch(address: Address, fields: dict[str, str | int], cluster_name: str, *, is_committed: bool) -> Node:
+    """Use a node's INFO to decide where the backup ends and which members may supply it."""
+    members = parse_members(str(fields["members"]))
     others = [Address(each.peer_host, each.peer_port) for each in members if each.id != fields["node"]]
-    if warning:
+    if not is_committed:
         # Safety: the end of this node's log may be uncommitted, so no other member can stand in for it.
         target, others = RecordEnd(int(fields["durable_seq"])), []
     else:
@@ -164,7 +171,7 @@ def _ask(text: str) -> Node:
         (Address(address.host, int(fields["peer_port"])), *others),
         cluster_id([each.id for each in members], cluster_name),
         target,
-        not warning,
+        is_committed,
         fields["oldest_seq"] == 1,
         int(fields.get("earliest_restorable_seq", 0)),
     )
