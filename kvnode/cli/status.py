@@ -158,7 +158,7 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
     """Format the lines below the table: the leader, any problems, and the size of the data."""
     alive = [member for member in statuses if member["alive"]]
     who = f"{leader} is the leader" if leader else "There is no leader"
-    lines = [f"{who}; {len(alive)} of {len(statuses)} {'members are' if len(statuses) != 1 else 'member is'} up."]
+    lines = [f"{who}; {len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up."]
     if leader is None:
         lines += dict.fromkeys(why for member in alive if (why := member.get("why_no_leader")))
     elif why := _why_no_writes(statuses, leader):

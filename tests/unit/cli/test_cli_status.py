@@ -94,7 +94,7 @@ def test_the_table_shows_every_member_and_fits_a_terminal() -> None:
     assert rows[2] == ["A", "127.0.0.1:3000", "follower", "3", "31", "39", "38", "37", "9", "ok"]
     assert rows[3] == ["B", "127.0.0.1:3001", "leader", "3", "40", "39", "38", "37", "0", "ok"]
     assert rows[4] == ["C", "127.0.0.1:3009", "no", "answer", "-"]
-    assert summary(statuses, "B") == "B is the leader; 2 of 3 members are up.\nC at 127.0.0.1:3009: connection refused"
+    assert summary(statuses, "B") == "B is the leader; 2 of 3 members up.\nC at 127.0.0.1:3009: connection refused"
 
 
 def test_json_has_numbers_where_there_are_numbers() -> None:
