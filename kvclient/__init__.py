@@ -1,10 +1,11 @@
-"""Client of kvnode: a library for sync and asyncio programs, a shell, and one-shot commands.
+"""The kvnode client: a library for synchronous and asyncio programs, a shell, and one-shot commands.
 
     with KVClient(["127.0.0.1:3000", "127.0.0.1:3001"]) as client:
         client.set("greeting", "hello")
         client.get("greeting")          # b"hello"
 
-It talks to any node over the Redis protocol, and to another one when that cannot apply a command twice.
+The client sends commands to any node over the Redis protocol. If a node fails, the client retries on another node, but
+only when a retry cannot apply a write twice.
 """
 
 from kvclient.calls import NodeStatus

@@ -1,16 +1,17 @@
-"""Which node is asked next, and how a call ends. Pure, and shared by the sync and the asyncio client.
+"""The retry policy of both clients: which node to try next, and when to give up. This module does no I/O.
 
-A call tries each node at most once, beginning with the one that answered last. It goes on to another node only where
-that cannot apply a command twice:
+A call tries each node at most once, starting with the node that replied last.
 
-    could not connect                      the command was not sent        next node
-    not connected yet after HEAD_START_S   the command was not sent        next node too; who is connected first gets it
-    -LOADING, -CLUSTERDOWN                 not applied, never will be      next node
-    sent, but no answer (lost, timeout)    a read                          next node
-                                           anything else                   Unknown
-    -UNKNOWN                               a read                          next node
-                                           anything else                   Unknown
-    any other error reply                                                  CommandError, or NotApplied (-MISCONF)
+Safety: a call moves on to another node only if that cannot apply a write twice.
+
+    failure                                command            action
+    connection failed                      not sent           try the next node
+    not connected after HEAD_START_S       not sent           also try the next node; use the first to connect
+    -LOADING, -CLUSTERDOWN                 not applied        try the next node
+    -UNKNOWN, timeout or lost connection   a read             try the next node
+                                           anything else      raise Unknown
+    -MISCONF                               not applied        raise NotApplied
+    any other error reply                  failed             raise CommandError
 
 Errors from scripts never reach this module (see `_frame` in calls.py).
 """
@@ -23,15 +24,19 @@ from kvclient.errors import ELSEWHERE_CODES, NotApplied, Unknown, from_reply
 from kvclient.nodes import Node
 
 HEAD_START_S = 0.5
-"""So long a node has to itself before the next one is connected to as well; less where a call has no time for that."""
+"""How long to wait for a connection before also trying the next node. A call with little time left waits less."""
 TRY_S_MIN = 0.05
 
 
 class Attempts:
-    """The course of one call. Connect to `next_node`, and report what happened; a report raises where the call ends."""
+    """Tracks the nodes that one call has tried.
+
+    The caller connects to `next_node` and reports each failure. A report raises KVError if the call must not be
+    retried.
+    """
 
     def __init__(self, nodes: Sequence[Node], first: int, *, is_read: bool, deadline: float) -> None:
-        """`first`: position of the node to begin with. `deadline`: on the caller's monotonic clock, in seconds."""
+        """`first` is the index of the first node to try. `deadline` is in seconds on the monotonic clock."""
         self._left = [*nodes[first:], *nodes[:first]]
         self._left.reverse()
         self._is_read = is_read
@@ -40,10 +45,10 @@ class Attempts:
         self._failures: list[str] = []
 
     def next_node(self, now: float, connecting: Collection[Node]) -> Node | None:
-        """The node to connect to now. None: wait, for `patience`, until one of `connecting` is connected or is not.
+        """Return the node to connect to now, or None if the caller should wait for up to `patience` seconds.
 
-        `connecting`: the nodes for whose connection the caller waits. Raises NotApplied when there is no node left, or
-        no time: everything before was without effect.
+        `connecting` holds the nodes with a connection attempt in progress. Raises NotApplied if no node or no time is
+        left, because none of the earlier attempts had any effect.
         """
         is_late = now >= self._deadline and (connecting or self._failures)
         if self._left and not is_late and (not connecting or now >= self._next_at):
@@ -53,29 +58,29 @@ class Attempts:
         if connecting and not is_late:
             return None
         self._failures += [f"{node}: timed out" for node in connecting]
-        raise NotApplied("no node took the command: " + "; ".join(self._failures))
+        raise NotApplied("no node accepted the command: " + "; ".join(self._failures))
 
     def patience(self, now: float) -> float:
-        """Seconds until `next_node` is to be asked again if nothing happens before."""
+        """Return how many seconds to wait for a connection before calling `next_node` again."""
         return max(0.0, (self._next_at if self._left else max(self._next_at, self._deadline)) - now)
 
     def time_left(self, now: float, at_most: float) -> float:
-        """Seconds that the node which gets the command may take."""
+        """Return the timeout for the next reply, in seconds."""
         return max(TRY_S_MIN, min(at_most, self._deadline - now))
 
     def not_applied(self, node: Node, reason: object) -> None:
-        """The node could not be reached, refused the greeting, or has not carried the command out: the next one may."""
+        """Record a failure that certainly had no effect, such as a failed connection or a rejected command."""
         self._failures.append(f"{node}: {reason}")
         self._next_at = 0.0
 
     def lost(self, node: Node, reason: object) -> None:
-        """The command left, wholly or in part, and no answer came."""
+        """Record that the command was at least partly sent but got no reply. Raises Unknown unless it is a read."""
         if not self._is_read:
-            raise Unknown(f"no answer from {node} ({reason}): the command may have been applied")
+            raise Unknown(f"no reply from {node} ({reason}): the command may have been applied")
         self.not_applied(node, reason)
 
     def error_reply(self, node: Node, text: str) -> None:
-        """The node answered with an error."""
+        """Record an error reply. Raises the matching KVError unless another node should be tried."""
         error = from_reply(text)
         if error.code not in ELSEWHERE_CODES and not (self._is_read and isinstance(error, Unknown)):
             raise error

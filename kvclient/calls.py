@@ -1,7 +1,8 @@
-"""How a call finds a node that takes its command: for both clients, written once.
+"""Connection pooling and failover, shared by the synchronous and the asyncio client.
 
-It is a coroutine. In the asyncio client it waits for others; in the sync client whatever it awaits blocks instead, so
-that it runs through in one go (client.py). What happens when a node fails is decided in attempts.py.
+The logic is written once, as coroutines. The asyncio client awaits them as usual. The synchronous client implements
+every wait as a blocking call, so its coroutines finish without suspending (client.py). The retry policy is in
+attempts.py.
 """
 
 from __future__ import annotations
@@ -28,12 +29,16 @@ EXEC = pack((b"EXEC",))
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 LINKS_MAX = 100
-"""So many idle connections are kept to each node, and so many calls of an AsyncKVClient are under way at once."""
+"""Maximum number of idle connections per node, and of calls that an AsyncKVClient has in flight."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """What one node says of itself: the fields of INFO raft, or why there are none."""
+    """The status of one node, as returned by the clients' `status` method.
+
+    `node` is its address. `fields` holds the fields of INFO raft. If the request failed, `fields` is None and `error`
+    gives the reason.
+    """
 
     node: str
     fields: Fields | None
@@ -41,12 +46,12 @@ class NodeStatus:
 
 
 class Calls:
-    """The nodes of a client, and its connections to them: each call in flight has one, and idle ones are used again."""
+    """Base class of both clients. Each call in flight has its own connection, and idle connections are reused."""
 
     def __init__(
         self, nodes: str | Sequence[str] | None = None, *, timeouts: Timeouts | None = None, parser: object = None
     ) -> None:
-        """`parser`: accepted from programs written for earlier versions, and without effect."""
+        """Create a client without connecting. `parser` is ignored; it is accepted for backward compatibility."""
         self._nodes = default_nodes(os.environ) if nodes is None else parse_nodes(nodes)
         self.timeouts = timeouts or Timeouts()
         self._current = 0
@@ -57,19 +62,19 @@ class Calls:
 
     @property
     def node(self) -> str:
-        """The node that is asked first: the one that answered last."""
+        """The address of the node that the next call tries first, normally the node that replied last."""
         return str(self._nodes[self._current])
 
     async def _wait_for_one(self, openings: list[Future[str]], timeout_s: float) -> None:
-        """Until one of these is done, or the time is up."""
+        """Wait until one of the connection attempts finishes or the timeout expires."""
         raise NotImplementedError
 
     async def _ask(self, link: Link, command: bytes, timeout_s: float, count: int = 1) -> Any:
-        """The reply, as Link.ask has it; raises one of FAILURES."""
+        """Send a command and return its reply, like `Link.ask`. Raises one of FAILURES."""
         raise NotImplementedError
 
     async def _carry_out(self, request: Request[T], only: str | None, deadline: float | None = None) -> T:
-        """One request; with `only`, at that node or not at all."""
+        """Execute a request with failover. If `only` is given, send it to that address only."""
         deadline = deadline or monotonic() + self.timeouts.call_s
         nodes = self._nodes if only is None else parse_nodes(only)
         first = self._current if nodes is self._nodes else 0
@@ -96,7 +101,7 @@ class Calls:
                     self._move_on(node)
                     attempts.lost(node, reason_of(failure))
                     continue
-                except BaseException:  # a reply that nobody reads must not meet the next command
+                except BaseException:  # Otherwise the next command would read this command's reply.
                     link.close()
                     raise
                 self.give_back(link)
@@ -111,7 +116,7 @@ class Calls:
                 self.give_back(link, is_open=False)
 
     async def _connect(self, attempts: Attempts, connecting: dict[Node, Link]) -> Link:
-        """A link to the first node that can be sent a command. `connecting`: those that are not that far."""
+        """Return a connection to the first node that is ready. Unfinished attempts remain in `connecting`."""
         while True:
             next_node = attempts.next_node(monotonic(), connecting)
             if next_node is not None:
@@ -156,12 +161,12 @@ class Calls:
         return problem
 
     def _move_on(self, node: Node) -> None:
-        """The next call begins elsewhere: a node that hangs must not cost every call its time."""
+        """Make the next call start at another node, so that an unresponsive node does not delay every call."""
         if self._nodes[self._current] == node:
             self._current = (self._current + 1) % len(self._nodes)
 
     def give_back(self, link: Link, *, is_open: bool = True) -> None:
-        """For the next call. Those that are open are taken first."""
+        """Return a connection to the pool. Open connections are reused before those that are still connecting."""
         idle = self._idle.get(link.node)
         if idle is not None and len(idle) < LINKS_MAX:
             idle.insert(len(idle) if is_open else 0, link)
@@ -169,8 +174,7 @@ class Calls:
             link.close()
 
     def hold(self) -> Link:
-        """The connection over which the last command went, for who needs it for several: then it is given
-        back, or closed."""
+        """Take the connection that the last command used out of the pool. The caller must return or close it."""
         return self._idle[self._nodes[self._current]].pop()
 
     def _close_idle(self) -> None:
@@ -213,7 +217,7 @@ def _script_result(exec_reply: Any) -> Any:
 
 
 def described(method: F, request: Callable[..., Any]) -> F:
-    """A method that carries out a request of requests.py, with its name, arguments, result and text for `help`."""
+    """Give a client method the name, signature and docstring of its function in requests.py, for `help`."""
     method.__name__, method.__doc__ = request.__name__, request.__doc__
     given = signature(request)
     client = Parameter("self", Parameter.POSITIONAL_ONLY)

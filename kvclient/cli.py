@@ -1,7 +1,7 @@
-"""The click commands: each makes a request, sends it, and prints the reply.
+"""The `kvclient` command line. Each one-shot command builds a request, sends it and prints the reply.
 
-Exit status: 0, or 1 for an error (its message on standard error), or 2 for wrong usage; with --exit-status also 3,
-where there was nothing to find or to do; 74 where standard output cannot be written.
+Exit codes: 0 for success, 1 for an error (printed to standard error), 2 for a usage error, and 74 if standard output
+cannot be written. With --exit-status, 3 means that no key was found or that a condition was not met.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ def _version() -> str:
 @click.group(cls=Group, params=[*COMMON_OPTIONS], context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(_version(), prog_name="kvclient")
 def main() -> None:
-    """Talk to a kvnode cluster: a shell, or one command at a time.
+    """Send commands to a kvnode cluster, one at a time or from a shell.
 
-    Values that begin with "-" go after "--".
+    Put "--" before a key or value that starts with "-".
     """
 
 
@@ -42,7 +42,7 @@ argument = partial(click.argument, type=word)
 
 
 def carry_out(options: Options, request: Request[Any], show: Callable[[Any], object] | None = None) -> None:
-    """Send, print, and leave with the status."""
+    """Send the request and print the reply. Exit if the reply calls for a nonzero exit code."""
     with options.client() as client:
         reply = client.command(*request.args)
     (show or options.output().reply)(reply)
@@ -51,7 +51,7 @@ def carry_out(options: Options, request: Request[Any], show: Callable[[Any], obj
 
 
 def one_shot(name: str, request: Callable[..., Request[Any]], text: str, *parameters: Any) -> None:
-    """The command `name`, which sends what `request` makes of its parameters."""
+    """Register the command `name`, which passes its parameters to `request` and sends the result."""
 
     def run(options: Options, /, keys: tuple[bytes, ...] = (), **given: Any) -> None:
         if given.get("value") == b"-":
@@ -66,19 +66,19 @@ def one_shot(name: str, request: Callable[..., Request[Any]], text: str, *parame
 
 KEY, VALUE = argument("key"), argument("value")
 KEYS = argument("keys", nargs=-1, required=True)
-FROM_INPUT = '\n\nThe value "-" is read from standard input.'
+FROM_INPUT = '\n\nIf VALUE is "-", the value is read from standard input.'
 
 
 # --- the shell ---
 
 
 @main.command()
-@click.option("--fail", "ends_at_error", is_flag=True, help="From a pipe: end at the first error, with status 1.")
+@click.option("--fail", "ends_at_error", is_flag=True, help="Stop piped input at the first error and exit with 1.")
 @pass_options
 def shell(options: Options, ends_at_error: bool) -> None:
-    """Open a shell, or carry out the commands of a pipe.
+    """Open a shell, or run commands from standard input.
 
-    From a pipe: one command per line, one reply per command, and the exit status of the last.
+    Piped input has one command per line. The shell prints each reply and exits with the exit code of the last command.
     """
     from kvclient.shell import Shell, run_pipe
 
@@ -95,7 +95,7 @@ def shell(options: Options, ends_at_error: bool) -> None:
 @argument("args", nargs=-1)
 @pass_options
 def raw(options: Options, command: bytes, args: tuple[bytes, ...]) -> None:
-    """Send any command, as in: raw SET k v NX."""
+    """Send any command, for example: raw SET k v NX."""
     carry_out(options, requests.command(command, *args))
 
 
@@ -104,12 +104,13 @@ def raw(options: Options, command: bytes, args: tuple[bytes, ...]) -> None:
 
 @main.command()
 @argument("key")
-@click.option("-n", "--no-newline", is_flag=True, help="Write the value's bytes and nothing else.")
+@click.option("-n", "--no-newline", is_flag=True, help="Print the raw value without a trailing newline.")
 @pass_options
 def get(options: Options, key: bytes, no_newline: bool) -> None:
     """Print the value of a key.
 
-    When there is none: (nil) on a terminal, an empty line elsewhere, null with --json."""
+    A missing key prints (nil) on a terminal, null with --json, and an empty line otherwise.
+    """
 
     def write(value: bytes | None) -> None:
         sys.stdout.buffer.write(value or b"")
@@ -120,7 +121,7 @@ def get(options: Options, key: bytes, no_newline: bool) -> None:
 def set_request(key: bytes, value: bytes, is_get: bool, **options: Any) -> Request[Any]:
     for one, other in (("nx", "xx"), ("ex", "px"), ("ex", "keepttl"), ("px", "keepttl")):
         if options[one] and options[other]:
-            raise click.UsageError(f"--{one} and --{other} exclude each other")
+            raise click.UsageError(f"--{one} and --{other} are mutually exclusive")
     request = requests.set(key, value, **options)
     return requests.command(*request.args, "GET") if is_get else request
 
@@ -131,41 +132,43 @@ one_shot(
     "Create a key or replace its value." + FROM_INPUT,
     KEY,
     VALUE,
-    click.option("--nx", is_flag=True, help="Only if the key does not exist."),
-    click.option("--xx", is_flag=True, help="Only if the key exists."),
-    click.option("--get", "is_get", is_flag=True, help="Print the value before."),
-    click.option("--ex", type=int, metavar="SECONDS", help="Let it go after this time."),
-    click.option("--px", type=int, metavar="MILLISECONDS", help="The same."),
-    click.option("--keepttl", is_flag=True, help="Let it go when it would have gone before."),
+    click.option("--nx", is_flag=True, help="Set the key only if it does not exist."),
+    click.option("--xx", is_flag=True, help="Set the key only if it already exists."),
+    click.option("--get", "is_get", is_flag=True, help="Print the previous value."),
+    click.option("--ex", type=int, metavar="SECONDS", help="Set a TTL in seconds."),
+    click.option("--px", type=int, metavar="MILLISECONDS", help="Set a TTL in milliseconds."),
+    click.option("--keepttl", is_flag=True, help="Keep the key's existing TTL."),
 )
 
 
 def by(what: str) -> Any:
-    return click.option("--by", type=int, default=1, show_default=True, help=f"What to {what}.")
+    return click.option("--by", type=int, default=1, show_default=True, help=f"Amount to {what}.")
 
 
 one_shot("upd", requests.upd, "Replace the value of an existing key." + FROM_INPUT, KEY, VALUE)
-one_shot("del", requests.delete, "Delete keys; print how many there were.", KEYS)
+one_shot("del", requests.delete, "Delete keys and print how many were deleted.", KEYS)
 one_shot("exists", requests.exists, "Print how many of the keys exist.", KEYS)
-one_shot("append", requests.append, "Add to the end of a value; print its length." + FROM_INPUT, KEY, VALUE)
+one_shot("append", requests.append, "Append to a value and print its new length." + FROM_INPUT, KEY, VALUE)
 one_shot("getdel", requests.getdel, "Delete a key and print its value.", KEY)
 one_shot("strlen", requests.strlen, "Print the length of a value in bytes.", KEY)
-one_shot("type", requests.type, 'Print the type of a value, "none" when there is none.', KEY)
-one_shot("incr", requests.incr, "Add to a number; print the sum.", KEY, by("add"))
-one_shot("decr", requests.decr, "Subtract from a number; print the result.", KEY, by("subtract"))
+one_shot("type", requests.type, 'Print the type of a key, or "none" if it is missing.', KEY)
+one_shot("incr", requests.incr, "Increment an integer and print the new value.", KEY, by("add"))
+one_shot("decr", requests.decr, "Decrement an integer and print the new value.", KEY, by("subtract"))
 
-one_shot("expire", requests.expire, "Let a key go after so many seconds.", KEY, click.argument("time", type=int))
-one_shot("persist", requests.persist, "Let a key stay.", KEY)
-one_shot("ttl", requests.ttl, "Print the seconds until a key goes.\n\n-1: it stays. -2: there is no such key.", KEY)
+one_shot("expire", requests.expire, "Set a key's TTL to TIME seconds.", KEY, click.argument("time", type=int))
+one_shot("persist", requests.persist, "Remove a key's TTL.", KEY)
+one_shot(
+    "ttl", requests.ttl, "Print a key's TTL in seconds.\n\nPrints -1 if it has no TTL, and -2 if it is missing.", KEY
+)
 
 # --- hashes ---
 
 FIELD = argument("field")
-one_shot("hget", requests.hget, "Print the value of a field.", KEY, FIELD)
-one_shot("hset", requests.hset, "Set a field; print 1 where it is new." + FROM_INPUT, KEY, FIELD, VALUE)
-one_shot("hgetall", requests.hgetall, "Print all fields and their values.", KEY)
+one_shot("hget", requests.hget, "Print the value of a hash field.", KEY, FIELD)
+one_shot("hset", requests.hset, "Set a hash field; print 1 if it is new, 0 otherwise." + FROM_INPUT, KEY, FIELD, VALUE)
+one_shot("hgetall", requests.hgetall, "Print all fields and values of a hash.", KEY)
 FIELDS = argument("keys", nargs=-1, required=True, metavar="KEY FIELD...")
-one_shot("hdel", requests.hdel, "Delete fields; print how many there were.", FIELDS)
+one_shot("hdel", requests.hdel, "Delete hash fields and print how many were deleted.", FIELDS)
 
 # --- several keys ---
 
@@ -179,22 +182,25 @@ def mset_request(*words: bytes) -> Request[Any]:
 
 
 PAIRS = argument("keys", nargs=-1, required=True, metavar="KEY VALUE [KEY VALUE]...")
-one_shot("mset", mset_request, "Set several keys at once.", PAIRS)
+one_shot("mset", mset_request, "Set several keys atomically.", PAIRS)
 one_shot(
     "keys",
     requests.keys,
-    "Print all keys, or those that match.\n\n"
-    "PATTERN is a glob: * ? [abc] [a-z]. The keys come in one reply; where they are many, `scan` is kinder.",
+    "Print all keys, or those that match a pattern.\n\n"
+    "PATTERN is a glob: * ? [abc] [a-z]. All keys arrive in one reply, so use `scan` if there are many.",
     argument("pattern", default="*"),
 )
 
 
 @main.command()
-@click.option("--match", type=word, metavar="PATTERN", help="Only keys that match a glob pattern.")
-@click.option("--count", type=click.IntRange(min=1), default=1000, show_default=True, help="Keys looked at per step.")
+@click.option("--match", type=word, metavar="PATTERN", help="Print only keys that match this glob pattern.")
+@click.option("--count", type=click.IntRange(min=1), default=1000, show_default=True, help="Keys to scan per request.")
 @pass_options
 def scan(options: Options, match: bytes | None, count: int) -> None:
-    """Print all keys, step by step; one may come twice."""
+    """Print all keys, fetching them in batches.
+
+    A key may be printed more than once.
+    """
     output = options.output()
     with options.client() as client:
         for key in client.scan(match, count):
@@ -205,26 +211,26 @@ def scan(options: Options, match: bytes | None, count: int) -> None:
 one_shot(
     "range",
     requests.range,
-    "Print keys and values in order.\n\n"
-    'From START up to, not with, END. "-" is before the first key, "+" past the last.',
+    "Print a range of keys and their values, in key order.\n\n"
+    'START is inclusive and END is exclusive. The defaults, "-" and "+", leave the range unbounded.',
     argument("start", default="-"),
     argument("end", default="+"),
-    click.option("--limit", type=click.IntRange(min=0), help="At most so many keys."),
+    click.option("--limit", type=click.IntRange(min=0), help="Maximum number of keys to print."),
 )
 one_shot("dbsize", requests.dbsize, "Print the number of keys.")
-IF_SURE = click.confirmation_option(prompt="Delete every key of the cluster?")
+IF_SURE = click.confirmation_option(prompt="Delete every key in the cluster?")
 one_shot("flushall", requests.flushall, "Delete every key.", IF_SURE)
 
 # --- the nodes ---
 
-one_shot("ping", requests.ping, "Ask whether a node answers.")
+one_shot("ping", requests.ping, "Check that a node responds.")
 
 
 @main.command()
 @argument("sections", nargs=-1)
 @pass_options
 def info(options: Options, sections: tuple[bytes, ...]) -> None:
-    """Print what a node tells of itself."""
+    """Print a node's INFO, or the given sections of it."""
     output = options.output()
 
     def show(reply: bytes) -> None:
@@ -234,12 +240,14 @@ def info(options: Options, sections: tuple[bytes, ...]) -> None:
 
 
 @main.command()
-@click.option("--writes", is_flag=True, help="Exit with 1 also where it refuses writes.")
+@click.option("--writes", is_flag=True, help="Also exit with 1 if the leader is rejecting writes.")
 @pass_options
 def status(options: Options, writes: bool) -> None:
-    """Show where every node is, and what keeps it from serving.
+    """Show each node's role, log position and problems.
 
-    One node names the others. Exit status 1 unless one of those that were given leads."""
+    Given a single node, the command discovers the others from it. The exit code is 1 unless one of the given nodes is
+    the leader.
+    """
     from kvclient.status import leads, others, show
 
     with options.client() as client:

@@ -1,5 +1,6 @@
-"""The two clients: several nodes, any of which takes any command. They have the same methods, one for each request of
-requests.py, and differ in how they wait.
+"""The synchronous client and the asyncio client.
+
+Both have one method for each command in requests.py. They differ only in how they wait for the network.
 """
 
 from __future__ import annotations
@@ -31,22 +32,24 @@ def _method(request: Callable[P, Request[T]]) -> Callable[Concatenate[KVClient, 
 
 
 def _finish(call: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine in which every wait blocks."""
+    """Run a coroutine that never suspends and return its result."""
     try:
         call.send(None)
     except StopIteration as end:
         result: T = end.value
         return result
-    raise RuntimeError("a call of the sync client waits for an event loop")
+    raise RuntimeError("a call of the synchronous client tried to suspend")
 
 
 class KVClient(Calls):
-    """A client of a cluster, safe to share between threads and to use after a fork.
+    """A synchronous client for a kvnode cluster. It is thread-safe and can be used after a fork.
 
-    `nodes`: "host:port", several of them, or one text with commas; None: KVCLIENT_NODES, else KVNODE_CLUSTER, else
-    localhost 3000 to 3002.
-    Connects when it first has something to send. Methods raise CommandError, NotApplied or Unknown (kvclient.errors),
-    and TypeError for arguments that are neither bytes, str nor int. Keys and values come back as bytes.
+    `nodes` is a "host:port" address, a list of addresses, or a comma-separated string. It defaults to the environment
+    variable KVCLIENT_NODES, then to KVNODE_CLUSTER, then to ports 3000 to 3002 on localhost. An invalid address raises
+    ValueError. `timeouts` overrides the default Timeouts. The client connects when it sends its first command.
+
+    Keys and values can be bytes, str (encoded as UTF-8) or int, and other types raise TypeError. They are returned as
+    bytes. A failed command raises CommandError, NotApplied or Unknown (see `kvclient.errors`).
     """
 
     async def _wait_for_one(self, openings: list[Future[str]], timeout_s: float) -> None:
@@ -56,11 +59,11 @@ class KVClient(Calls):
         return link.ask(command, timeout_s, count)
 
     def execute(self, request: Request[T], *, only: str | None = None) -> T:
-        """Carry out one request; with `only`, at that node or not at all."""
+        """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
         return _finish(self._carry_out(request, only))
 
     def close(self) -> None:
-        """Close the idle connections. The client can be used again."""
+        """Close the idle connections. The client reconnects if it is used again."""
         self._close_idle()
 
     def __enter__(self) -> Self:
@@ -70,7 +73,10 @@ class KVClient(Calls):
         self.close()
 
     def scan(self, match: Argument | None = None, count: int | None = None) -> Iterator[bytes]:
-        """The keys, step by step, `count` looked at in each; one may come twice."""
+        """Iterate over all keys, or over those that match the glob pattern `match`.
+
+        Each SCAN request examines about `count` keys. A key may be returned more than once.
+        """
         cursor = b"0"
         while True:
             cursor, keys = self.execute(requests.scan(cursor, match, count))
@@ -79,11 +85,11 @@ class KVClient(Calls):
                 return
 
     def pipeline(self) -> Pipeline:
-        """Collects commands for one transaction."""
+        """Return a Pipeline, which queues commands and executes them as one transaction."""
         return Pipeline(self.execute)
 
     def status(self) -> list[NodeStatus]:
-        """INFO raft of every node, all asked at once."""
+        """Query all configured nodes in parallel and return a NodeStatus for each."""
         answers = [in_background(partial(_finish, self._status(node))) for node in self._nodes]
         return [answer.result() for answer in answers]
 
@@ -134,11 +140,12 @@ def _async_method(request: Callable[P, Request[T]]) -> Callable[Concatenate[Asyn
 
 
 class AsyncKVClient(Calls):
-    """As KVClient, for asyncio. For one event loop; any number of tasks may share it.
+    """An asyncio client with the same arguments, methods and errors as KVClient.
 
-    A forked child can use an inherited client in a new event loop.
+    Any number of tasks in one event loop can share a client. A forked child can use an inherited client in a new event
+    loop.
 
-    A cancelled call closes its connection: whether its command was applied is not known.
+    Canceling a call closes its connection, and the outcome of its command is unknown.
     """
 
     def __init__(self, nodes: str | Sequence[str] | None = None, *, timeouts: Timeouts | None = None) -> None:
@@ -152,13 +159,13 @@ class AsyncKVClient(Calls):
             await asyncio.wait(waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         finally:
             for opening in waiting:
-                opening.cancel()  # the event loop may have ended when the opening has; that goes on
+                opening.cancel()  # Cancels only the wrapper: the connection attempt may outlive the event loop.
 
     async def _ask(self, link: Link, command: bytes, timeout_s: float, count: int = 1) -> Any:
         return await link.ask_async(command, timeout_s, count)
 
     async def execute(self, request: Request[T], *, only: str | None = None) -> T:
-        """Carry out one request; with `only`, at that node or not at all."""
+        """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
         deadline = monotonic() + self.timeouts.call_s
         if self._pid != os.getpid():  # The parent's tasks will never release their slots in this process.
             self._pid, self._turns = os.getpid(), asyncio.Semaphore(LINKS_MAX)
@@ -167,14 +174,14 @@ class AsyncKVClient(Calls):
             async with asyncio.timeout(self.timeouts.call_s if turns.locked() else None):
                 await turns.acquire()
         except TimeoutError:
-            raise NotApplied(f"{LINKS_MAX} calls before this one have taken all its time") from None
+            raise NotApplied(f"timed out waiting for a connection: {LINKS_MAX} calls are in flight") from None
         try:
             return await self._carry_out(request, only, deadline)
         finally:
             turns.release()
 
     async def close(self) -> None:
-        """Close the idle connections. The client can be used again, by another event loop too."""
+        """Close the idle connections. The client can be used again, including from another event loop."""
         self._turns = asyncio.Semaphore(LINKS_MAX)
         self._close_idle()
 
@@ -185,7 +192,10 @@ class AsyncKVClient(Calls):
         await self.close()
 
     async def scan(self, match: Argument | None = None, count: int | None = None) -> AsyncIterator[bytes]:
-        """The keys, step by step, `count` looked at in each; one may come twice."""
+        """Iterate over all keys, or over those that match the glob pattern `match`.
+
+        Each SCAN request examines about `count` keys. A key may be returned more than once.
+        """
         cursor = b"0"
         while True:
             cursor, keys = await self.execute(requests.scan(cursor, match, count))
@@ -195,11 +205,11 @@ class AsyncKVClient(Calls):
                 return
 
     def pipeline(self) -> Pipeline:
-        """Collects commands for one transaction."""
+        """Return a Pipeline, which queues commands and executes them as one transaction."""
         return Pipeline(self.execute)
 
     async def status(self) -> list[NodeStatus]:
-        """INFO raft of every node, all asked at once."""
+        """Query all configured nodes in parallel and return a NodeStatus for each."""
         return list(await asyncio.gather(*map(self._status, self._nodes)))
 
     command = _async_method(requests.command)

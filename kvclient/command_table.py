@@ -1,8 +1,8 @@
-"""The server's command table, as COMMAND DOCS tells it: help texts, syntax, and what may follow the words typed. Pure.
+"""Help, syntax hints and completion for the shell, built from the server's COMMAND DOCS reply.
 
-Syntax is text, as in redis-cli's help: `key value [NX | XX] [COUNT count] [key value ...]`. It is a row of *pieces*,
-words or what stands between brackets, and of these the typed words take one after the other away.
-https://redis.io/docs/latest/commands/command-docs/
+A command's syntax is a string in the style of redis-cli's help: `key value [NX | XX] [COUNT count] [key value ...]`. It
+is split into *pieces*, each a word or a bracketed group. Every typed argument consumes a piece, and the remaining
+pieces form the hint. See https://redis.io/docs/latest/commands/command-docs/ for the reply format.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvclient.render import plain
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One command. `name` in capitals, a subcommand's with its container: "CLIENT ID"."""
+    """The documentation of one command. `name` is uppercase and includes a subcommand's parent: "CLIENT ID"."""
 
     name: str
     summary: str = ""
@@ -31,16 +31,16 @@ class Command:
 Table = dict[str, Command]
 
 OWN_COMMANDS = {
-    "HELP": Command("HELP", summary="Lists the commands, or explains one", group="shell"),
-    "CLEAR": Command("CLEAR", summary="Clears the screen", group="shell"),
-    "EXIT": Command("EXIT", summary="Leaves the shell, as Ctrl-D does", group="shell"),
-    "QUIT": Command("QUIT", summary="Leaves the shell, as Ctrl-D does", group="shell"),
+    "HELP": Command("HELP", summary="List the commands, or describe one", group="shell"),
+    "CLEAR": Command("CLEAR", summary="Clear the screen", group="shell"),
+    "EXIT": Command("EXIT", summary="Exit the shell (same as Ctrl-D)", group="shell"),
+    "QUIT": Command("QUIT", summary="Exit the shell (same as Ctrl-D)", group="shell"),
 }
-"""What the shell itself understands."""
+"""Commands that the shell handles itself."""
 
 
 def parse(reply: Any) -> Table:
-    """The table from a reply to COMMAND DOCS, without commands where it is none."""
+    """Build the table from a COMMAND DOCS reply. Any other reply gives an empty table."""
     try:
         return _commands(plain(reply))
     except (AttributeError, TypeError):
@@ -76,11 +76,11 @@ def _syntax(argument: Mapping[str, Any]) -> str:
     return f"[{text}]" if "optional" in flags else text
 
 
-# --- what may follow ---
+# --- hints and completion ---
 
 
 def find(table: Table, words: Sequence[str]) -> tuple[Command | None, int]:
-    """The command, or subcommand, that the words begin with, and how many of them name it."""
+    """Return the command or subcommand that `words` starts with, and the number of words in its name."""
     command = table.get(words[0].upper()) if words else None
     if command and len(words) > 1 and (subcommand := command.subcommands.get(words[1].upper())):
         return subcommand, 2
@@ -88,12 +88,12 @@ def find(table: Table, words: Sequence[str]) -> tuple[Command | None, int]:
 
 
 def hint(table: Table, words: Sequence[str]) -> str:
-    """What may follow the finished words of a line, "" for an unknown command."""
+    """Return the syntax that may follow the completed words of a line, or "" for an unknown command."""
     return " ".join(_rest(table, words))
 
 
 def choices(table: Table, words: Sequence[str]) -> dict[str, str]:
-    """The names and tokens that may come next, after the finished words of a line, with a remark on each."""
+    """Return the command names or option keywords that may follow `words`, each with its summary if it has one."""
     command, count = find(table, words)
     if not words or (command and command.subcommands and count == len(words)):
         names = command.subcommands if command else table
@@ -102,7 +102,7 @@ def choices(table: Table, words: Sequence[str]) -> dict[str, str]:
 
 
 def _rest(table: Table, words: Sequence[str]) -> list[str]:
-    """The pieces that the words have left over; none where there are too many words."""
+    """Return the pieces that `words` has not consumed. The list is empty if there are too many words."""
     command, count = find(table, words)
     rest = _pieces(command.syntax) if command else []
     for word in words[count:]:
@@ -111,7 +111,7 @@ def _rest(table: Table, words: Sequence[str]) -> list[str]:
 
 
 def _after(rest: list[str], word: str) -> list[str]:
-    """`rest` without what the word takes away; nothing where it has no place."""
+    """Return the pieces that remain after `word`, or an empty list if the word fits none of them."""
     choices = list(_next(rest))
     tokens = [choice for choice in choices if choice[1][0] == word.upper()]
     values = [choice for choice in choices if not choice[1][0].isupper()]
@@ -124,8 +124,10 @@ def _after(rest: list[str], word: str) -> list[str]:
 
 
 def _next(rest: list[str]) -> Iterator[tuple[str, list[str]]]:
-    """The pieces that the next word may belong to, the optional ones up to and with the first required one. Each with
-    the parts of what it stands for, once for every alternative."""
+    """Yield the pieces that the next word can match: all optional ones up to and including the first required one.
+
+    A piece is yielded once for each of its alternatives, together with the parts of that alternative.
+    """
     for piece in rest:
         parts = _pieces(piece[1:-1] if piece[0] in "[<" else piece)
         for is_bar, alternative in groupby(parts, lambda part: part == "|"):
@@ -136,7 +138,7 @@ def _next(rest: list[str]) -> Iterator[tuple[str, list[str]]]:
 
 
 def _pieces(syntax: str) -> list[str]:
-    """Parted by blanks that stand between no brackets."""
+    """Split `syntax` at the spaces that are outside brackets."""
     pieces, depth = [""], 0
     for character in syntax:
         depth += (character in "[<") - (character in "]>")
@@ -151,7 +153,7 @@ def _pieces(syntax: str) -> list[str]:
 
 
 def overview(table: Table) -> Iterator[str]:
-    """All commands, by group."""
+    """Yield the help lines that list all commands by group."""
     width = max(map(len, table), default=0)
     for group, commands in groupby(sorted(table.values(), key=lambda command: command.group), lambda c: c.group):
         yield f"{group or 'other'}:"
@@ -159,7 +161,7 @@ def overview(table: Table) -> Iterator[str]:
 
 
 def describe(command: Command) -> Iterator[str]:
-    """One command in full."""
+    """Yield the help lines for one command."""
     yield f"  {command.name} {command.syntax}".rstrip()
     for label in ("summary", "complexity", "group", "since"):
         if text := getattr(command, label):

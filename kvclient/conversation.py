@@ -1,7 +1,7 @@
-"""A client as one person or script uses it, command by command: from MULTI or WATCH on all go over one connection.
+"""Runs the shell's commands one at a time, and keeps a transaction on one connection from MULTI or WATCH onward.
 
-Is that lost, so is the transaction. What follows is refused then, up to the command that would have ended it: another
-connection would carry out at once, or without the watch, what was meant for the transaction.
+Safety: if that connection is lost, later commands are rejected until the user ends the transaction. On a new
+connection, the commands meant for the transaction would run immediately, or without the WATCH.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvclient.wire import FAILURES, Link, pack, reason_of
 
 
 class Conversation:
-    """`is_collecting`: between MULTI and EXEC."""
+    """The transaction state of one shell session. `is_collecting` is true between MULTI and EXEC."""
 
     def __init__(self, client: KVClient) -> None:
         self._client = client
@@ -26,7 +26,7 @@ class Conversation:
         self.is_collecting = False
 
     def command(self, words: Sequence[bytes]) -> Any:
-        """The reply. Raises KVError."""
+        """Execute a command and return its reply. Raises KVError."""
         name = words[0].upper()
         ends = name in ENDS_TRANSACTION or (name == b"UNWATCH" and not self.is_collecting)
         if self._what_is_lost:
@@ -47,7 +47,7 @@ class Conversation:
 
     def _ask(self, link: Link, name: bytes, words: tuple[bytes, ...], *, ends: bool) -> Any:
         if not link.is_open():
-            self._lose(link, "closed while it was idle")
+            self._lose(link, "closed while idle")
             return self._refuse(name, ends=ends)
         try:
             reply = link.ask(pack(words), self._client.timeouts.node_s)
@@ -57,7 +57,7 @@ class Conversation:
             if name == b"EXEC" or not (self.is_collecting or name in READS):
                 if ends:
                     self._end()
-                raise Unknown(f"no answer from {link.node} ({reason}): the command may have been applied") from None
+                raise Unknown(f"no reply from {link.node} ({reason}): the command may have been applied") from None
             return self._refuse(name, ends=ends)
         except BaseException:
             self._lose(link, "interrupted")
@@ -69,12 +69,12 @@ class Conversation:
 
     def _lose(self, link: Link, reason: str) -> None:
         link.close()
-        what = "the transaction with it: nothing of it was applied" if self.is_collecting else "WATCH with it"
+        what = "the transaction was not applied" if self.is_collecting else "WATCH no longer applies"
         self._link = None
-        self._what_is_lost = f"the connection to {link.node} is lost ({reason}), and {what}; DISCARD begins anew"
+        self._what_is_lost = f"lost the connection to {link.node} ({reason}), so {what}; send DISCARD to start over"
 
     def _refuse(self, name: bytes, *, ends: bool) -> Status:
-        """Also the EXEC; who gives up gets what he wants."""
+        """Handle a command after the connection was lost. Only a command that abandons the transaction succeeds."""
         text = self._what_is_lost
         if ends:
             self._end()

@@ -1,17 +1,17 @@
-"""What a call of the client can end with, other than a reply.
+"""The exceptions that a client call can raise.
 
 KVError
-├── CommandError     the command failed and changed nothing, except that a script keeps its writes up to the error
-│   └── NoSuchKey    UPD or RENAME of a key that does not exist
-├── NotApplied       no node took the command: it was not applied and never will be; sending it again is safe
-└── Unknown          it may have been applied, or may yet be: only reading can tell
+├── CommandError     The command failed and changed nothing, except that a script keeps its writes up to the error.
+│   └── NoSuchKey    UPD or RENAME named a key that does not exist.
+├── NotApplied       No node accepted the command. It will never be applied, so it is safe to retry.
+└── Unknown          The command may have been applied, or may be applied later. Read the data to find out.
 """
 
 from __future__ import annotations
 
 
 class KVError(Exception):
-    """Base of all errors that a call raises. `text` is the whole message, one line."""
+    """Base class of the client's errors. `text` is the full message, on one line."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -19,7 +19,7 @@ class KVError(Exception):
 
     @property
     def code(self) -> str:
-        """The first word: ERR, WRONGTYPE, CLUSTERDOWN, … ; "" where no node said anything."""
+        """The error code, such as ERR, WRONGTYPE or CLUSTERDOWN, or "" if the message does not start with one."""
         word = self.text.partition(" ")[0]
         return word if word.isupper() else ""
 
@@ -33,24 +33,24 @@ class CommandError(KVError):
 
 
 class NoSuchKey(CommandError):
-    """UPD or RENAME of a key that does not exist."""
+    """UPD or RENAME named a key that does not exist."""
 
 
 class NotApplied(KVError):
-    """The command was not applied and never will be. Sending it again is safe."""
+    """The command was not applied and never will be, so it is safe to retry."""
 
 
 class Unknown(KVError):
-    """The command was sent and its outcome is not known: it may have been applied, or may yet be."""
+    """The command was sent, but its outcome is unknown. It may have been applied, or may be applied later."""
 
 
 _KINDS = {"LOADING": NotApplied, "CLUSTERDOWN": NotApplied, "MISCONF": NotApplied, "UNKNOWN": Unknown}
 ELSEWHERE_CODES = frozenset({"LOADING", "CLUSTERDOWN"})
-"""Not applied, but another node may do better: it may be up, or on the majority's side of a partition."""
+"""Errors worth retrying on another node, which may have finished loading or may be able to reach a quorum."""
 
 
 def from_reply(text: str) -> KVError:
-    """The error that an error reply stands for. `text`: the reply without its leading '-'."""
+    """Return the exception for an error reply. `text` is the reply without its leading '-'."""
     return _KINDS.get(text.partition(" ")[0], from_result)(text)
 
 

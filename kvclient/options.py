@@ -1,4 +1,4 @@
-"""What the commands of `kvclient` share: their options, and how words on the command line are taken."""
+"""The options that all `kvclient` commands share, and the parsing of command-line arguments."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.05, 86_400
 
 @dataclass(slots=True)
 class Options:
-    """What the common options say; those of a command go before those of the group."""
+    """The values of the common options. An option after the command name overrides one before it."""
 
     nodes: tuple[str, ...] = ()
     form: Form | None = None
@@ -34,28 +34,28 @@ class Options:
     def client(self) -> KVClient:
         try:
             return KVClient(self.nodes or None, timeouts=self.timeouts)
-        except ValueError as error:  # in the addresses, of the environment too
+        except ValueError as error:  # An address in --node or in the environment is invalid.
             raise click.UsageError(str(error)) from None
 
     def output(self) -> Output:
-        """In the form that was chosen, or that fits standard output: pretty on a terminal, else raw."""
+        """Return an Output in the chosen format. The default is pretty on a terminal and raw otherwise."""
         is_terminal = sys.stdout.isatty()
         form = self.form or (Form.PRETTY if is_terminal else Form.RAW)
         return Output(form, has_colour=is_terminal and not os.environ.get("NO_COLOR"))
 
 
 def seconds(given: str) -> Timeouts:
-    """For one node and for all: a time in seconds, or with its unit: 2, 0.5, 5s, 500ms."""
+    """Parse a --timeout value such as 2, 0.5, 5s or 500ms. It limits both each attempt and the whole call."""
     text = clean(given).lower()
     number, scale = (text[:-2], 1000) if text.endswith("ms") else (text.removesuffix("s"), 1)
     with suppress(ValueError):
-        if TIMEOUT_S_MIN <= (time_s := float(number) / scale) <= TIMEOUT_S_MAX:  # no NaN passes
+        if TIMEOUT_S_MIN <= (time_s := float(number) / scale) <= TIMEOUT_S_MAX:  # also rejects NaN
             return Timeouts(node_s=time_s, call_s=time_s)
-    raise click.BadParameter(f"{given!r} is no time from {TIMEOUT_S_MIN} to {TIMEOUT_S_MAX} seconds (2, 0.5, 500ms)")
+    raise click.BadParameter(f"expected {TIMEOUT_S_MIN} to {TIMEOUT_S_MAX} seconds, such as 2 or 500ms, not {given!r}")
 
 
 def _common(*names: str, **settings: Any) -> click.Option:
-    """An option of the group and of every command, which is kept in Options by its name there."""
+    """Create an option that is accepted before or after the command name and stored in Options."""
 
     def store(context: click.Context, parameter: click.Parameter, value: Any) -> None:
         if value not in (None, (), False):
@@ -74,39 +74,39 @@ COMMON_OPTIONS = (
         "nodes",
         multiple=True,
         metavar="HOST:PORT",
-        help="A node to ask; may be given more than once. "
-        f"Default: ${NODES_VARIABLE}, else ${CLUSTER_VARIABLE}, else localhost 3000 to 3002.",
+        help="Address of a node. Can be repeated. "
+        f"Default: ${NODES_VARIABLE}, else ${CLUSTER_VARIABLE}, else ports 3000 to 3002 on localhost.",
     ),
     _common(
         "--timeout",
         "timeouts",
         type=seconds,
         metavar="SECONDS",
-        help=f"Give up after this time. Default: {_TIMES.node_s:g} for one node, {_TIMES.call_s:g} for all.",
+        help=f"Time to wait for a reply. Default: {_TIMES.node_s:g} per node, {_TIMES.call_s:g} in total.",
     ),
     _common(
         "--exit-status",
         "tells_nothing",
         is_flag=True,
-        help="Exit with 3 where no key was found, or NX or XX kept a SET from taking place.",
+        help="Exit with 3 if no key was found, or if NX or XX prevented a SET.",
     ),
-    _form(Form.RAW, "Bytes as they are; the default except on a terminal."),
-    _form(Form.PRETTY, "As redis-cli shows them; the default on a terminal."),
-    _form(Form.JSON, "One line of JSON."),
+    _form(Form.RAW, "Print raw bytes. This is the default for pipes and files."),
+    _form(Form.PRETTY, "Format replies like redis-cli. This is the default on a terminal."),
+    _form(Form.JSON, "Print each reply as one line of JSON."),
 )
 
 
 _NUMBER = "\0"
-"""Put before a negative number, which click would take for an option. No word of a command line can hold it."""
+"""Prefix that stops click from parsing a negative number as an option. A real argument cannot contain NUL."""
 
 
 def word(given: str) -> bytes:
-    """A key, a value or a pattern of the command line, as the bytes that the user gave."""
+    """Convert a command-line key, value or pattern back to the bytes that the user passed."""
     return os.fsencode(given.removeprefix(_NUMBER))
 
 
 class Command(click.Command):
-    """A command with the common options, whose arguments may be negative numbers: `-5` is no option."""
+    """A command that has the common options and accepts negative numbers such as `-5` as arguments."""
 
     def __init__(self, *args: Any, **settings: Any) -> None:
         super().__init__(*args, **settings)
@@ -123,16 +123,18 @@ class Command(click.Command):
 
 
 class Group(click.Group):
-    """Commands in the order of their definition, which is by topic, found in any letter case."""
+    """A command group that ignores the case of command names and lists them in definition order, by topic."""
 
     command_class = Command
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         command = super().get_command(ctx, cmd_name.lower())
-        if command is None and not cmd_name.startswith("-") and not ctx.resilient_parsing:
+        # Report unknown commands here, because click's own error could suggest a destructive command. Click still
+        # handles the options that print and exit, as in `kvclient -- --help`.
+        if command is None and cmd_name not in (*ctx.help_option_names, "--version") and not ctx.resilient_parsing:
             question = did_you_mean(cmd_name, [name.upper() for name in self.commands]).lower()
-            remarks = filter(None, (f"No such command {cmd_name!r}", question, "`raw` sends any command to a node"))
-            raise click.UsageError("; ".join(remarks), ctx)
+            problem = f"No such command {cmd_name!r}" + (f"; {question}" if question else ".")
+            raise click.UsageError(f"{problem} Use `kvclient raw` to send any command to a node.", ctx)
         return command
 
     def main(self, *args: Any, **extra: Any) -> Any:
@@ -140,7 +142,7 @@ class Group(click.Group):
             return super().main(*args, **extra)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """The command; where it fails, or standard input cannot be read, the reason."""
+        """Run the command. If it fails or standard input is unreadable, print the reason and exit with 1."""
         try:
             return super().invoke(ctx)
         except (KVError, OSError) as error:

@@ -1,4 +1,4 @@
-"""Where replies go: to standard output, in the form that it needs, and into the exit status."""
+"""Writes replies to standard output in the chosen format, and maps them to exit codes."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from kvclient import render
 from kvclient.replies import ErrorReply
 
 DONE, FAILED, NOTHING = 0, 1, 3
-"""2 is wrong usage. NOTHING is told only to who asks for it (--exit-status)."""
+"""Exit codes. NOTHING is used only with --exit-status, and click uses 2 for usage errors."""
 
 _COUNTS = frozenset({b"DEL", b"EXISTS", b"SETNX", b"EXPIRE", b"PERSIST", b"HDEL"})
 
 
 class Form(Enum):
-    """How replies are written."""
+    """The output format (see render.py)."""
 
     RAW = "raw"
     PRETTY = "pretty"
@@ -27,14 +27,14 @@ class Form(Enum):
 
 
 class Output:
-    """Standard output, and standard error for what is no reply."""
+    """Writes replies and the shell's own messages to standard output."""
 
     def __init__(self, form: Form, *, has_colour: bool) -> None:
         self.form = form
         self._has_colour = has_colour
 
     def reply(self, reply: Any) -> None:
-        """One reply, an error reply too."""
+        """Print a reply, which may be an error reply."""
         if self.form is Form.RAW:
             sys.stdout.buffer.writelines(line + b"\n" for line in render.raw(reply))
         elif self.form is Form.JSON:
@@ -45,36 +45,36 @@ class Output:
                 self._write(line, **style)
 
     def text(self, lines: Iterable[str]) -> None:
-        """Lines for people."""
+        """Print lines of text with control characters escaped."""
         for line in lines:
             self._write(render.printable(line))
 
     def note(self, line: str) -> None:
-        """A remark of the shell."""
+        """Print an informational message from the shell, dimmed."""
         self._write(render.printable(line), dim=True)
 
     def error(self, line: str) -> None:
-        """An error of the shell's own, no reply."""
+        """Print an error from the shell itself, in red."""
         self._write(render.printable(line), fg="red")
 
     def _write(self, line: str, **style: Any) -> None:
         text = click.style(line, **style) if style and self._has_colour else line
-        # Not printed: a terminal would show it before the next prompt is ready for a Ctrl-D.
+        # Avoid `print`: it would flush to a terminal before the next prompt is ready to handle Ctrl-D.
         sys.stdout.buffer.write(text.encode(sys.stdout.encoding or "utf-8", "backslashreplace") + b"\n")
 
 
 def status_of(command: Sequence[bytes], reply: Any, *, tells_nothing: bool) -> int:
-    """The exit status after a reply; with `tells_nothing`, NOTHING where `found_or_did_nothing`."""
+    """Return the exit code for a reply. `tells_nothing` is the --exit-status flag."""
     if isinstance(reply, ErrorReply):
         return FAILED
     return NOTHING if tells_nothing and found_or_did_nothing(command, reply) else DONE
 
 
 def found_or_did_nothing(command: Sequence[bytes], reply: Any) -> bool:
-    """Whether none of the keys was there, or NX or XX kept a SET from taking place."""
+    """Whether the command found none of its keys, or had no effect because a condition was not met."""
     name, options = command[0].upper(), {word.upper() for word in command[3:]}
     if name == b"SET" and b"GET" in options:
-        # The reply is the value before, whether the SET took place or not.
+        # The reply is the previous value, whether or not the key was set.
         return b"NX" in options if reply is not None else b"XX" in options
     if name in _COUNTS:
         return bool(reply == 0)

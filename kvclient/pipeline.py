@@ -1,4 +1,4 @@
-"""Several commands on one connection: transactions, for the library and for the shell."""
+"""Transactions for the client library."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ _METHODS = {
 
 
 class Pipeline:
-    """Collects commands, and sends them as one transaction: all take effect as one entry of the log, or none does.
+    """Queues commands and sends them as one MULTI/EXEC transaction, which is committed as a single log entry.
 
-    It has the methods of the client, of which each returns the pipeline."""
+    A pipeline has the same command methods as the client. Each returns the pipeline, so calls can be chained.
+    """
 
     def __init__(self, execute: Callable[[Request[list[Any]]], Any]) -> None:
         self._execute = execute
@@ -29,7 +30,7 @@ class Pipeline:
 
     def __getattr__(self, name: str) -> Callable[..., Pipeline]:
         if name not in _METHODS:
-            raise AttributeError(f"a pipeline has no {name!r}")
+            raise AttributeError(f"a pipeline has no method {name!r}")
 
         def add(*args: Any, **options: Any) -> Pipeline:
             request = _METHODS[name](*args, **options)

@@ -1,6 +1,6 @@
-"""The line editor of the shell: its history, and completion and the grey hint from the server's command table.
+"""The shell's line editor, with history, completion and syntax hints from the server's command table.
 
-Apart from the shell, for prompt_toolkit takes long to import and only a terminal needs it.
+This module is separate from shell.py because prompt_toolkit is slow to import and only a terminal needs it.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from kvclient.words import rows_of_commands, typed
 
 
 def new_session(table: Table, prompt: Callable[[], str]) -> PromptSession[str]:
-    """`table` may change while the session lasts, and so may what `prompt` says."""
+    """Create the line editor. The contents of `table` and the result of `prompt` may change while it is in use."""
 
     def after_input() -> str:
         document = session.default_buffer.document
-        # What has been entered or cancelled keeps no hint on the screen.
+        # Remove the hint once the line is submitted or canceled.
         return "" if get_app().is_done or not document.is_cursor_at_the_end else hint_after(table, document.text)
 
     def continuation(width: int, row: int, wrapped: int) -> str:
-        """Before the lines of a paste but the first: whether each is a command, or within a quote."""
+        """Return the prompt for a later line of a paste, which shows whether the line starts inside a quote."""
         if wrapped:
             return ""
         return ("> " if row in rows_of_commands(session.default_buffer.text) else "quote> ").rjust(width)
@@ -52,7 +52,7 @@ def new_session(table: Table, prompt: Callable[[], str]) -> PromptSession[str]:
 
 
 class CommandCompleter(Completer):
-    """Completes names of commands, subcommands and options, in the letter case that the word was begun in."""
+    """Completes commands, subcommands and options, in the letter case that the user started typing."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -70,14 +70,14 @@ class CommandCompleter(Completer):
 
 
 def hint_after(table: Table, text: str) -> str:
-    """The hint to show at the end of a line, with the blank before it where one is missing."""
+    """Return the hint to show at the end of a line, with a leading space if one is needed."""
     words, prefix = typed(text)
     rest = hint(table, [*words, prefix] if prefix else words)
     return f" {rest}" if rest and prefix else rest
 
 
 class KeptHistory(FileHistory):
-    """A file that may become unreadable, or its disk full, while the shell runs: what cannot be kept is not."""
+    """A history file that ignores I/O errors, so that an unreadable file or a full disk does not stop the shell."""
 
     def load_history_strings(self) -> Iterable[str]:
         try:
@@ -91,15 +91,15 @@ class KeptHistory(FileHistory):
 
 
 def _history() -> History:
-    """That of $XDG_STATE_HOME/kvclient/history, by default below ~/.local/state."""
+    """Open $XDG_STATE_HOME/kvclient/history (by default under ~/.local/state), or else keep history in memory."""
     state = Path(os.environ.get("XDG_STATE_HOME", ""))
     try:
         path = (state if state.is_absolute() else Path("~/.local/state").expanduser()) / "kvclient" / "history"
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         path.touch(mode=0o600)
-        if not path.is_file():  # to open a pipe would wait for its other end
-            raise OSError(f"{path} is no file")
+        if not path.is_file():  # Opening a FIFO would block.
+            raise OSError(f"{path} is not a regular file")
         return KeptHistory(str(path))
     except (OSError, RuntimeError) as error:
-        click.echo(f"the history is not kept: {error}", err=True)
+        click.echo(f"command history will not be saved: {error}", err=True)
         return InMemoryHistory()

@@ -1,8 +1,8 @@
-"""Replies as text. Pure.
+"""Formats replies as text, in one of three formats:
 
-raw     for programs: the bytes and a line feed; null is an empty line, an array one line per element
-pretty  for people, as redis-cli prints it; nothing that is stored can move the cursor or change colours
-json    one line; what is not UTF-8 becomes {"b64": "…"}
+raw     For programs. Each value is followed by a newline. Null is an empty line, and an array has a line per element.
+pretty  For people, in the style of redis-cli. Control characters are escaped, so data cannot affect the terminal.
+json    One line per reply. Bytes that are not valid UTF-8 become {"b64": "…"}.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _ESCAPES = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\a": "\\a", "\b": "\\b", "\\
 
 
 def raw(reply: Any) -> Iterator[bytes]:
-    """Lines, without their line feeds."""
+    """Yield the lines of the raw format, without newlines."""
     match reply:
         case None:
             yield b""
@@ -40,7 +40,7 @@ def raw(reply: Any) -> Iterator[bytes]:
 
 
 def pretty(reply: Any) -> Iterator[str]:
-    """Lines as redis-cli prints them to a terminal."""
+    """Yield the lines that redis-cli would print to a terminal."""
     match reply:
         case None:
             yield "(nil)"
@@ -67,7 +67,7 @@ def pretty(reply: Any) -> Iterator[str]:
 
 
 def _numbered(mark: str, items: list[list[str]]) -> Iterator[str]:
-    """The first line of each item after its number, the others below it."""
+    """Number the items, and indent their continuation lines."""
     width = len(str(len(items)))
     for number, (first, *others) in enumerate(items, 1):
         yield f"{number:>{width}}{mark} {first}"
@@ -80,7 +80,7 @@ def _entry(key: Any, value: Any) -> list[str]:
 
 
 def quoted(data: bytes) -> str:
-    """Bytes between double quotes, in the syntax that the shell reads. Printable UTF-8 stands for itself."""
+    """Return `data` as a double-quoted string that the shell can read back. Printable UTF-8 is not escaped."""
     return '"' + "".join(_escaped(character) for character in data.decode("utf-8", "surrogateescape")) + '"'
 
 
@@ -93,20 +93,20 @@ def _escaped(character: str) -> str:
 
 
 def printable(text: str) -> str:
-    """Text of a node on one line, with control characters escaped."""
+    """Escape the control characters in `text`, including newlines."""
     return "".join(
         character if character.isprintable() or character == " " else _escaped(character) for character in text
     )
 
 
 def text_lines(data: bytes) -> Iterator[str]:
-    """Text of several lines, with control characters escaped."""
+    """Split text into lines and escape the control characters in each."""
     for line in data.decode("utf-8", "replace").removesuffix("\n").split("\n"):
         yield printable(line.removesuffix("\r").expandtabs())
 
 
 def as_json(reply: Any) -> str:
-    """One line of JSON, ASCII only: no terminal and no pipe takes it for something else."""
+    """Return one line of JSON. It is pure ASCII, so it is safe for any terminal or encoding."""
     return json.dumps(plain(reply))
 
 

@@ -1,8 +1,10 @@
-"""Replies as they come off the wire. hiredis reads them; where it drops a difference that people want to see, as of OK
-and "OK", they are read again.
+"""Parses RESP replies into Python values:
 
     $…  bytes     :…  int       _, $-1, *-1  None     *…, ~…  list     -…  ErrorReply
     #…  bool      ,…  float     %…           dict     +…      Status   =…  Verbatim
+
+hiredis does the parsing, but it loses some types that the shell displays differently, such as the status OK and the
+string "OK". A reply that may contain such a type is parsed a second time in Python.
 """
 
 from __future__ import annotations
@@ -14,10 +16,10 @@ import hiredis
 
 _HiredisReader: Any = hiredis.Reader
 _DROPPED = (b"\n+", b"\n=", b"\n(")
-"""How a line begins, behind the one before, whose type hiredis does not tell."""
+"""Line prefixes of the RESP types that hiredis does not distinguish from bulk strings."""
 
 INCOMPLETE = object()
-"""What a reader has while the end of a reply is still to come."""
+"""Returned by a Reader until it has received a complete reply."""
 
 
 class ErrorReply(str):
@@ -25,15 +27,15 @@ class ErrorReply(str):
 
 
 class Status(bytes):
-    """A simple string: OK, where a value would be "OK"."""
+    """A RESP simple string. The shell prints it without quotes: OK, not "OK"."""
 
 
 class Verbatim(bytes):
-    """Text meant for people, several lines long."""
+    """A RESP verbatim string: multi-line text for people, such as the reply to INFO."""
 
 
 class Reader:
-    """Is fed with data, and gets a reply."""
+    """An incremental reply parser. Pass data to `feed`, then call `gets` for the next reply."""
 
     def __init__(self) -> None:
         self._reader = _HiredisReader(replyError=ErrorReply, notEnoughData=INCOMPLETE)
@@ -48,13 +50,13 @@ class Reader:
         if reply is INCOMPLETE:
             return reply
         pieces, self._data = self._data, [b"\n"]
-        if b"".join(pieces[:2]).startswith(b"\n$"):  # a value, which may be long
+        if b"".join(pieces[:2]).startswith(b"\n$"):  # Avoid copying a large bulk string.
             return reply
         data = b"".join(pieces)
         return _typed(BytesIO(data[1:])) if any(mark in data for mark in _DROPPED) else reply
 
     def gets_plain(self) -> Any:
-        """The same where several are on their way: whatever hiredis makes of it."""
+        """Return the next reply as hiredis parsed it. Unlike `gets`, this works with pipelined replies."""
         reply = self._reader.gets()
         if reply is not INCOMPLETE:
             self._data = [b"\n"]

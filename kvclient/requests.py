@@ -1,7 +1,7 @@
-"""The commands of the client: what each sends, whether it only reads, and what its reply becomes.
+"""The client's commands: the arguments that each one sends, whether it is a read, and how its reply is decoded.
 
-Pure. Each is a method of both clients (client.py), with these arguments and this result. Keys and values go in
-as bytes, str (UTF-8) or int, and come out as bytes.
+Each function that returns a Request becomes a method of both clients (client.py) and of Pipeline, so its docstring is
+the API reference for that method. Keys and values are passed as bytes, str (UTF-8) or int, and returned as bytes.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ T = TypeVar("T")
 Argument = bytes | bytearray | memoryview | str | int
 Fields = dict[str, str | int]
 
-# Commands without effect: another node may be asked when one fails to answer. Anything else counts as a write.
+# Commands without side effects, which are safe to retry on another node. Every other command is treated as a write.
 READS = frozenset(
     b"GET MGET EXISTS STRLEN TYPE KEYS SCAN RANGE DBSIZE PING ECHO TIME ROLE INFO COMMAND HELLO DEBUG CONFIG "
     b"MEMORY GETRANGE SUBSTR LCS GETBIT BITCOUNT BITPOS BITFIELD_RO TTL PTTL EXPIRETIME PEXPIRETIME OBJECT DUMP "
     b"RANDOMKEY TOUCH HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN EVAL_RO EVALSHA_RO".split()
 )
 HOLDS = frozenset((b"MULTI", b"WATCH"))
-"""What follows them has to come over the same connection."""
+"""Commands after which the client must keep using the same connection."""
 ENDS_TRANSACTION = frozenset((b"EXEC", b"DISCARD", b"RESET"))
 SCRIPTS = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b"FCALL_RO"))
 """Commands whose error replies can be chosen by user code."""
@@ -31,8 +31,11 @@ SCRIPTS = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b
 
 @dataclass(frozen=True, slots=True)
 class Request(Generic[T]):
-    """One command. `decode` turns its reply (bytes, int, None, list, dict) into what the caller gets. `queued`: where
-    this is the EXEC of a transaction, its commands."""
+    """One command, ready to be sent.
+
+    `decode` converts the reply to the caller's result. If the request is the EXEC of a transaction, `queued` holds the
+    commands of the transaction.
+    """
 
     args: tuple[bytes, ...]
     decode: Callable[[Any], T]
@@ -50,7 +53,7 @@ class Request(Generic[T]):
 
 
 def encode(argument: Argument) -> bytes:
-    """An argument as it goes over the wire. Raises TypeError for what has no single obvious form."""
+    """Convert an argument to bytes. Raises TypeError for a type without one obvious encoding, such as float or bool."""
     if isinstance(argument, bytes):
         return argument
     if isinstance(argument, str):
@@ -75,17 +78,20 @@ def _nothing(reply: Any) -> None:
 
 
 def command(*arguments: Argument) -> Request[Any]:
-    """Any command, its reply as it comes: bytes, int, float, bool, None, list, dict."""
+    """Send any command and return its reply as bytes, int, float, bool, None, list or dict.
+
+    MULTI and WATCH raise CommandError. Use `pipeline` for transactions.
+    """
     if not arguments:
-        raise TypeError("a command has at least its name")
+        raise TypeError("a command name is required")
     request = _request(_same, *arguments)
     if request.args[0].upper() in HOLDS:
-        raise CommandError("ERR MULTI and WATCH take a connection of their own: use `pipeline`, or the shell")
+        raise CommandError("ERR MULTI and WATCH need a dedicated connection; use `pipeline` or the shell")
     return request
 
 
 def ping() -> Request[bool]:
-    """Whether a node answers."""
+    """Return True if a node replies with PONG."""
     return _request(lambda reply: reply == b"PONG", "PING")
 
 
@@ -93,7 +99,7 @@ def ping() -> Request[bool]:
 
 
 def get(key: Argument) -> Request[bytes | None]:
-    """The value, or None."""
+    """Return the value of a key, or None if the key does not exist."""
     return _request(_same, "GET", key)
 
 
@@ -109,21 +115,24 @@ def set(
     pxat: int | None = None,
     keepttl: bool = False,
 ) -> Request[bool]:
-    """Create or replace. `nx`: create only; `xx`: replace only. False when that kept it from being set.
+    """Set the value of a key. Return True, or False if `nx` or `xx` prevented the write.
 
-    The key goes after `ex` seconds or `px` milliseconds, or at `exat` or `pxat`, since 1970; `keepttl`: when it would
-    have gone before."""
+    With `nx`, the key is set only if it does not exist. With `xx`, it is set only if it exists.
+
+    `ex` and `px` set a TTL in seconds or milliseconds. `exat` and `pxat` set the expiry time as a Unix time in seconds
+    or milliseconds. `keepttl` keeps the existing TTL. Without one of these options, any existing TTL is removed.
+    """
     options = _options(nx=nx, xx=xx, ex=ex, px=px, exat=exat, pxat=pxat, keepttl=keepttl)
     return _request(lambda reply: reply is not None, "SET", key, value, *options)
 
 
 def set_get(key: Argument, value: Argument, *, nx: bool = False, xx: bool = False) -> Request[bytes | None]:
-    """As `set`, but returns the value before."""
+    """Set a key like `set`, and return its previous value, or None if it did not exist."""
     return _request(_same, "SET", key, value, *_options(nx=nx, xx=xx, get=True))
 
 
 def _options(**options: int | None) -> list[Argument]:
-    """Those that are given, by their names: True stands for the name alone."""
+    """Convert keyword arguments to command options. True adds only the name; None and False add nothing."""
     found: list[Argument] = []
     for name, value in options.items():
         if value is not None and value is not False:
@@ -132,78 +141,81 @@ def _options(**options: int | None) -> list[Argument]:
 
 
 def upd(key: Argument, value: Argument) -> Request[None]:
-    """Replace. Raises NoSuchKey when there is none."""
+    """Replace the value of an existing key. Raises NoSuchKey if the key does not exist."""
     return _request(_nothing, "UPD", key, value)
 
 
 def getdel(key: Argument) -> Request[bytes | None]:
-    """Delete the key and return its value, or None."""
+    """Delete a key and return its value, or None if the key does not exist."""
     return _request(_same, "GETDEL", key)
 
 
 def append(key: Argument, value: Argument) -> Request[int]:
-    """Add to the end of the value; its length now, in bytes."""
+    """Append to a string, creating the key if needed. Return the new length in bytes."""
     return _request(int, "APPEND", key, value)
 
 
 def strlen(key: Argument) -> Request[int]:
-    """Length of the value in bytes, 0 for a missing key."""
+    """Return the length of a string in bytes, or 0 if the key does not exist."""
     return _request(int, "STRLEN", key)
 
 
 def type(key: Argument) -> Request[str]:
-    """ "string" or "hash", or "none" for a missing key."""
+    """Return the type of a key: "string", "hash", or "none" if the key does not exist."""
     return _request(bytes.decode, "TYPE", key)
 
 
 def incr(key: Argument, by: int = 1) -> Request[int]:
-    """Add to the number that the value holds, 0 when missing; the sum."""
+    """Add `by` to an integer value and return the result. A missing key counts as 0."""
     return _request(int, "INCRBY", key, by)
 
 
 def decr(key: Argument, by: int = 1) -> Request[int]:
-    """Subtract from the number that the value holds, 0 when missing; the difference."""
+    """Subtract `by` from an integer value and return the result. A missing key counts as 0."""
     return _request(int, "DECRBY", key, by)
 
 
-# --- when a key goes ---
+# --- expiry ---
 
 
 def expire(
     key: Argument, time: int, *, nx: bool = False, xx: bool = False, gt: bool = False, lt: bool = False
 ) -> Request[bool]:
-    """Let it go after so many seconds. `nx`, `xx`: only if it was to stay, or to go; `gt`, `lt`: only if that is later,
-    or earlier, than before. False when there is no such key, or one of these kept it."""
+    """Set a key's TTL to `time` seconds. Return False if the key does not exist or a condition is not met.
+
+    With `nx`, the TTL is set only if the key has none, and with `xx` only if it has one. With `gt` or `lt`, it is set
+    only if the new expiry time is later or earlier than the current one. A TTL of 0 or less deletes the key.
+    """
     return _request(bool, "EXPIRE", key, time, *_options(nx=nx, xx=xx, gt=gt, lt=lt))
 
 
 def pexpire(key: Argument, time: int) -> Request[bool]:
-    """The same in milliseconds."""
+    """Set a key's TTL to `time` milliseconds. Return False if the key does not exist."""
     return _request(bool, "PEXPIRE", key, time)
 
 
 def expireat(key: Argument, when: int) -> Request[bool]:
-    """Let it go at a time, in seconds since 1970."""
+    """Make a key expire at `when`, a Unix time in seconds. Return False if the key does not exist."""
     return _request(bool, "EXPIREAT", key, when)
 
 
 def pexpireat(key: Argument, when: int) -> Request[bool]:
-    """The same in milliseconds."""
+    """Make a key expire at `when`, a Unix time in milliseconds. Return False if the key does not exist."""
     return _request(bool, "PEXPIREAT", key, when)
 
 
 def persist(key: Argument) -> Request[bool]:
-    """Let it stay. False when it was not to go."""
+    """Remove a key's TTL. Return False if the key has no TTL or does not exist."""
     return _request(bool, "PERSIST", key)
 
 
 def ttl(key: Argument) -> Request[int]:
-    """The seconds until it goes; -1: it stays; -2: there is no such key."""
+    """Return a key's remaining TTL in seconds, -1 if it has no TTL, or -2 if it does not exist."""
     return _request(int, "TTL", key)
 
 
 def pttl(key: Argument) -> Request[int]:
-    """The same in milliseconds."""
+    """Return a key's remaining TTL in milliseconds, -1 if it has no TTL, or -2 if it does not exist."""
     return _request(int, "PTTL", key)
 
 
@@ -217,38 +229,38 @@ def hset(
     *,
     mapping: Mapping[Any, Argument] | None = None,
 ) -> Request[int]:
-    """Set a field of a hash, or all of `mapping`. How many are new."""
+    """Set `field` to `value` in a hash, and set every field in `mapping`. Return the number of new fields."""
     pairs = [*([] if field is None or value is None else [(field, value)]), *(mapping or {}).items()]
     return _request(int, "HSET", key, *(argument for pair in pairs for argument in pair))
 
 
 def hget(key: Argument, field: Argument) -> Request[bytes | None]:
-    """The value of a field, or None."""
+    """Return the value of a hash field, or None if the field or key does not exist."""
     return _request(_same, "HGET", key, field)
 
 
 def hmget(key: Argument, *fields: Argument) -> Request[list[bytes | None]]:
-    """The values of some fields, None for a missing one."""
+    """Return the values of the given hash fields, with None for each missing field."""
     return _request(list, "HMGET", key, *fields)
 
 
 def hgetall(key: Argument) -> Request[dict[bytes, bytes]]:
-    """All fields and their values; none for a missing key."""
+    """Return all fields and values of a hash. A missing key gives an empty dict."""
     return _request(dict, "HGETALL", key)
 
 
 def hdel(key: Argument, *fields: Argument) -> Request[int]:
-    """How many of the fields there were."""
+    """Delete fields from a hash and return how many were deleted."""
     return _request(int, "HDEL", key, *fields)
 
 
 def hlen(key: Argument) -> Request[int]:
-    """The number of fields."""
+    """Return the number of fields in a hash, or 0 if the key does not exist."""
     return _request(int, "HLEN", key)
 
 
 def hincrby(key: Argument, field: Argument, amount: int = 1) -> Request[int]:
-    """Add to the number that a field holds, 0 when missing; the sum."""
+    """Add `amount` to the integer in a hash field and return the result. A missing field counts as 0."""
     return _request(int, "HINCRBY", key, field, amount)
 
 
@@ -256,34 +268,36 @@ def hincrby(key: Argument, field: Argument, amount: int = 1) -> Request[int]:
 
 
 def delete(*keys: Argument) -> Request[int]:
-    """How many of the keys there were."""
+    """Delete keys and return how many were deleted."""
     return _request(int, "DEL", *keys)
 
 
 def exists(*keys: Argument) -> Request[int]:
-    """How many of the keys there are."""
+    """Return how many of the keys exist. A repeated key is counted each time."""
     return _request(int, "EXISTS", *keys)
 
 
 def mget(*keys: Argument) -> Request[list[bytes | None]]:
-    """The values, None for a missing key."""
+    """Return the values of the keys, with None for each key that is missing or is not a string."""
     return _request(list, "MGET", *keys)
 
 
 def mset(values: Mapping[Any, Argument]) -> Request[None]:
-    """Set all of them, as one entry of the log."""
+    """Set several keys atomically."""
     return _request(_nothing, "MSET", *(argument for pair in values.items() for argument in pair))
 
 
 def rename(key: Argument, new_key: Argument) -> Request[None]:
-    """Another name, with the value and when it goes. Raises NoSuchKey when there is none."""
+    """Rename a key, keeping its TTL and overwriting `new_key`. Raises NoSuchKey if `key` does not exist."""
     return _request(_nothing, "RENAME", key, new_key)
 
 
 def eval(script: Argument, numkeys: int, *keys_and_args: Argument) -> Request[Any]:
     """Run a Lua script and return its result. Its writes are committed as one log entry.
 
-    An error from the script raises CommandError. Writes that the script made before the error stay applied."""
+    The first `numkeys` of `keys_and_args` become the script's KEYS, and the rest become ARGV. An error from the script
+    raises CommandError. Writes that the script made before the error stay applied, unless it exceeded a limit.
+    """
     return _request(_same, "EVAL", script, numkeys, *keys_and_args)
 
 
@@ -291,14 +305,14 @@ def eval(script: Argument, numkeys: int, *keys_and_args: Argument) -> Request[An
 
 
 def keys(pattern: Argument = b"*") -> Request[list[bytes]]:
-    """All keys that match a glob pattern, in one reply. For many keys: `scan`."""
+    """Return all keys that match a glob pattern. They arrive in one reply, so use `scan` if there are many."""
     return _request(list, "KEYS", pattern)
 
 
 def scan(
     cursor: Argument = 0, match: Argument | None = None, count: int | None = None
 ) -> Request[tuple[bytes, list[bytes]]]:
-    """One step: the cursor for the next, b"0" at the end, and some keys. A cursor holds at the node that gave it."""
+    """Run one step of a scan. Return the next cursor, which is b"0" after the last step, and a batch of keys."""
     options: list[Argument] = [] if match is None else ["MATCH", match]
     options += _options(count=count)
     return _request(lambda reply: (bytes(reply[0]), list(reply[1])), "SCAN", cursor, *options)
@@ -307,7 +321,10 @@ def scan(
 def range(
     start: Argument | None = None, end: Argument | None = None, limit: int | None = None
 ) -> Request[list[tuple[bytes, bytes]]]:
-    """Keys in [start, end) and their values, in the order of the keys' bytes. None: from the first, past the last."""
+    """Return up to `limit` (key, value) pairs with keys in [start, end), in byte order.
+
+    A `start` or `end` of None leaves that side of the range unbounded.
+    """
     options: list[Argument] = [] if limit is None else ["LIMIT", limit]
     return _request(_pairs, "RANGE", "-" if start is None else start, "+" if end is None else end, *options)
 
@@ -318,12 +335,12 @@ def _pairs(reply: Any) -> list[tuple[bytes, bytes]]:
 
 
 def dbsize() -> Request[int]:
-    """The number of keys."""
+    """Return the number of keys."""
     return _request(int, "DBSIZE")
 
 
 def flushall() -> Request[None]:
-    """Delete every key."""
+    """Delete every key in the cluster."""
     return _request(_nothing, "FLUSHALL")
 
 
@@ -331,12 +348,12 @@ def flushall() -> Request[None]:
 
 
 def info(*sections: Argument) -> Request[Fields]:
-    """The fields of INFO at the node asked."""
+    """Return the INFO fields of the node that replies, optionally only those of the given sections."""
     return _request(lambda reply: parse_info(bytes(reply)), "INFO", *sections)
 
 
 def parse_info(data: bytes) -> Fields:
-    """The fields of an INFO reply, whole numbers as int. Headings and what is no field are left out."""
+    """Parse an INFO reply into a dict, converting integers to int. Lines that are not fields are skipped."""
     fields: Fields = {}
     for line in data.decode("utf-8", "replace").splitlines():
         name, colon, value = line.partition(":")

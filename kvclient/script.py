@@ -1,10 +1,9 @@
-"""The lines of a script from a pipe, whatever it was saved as.
+"""Reads the lines of piped input and detects their encoding.
 
-    UTF-8, or bytes of any kind     line by line, as they come
-    UTF-16 and UTF-32               as PowerShell and Windows editors write them, also behind lines of UTF-8: from there
-                                    on whole, when the input has ended
+UTF-8 and arbitrary bytes are read line by line. PowerShell and Windows editors write UTF-16 or UTF-32, sometimes
+appended to UTF-8 lines. From the first such line, the rest of the input is read to its end and decoded at once.
 
-Lines may end with LF, CR LF or CR; a CR alone is left to kvclient.words, which knows whether it stands in a quote.
+Lines may end with LF, CR LF or CR. `kvclient.words` handles a lone CR, because it knows whether the CR is quoted.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ import re
 from collections.abc import Iterator
 from typing import BinaryIO
 
-# By the mark at the beginning, that of UTF-32 first, for it begins with that of UTF-16; else by the zero bytes of plain
-# letters, which no command has in these places.
+# UTF-32 comes first because its byte-order mark starts with that of UTF-16. Without a mark, UTF-16 is recognized by the
+# zero bytes next to ASCII characters, which no command name contains.
 _WIDE = {
     "utf-32": re.compile(rb"\xff\xfe\0\0|\0\0\xfe\xff"),
     "utf-16": re.compile(rb"\xff\xfe|\xfe\xff"),
@@ -24,7 +23,10 @@ _WIDE = {
 
 
 def read_lines(source: BinaryIO) -> Iterator[str]:
-    """The lines; bytes that are not UTF-8 as surrogate escapes. Raises UnicodeDecodeError where UTF-16 ends early."""
+    """Yield the lines of `source`. Invalid UTF-8 becomes surrogate escapes.
+
+    Raises UnicodeDecodeError if UTF-16 or UTF-32 input is truncated or invalid.
+    """
     for line in source:
         for encoding, beginning in _WIDE.items():
             if beginning.match(line):

@@ -1,7 +1,8 @@
-"""The shell: a prompt on a terminal, or the commands of a pipe, line by line.
+"""The shell, which reads commands from an interactive prompt or from a pipe.
 
-On a terminal a broken line, an error or Ctrl-C never ends it; Ctrl-D, `exit` and `quit` do. In a pipe every command
-gets its reply on standard output, errors too, and the exit status is that of the last one: 1 for an error.
+The interactive shell keeps running after a syntax error, an error reply or Ctrl-C. It exits on Ctrl-D, `exit` or
+`quit`. With piped input, every reply goes to standard output, including errors, and the last command determines the
+exit code.
 """
 
 from __future__ import annotations
@@ -25,15 +26,15 @@ from kvclient.requests import READS
 from kvclient.script import read_lines
 from kvclient.streams import end_if_unread
 
-# A reply that took longer than this is followed by its time, as in redis-cli: a failover shows as a slow reply.
+# Like redis-cli, the shell prints the elapsed time after a reply this slow, for example during a failover.
 SLOW_REPLY_S = 0.5
 LEAVE = frozenset({"EXIT", "QUIT"})
 DELETE_ALL = frozenset({"FLUSHALL", "FLUSHDB"})
-DELETE_ALL_QUESTION = "Delete every key of the cluster?"
+DELETE_ALL_QUESTION = "Delete every key in the cluster?"
 
 
 def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_error: bool) -> int:
-    """Carry out each line of standard input. Returns the status of the last command, or of the first that fails."""
+    """Run the commands on standard input. Return the exit code of the last command that ran."""
     status = DONE
     for text, command, reply in _replies(Conversation(client)):
         output.reply(reply)
@@ -41,13 +42,13 @@ def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_erro
         end_if_unread()
         status = status_of(command, reply, tells_nothing=tells_nothing)
         if status == FAILED and ends_at_error:
-            click.echo(f"ended here, nothing after it was carried out: {printable(text[:80])}", err=True)
+            click.echo(f"stopped at the first failed command: {printable(text[:80])}", err=True)
             break
     return status
 
 
 def _replies(client: Conversation) -> Iterator[tuple[str, list[bytes], Any]]:
-    """Each command of standard input, as text and as words, with its reply."""
+    """Run each command on standard input, and yield its text, its arguments and its reply."""
     try:
         for line in read_lines(sys.stdin.buffer):
             for text in words.lines(line.rstrip("\r\n")):
@@ -61,16 +62,16 @@ def _replies(client: Conversation) -> Iterator[tuple[str, list[bytes], Any]]:
                 name = _name(command)
                 if name in LEAVE:
                     return
-                # Typed, and the replies go elsewhere.
+                # Standard input can be a terminal here if only the output is redirected.
                 if name in DELETE_ALL and sys.stdin.isatty() and not click.confirm(DELETE_ALL_QUESTION, err=True):
                     continue
                 yield text, command, execute(client, command)
     except UnicodeDecodeError as error:
-        yield "", [], ErrorReply(f"ERR the script is not {error.encoding.upper()} to its end; save it as UTF-8")
+        yield "", [], ErrorReply(f"ERR the input is not valid {error.encoding.upper()}; save it as UTF-8")
 
 
 def execute(client: Conversation, command: Sequence[bytes]) -> Any:
-    """The reply of a command; whatever went wrong, as the error reply that says so."""
+    """Run a command and return its reply. A KVError is returned as an ErrorReply."""
     try:
         return client.command(command)
     except KVError as error:
@@ -92,12 +93,12 @@ class Shell:
         self._is_connected = False
 
     def run(self) -> None:
-        # Imported here: the one-shot commands and pipes do without, and start faster.
+        # Imported here so that one-shot commands and piped input start faster.
         from kvclient.prompt import new_session
 
         self._greet()
         session = new_session(self._table, self._prompt)
-        with suppress(EOFError):  # Ctrl-D, or a command to leave
+        with suppress(EOFError):  # Ctrl-D, `exit` or `quit`
             while True:
                 with suppress(KeyboardInterrupt):
                     self._carry_out(session.prompt())
@@ -118,13 +119,13 @@ class Shell:
         self._load_table()
         version = fields.get("kvnode_version")
         name = f"kvnode {version}" if version else f"redis {fields.get('redis_version', '')}"
-        self._output.note(f"{name} at {self._client.node}. Type `help` for the commands, Ctrl-D to leave.")
+        self._output.note(f"{name} at {self._client.node}. Type `help` to list commands, or Ctrl-D to exit.")
 
     def _load_table(self) -> None:
         self._table.update(command_table.parse(execute(Conversation(self._client), [b"COMMAND", b"DOCS"])))
 
     def _carry_out(self, text: str) -> None:
-        """Carry out what was typed or pasted, one or more lines. Raises KeyboardInterrupt, and EOFError to leave."""
+        """Run one or more typed or pasted lines. Raises KeyboardInterrupt on Ctrl-C, and EOFError to exit."""
         lines = words.lines(text)
         for number, line in enumerate(lines, 1):
             if len(lines) > 1:
@@ -135,7 +136,7 @@ class Shell:
                 self._output.error(str(error))
             except (KeyboardInterrupt, EOFError):
                 if number < len(lines):
-                    self._output.error(f"not carried out: the last {len(lines) - number} of the pasted lines")
+                    self._output.error(f"skipped the last {len(lines) - number} of the pasted lines")
                 raise
 
     def _one(self, line: str) -> None:
@@ -164,8 +165,8 @@ class Shell:
         except (KeyboardInterrupt, EOFError):
             return False
         if answer.lower() not in ("", "n", "no", "y", "yes"):
-            # Pasted, perhaps, by a terminal that does not mark what is pasted.
-            self._output.error(f"taken for the answer, and not carried out: {answer}")
+            # Without bracketed paste, the next pasted line is read as the answer.
+            self._output.error(f"this line was read as the answer and not executed: {answer}")
         return answer.lower() in ("y", "yes")
 
     def _send(self, command: list[bytes]) -> None:
@@ -180,14 +181,14 @@ class Shell:
         self._output.reply(reply)
         if isinstance(reply, ErrorReply) and "unknown command" in reply:
             name = command[0].decode("utf-8", "replace")
-            # Nodes put a blank in place of what cannot be printed.
+            # The node's error shows unprintable characters as spaces, so show what was really sent.
             typed = "" if name.isprintable() else f"the command was {name!r}"
             if remarks := [*filter(None, (typed, words.did_you_mean(name, self._table)))]:
                 self._output.note("; ".join(remarks))
         if seconds >= SLOW_REPLY_S:
             self._output.note(f"({seconds:.2f}s)")
         if self._client.node != node:
-            self._output.note(f"now at {self._client.node}; what was set for the connection before is not")
+            self._output.note(f"switched to {self._client.node}; connection settings were reset")
         self._is_connected = not isinstance(reply, ErrorReply) or KVError(reply).code != ""
         if self._is_connected and len(self._table) == len(command_table.OWN_COMMANDS):
             self._load_table()
@@ -196,7 +197,7 @@ class Shell:
         command, count = command_table.find(self._table, topics)
         if not topics:
             self._output.text(command_table.overview(self._table))
-            self._output.note("`help <command>` explains one. Tab completes; Ctrl-R searches the history.")
+            self._output.note("Type `help <command>` for details. Tab completes, and Ctrl-R searches the history.")
         elif command is None or count < len(topics):
             near = "" if command else words.did_you_mean(topics[0], self._table)
             self._output.error(f"no help for {' '.join(topics)!r}{near and '; '}{near}")

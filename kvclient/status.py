@@ -1,4 +1,4 @@
-"""The table of `kvclient status`: one line per node, from INFO raft, and what the nodes say of the cluster."""
+"""The output of `kvclient status`: one row per node from INFO raft, followed by a summary of the cluster."""
 
 from __future__ import annotations
 
@@ -12,22 +12,34 @@ from kvclient.output import Form, Output
 from kvclient.requests import Fields
 
 _COLUMNS = ("node", "role", "leader", "term", "last_seq", "durable_seq", "commit_seq", "applied_seq", "state")
+_STATE_LABELS = {
+    "cut off": "no quorum",
+    "damage": "corrupt",
+    "no vote": "non-voter",
+    "set aside": "repairing",
+    "strays": "diverged",
+}
+
+
+def state_label(state: str) -> str:
+    """Return the `state` field of INFO raft in the terms shown to people. Output for programs keeps the raw values."""
+    return ", ".join(_STATE_LABELS.get(part, part) for part in state.split(", "))
 
 
 def leads(status: NodeStatus, *, and_writes: bool) -> bool:
-    """Whether the node leads; with `and_writes`, and takes writes."""
+    """Whether the node is the leader and, if `and_writes` is set, also accepts writes."""
     fields = status.fields or {}
     return fields.get("role") == "leader" and not (and_writes and fields.get("why_no_writes"))
 
 
 def others(client: KVClient, statuses: Sequence[NodeStatus]) -> str:
-    """The other members, where one node was asked, as it names them: `B=host:port/peerport,…`."""
+    """If only one node was queried, return the other members as `B=host:port/peerport,…`. Otherwise return ""."""
     if len(statuses) > 1:
         return ""
     fields = statuses[0].fields or {}
     if "LOADING" in (statuses[0].error or ""):
         try:
-            fields = client.info("persistence")  # which it can tell without its log
+            fields = client.info("persistence")  # This section is available while the node is loading.
         except KVError:
             return ""
     members = str(fields.get("members", "")).split(",")
@@ -35,7 +47,7 @@ def others(client: KVClient, statuses: Sequence[NodeStatus]) -> str:
 
 
 def summary(statuses: Sequence[NodeStatus]) -> list[str]:
-    """Why nobody leads, or why writes are refused; how much there is."""
+    """Return the lines below the table, starting with why there is no leader or why writes are rejected."""
     alive = [status.fields for status in statuses if status.fields is not None]
     leader = next((fields for fields in alive if fields.get("role") == "leader"), None)
     lines: list[str] = []
@@ -49,7 +61,7 @@ def summary(statuses: Sequence[NodeStatus]) -> list[str]:
 def details(members: Sequence[Fields], main: Fields) -> list[str]:
     """Return the last lines of both status commands. `main` is the leader, if there is one."""
     conflicts = main.get("incompatible_members") if main.get("leader") else None
-    lines = [f"A member is refused: {conflicts}"] if conflicts else []
+    lines = [f"Incompatible members: {conflicts}"] if conflicts else []
     for fields in members:
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
@@ -87,11 +99,11 @@ def _versions(members: Sequence[Fields]) -> list[str]:
 
 
 def amounts(fields: Fields) -> list[str]:
-    """How much there is; nothing where the node does not say."""
+    """Return the line with the key count, disk usage and memory usage, if the node reports them."""
     if "log_bytes" not in fields:
         return []
     checkpoint, log, memory = (size(int(fields.get(f"{name}_bytes", 0))) for name in ("checkpoint", "log", "memory"))
-    on_disk = f"log: {log} from seq {fields.get('oldest_seq', 1)} on; checkpoint: {checkpoint}"
+    on_disk = f"log: {log} from seq {fields.get('oldest_seq', 1)}; checkpoint: {checkpoint}"
     return [f"Keys: {int(fields['keys']):,}; {on_disk}; memory: {memory}."]
 
 
@@ -100,7 +112,7 @@ def size(count: int) -> str:
 
 
 def show(statuses: Sequence[NodeStatus], output: Output) -> None:
-    """Print them: aligned for people, parted by tabs for programs, or as JSON."""
+    """Print the statuses as an aligned table, as tab-separated values, or as JSON."""
     if output.form is Form.JSON:
         output.reply([{"address": s.node, "error": s.error, **(s.fields or {})} for s in statuses])
         return
@@ -108,6 +120,7 @@ def show(statuses: Sequence[NodeStatus], output: Output) -> None:
     if output.form is Form.RAW:
         output.reply(["\t".join(row) for row in rows])
         return
+    rows = [[*row[:-1], state_label(row[-1])] if len(row) > 2 else row for row in rows]
     widths = [max(map(len, column)) for column in zip(*(row for row in rows if len(row) > 2), strict=True)]
     widths[0] = max(len(row[0]) for row in rows)
     for row in rows:
@@ -120,7 +133,7 @@ def show(statuses: Sequence[NodeStatus], output: Output) -> None:
 
 
 def _row(status: NodeStatus) -> list[str]:
-    """The address and the columns, or the address and why there are none."""
+    """Return a node's address and columns, or its address and the error if the query failed."""
     if status.fields is None:
         return [status.node, (status.error or "").rpartition(f"{status.node}: ")[2]]
     return [status.node, *(str(status.fields.get(column, "-")) for column in _COLUMNS)]

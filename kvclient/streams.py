@@ -1,10 +1,10 @@
-"""Standard input, output and error as a command finds them: closed, without a reader, or full.
+"""Handles closed, broken and full standard streams for the `kvclient` and `kvnode` commands.
 
-    closed at the start     /dev/null is there instead, so that no other file gets its number; to read it is an error
-    nobody reads            what is written is dropped, and the exit code is what it would have been
-    no room                 one line on standard error, and exit code CANNOT_WRITE
+    closed at startup      /dev/null takes the descriptor, so that no other file gets it. Reading from it fails.
+    closed pipe (EPIPE)    Output is discarded, and the exit code is unaffected.
+    other write errors     The command prints one line to standard error and exits with CANNOT_WRITE.
 
-What writes for long asks `end_if_unread` now and then. The commands of `kvnode` use this, too.
+A command with long output should call `end_if_unread` periodically.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from contextlib import contextmanager
 from typing import Any, TextIO
 
 CANNOT_WRITE = 74
-"""EX_IOERR of sysexits.h."""
+"""EX_IOERR from sysexits.h."""
 
 
 class _Buffer(io.BufferedWriter):
-    """`end_code` is set when nothing more can be written; the rest goes to /dev/null."""
+    """An output buffer that switches to /dev/null after a write error, and records an exit code in `end_code`."""
 
     prefix = ""
     end_code: int | None = None
@@ -46,18 +46,21 @@ class _Buffer(io.BufferedWriter):
         os.close(nowhere)
         self.end_code = 0 if isinstance(error, BrokenPipeError) else CANNOT_WRITE
         if self.end_code and self.fileno() == 1:
-            sys.stderr.write(f"{self.prefix}can not write to standard output: {error.strerror}\n")
+            sys.stderr.write(f"{self.prefix}cannot write to standard output: {error.strerror}\n")
             raise SystemExit(CANNOT_WRITE) from None
 
 
 @contextmanager
 def standard_streams(prefix: str) -> Iterator[None]:
-    """Around a whole command; `prefix` begins its errors. Streams that a test has put in place stay."""
+    """Install the error handling for the duration of a command. Error messages start with `prefix`.
+
+    Streams that a test has replaced are left alone.
+    """
     while (descriptor := os.open(os.devnull, os.O_WRONLY)) <= 2:
         pass
     os.close(descriptor)
     if sys.stdin is None:
-        sys.stdin = open(0, closefd=False)  # noqa: SIM115 - a number, and for good
+        sys.stdin = open(0, closefd=False)  # noqa: SIM115 - stays open until the process exits
     if sys.stdout is sys.__stdout__:
         sys.stdout = _text(1, sys.stdout, prefix)
     if sys.stderr is sys.__stderr__:
@@ -69,7 +72,7 @@ def standard_streams(prefix: str) -> Iterator[None]:
 
 
 def _text(descriptor: int, before: TextIO | None, prefix: str) -> TextIO:
-    """What its encoding cannot show is escaped."""
+    """Open a text stream on `descriptor` that escapes the characters it cannot encode."""
     buffer = _Buffer(io.FileIO(descriptor, "w", closefd=False))
     buffer.prefix = prefix
     encoding = before.encoding if before is not None else "utf-8"
@@ -77,7 +80,7 @@ def _text(descriptor: int, before: TextIO | None, prefix: str) -> TextIO:
 
 
 def end_if_unread() -> None:
-    """Raises SystemExit where standard output takes no more: there is no use in going on."""
+    """Raise SystemExit if standard output can no longer be written, for example because its reader has exited."""
     buffer = getattr(sys.stdout, "buffer", None)
     if isinstance(buffer, _Buffer):
         if buffer.end_code is None:

@@ -1,7 +1,7 @@
-"""The wire: one connection to one node, a socket and a reader of replies.
+"""A single connection to a node.
 
-A thread opens it, for both clients: the system's look-up of a name can take long, and cannot be broken off. They differ
-in how they wait for a reply: `ask` blocks, `ask_async` lets others run.
+Both clients connect in a background thread, because DNS resolution can be slow and cannot be interrupted. The
+synchronous client then waits for replies with `ask`, and the asyncio client with `ask_async`.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ from kvclient.replies import INCOMPLETE, ErrorReply, Reader
 T = TypeVar("T")
 
 pack: Any = hiredis.pack_command
-"""A command, given as a tuple, as it goes over the wire."""
+"""Encode a tuple of arguments as a RESP command."""
 
 RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
-"""What a connection can end with. UnicodeError: a part of a host's name is empty or too long."""
+"""The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
 
 
 def reason_of(failure: Exception) -> str:
-    """One of FAILURES, in few words; the address is left to the caller."""
+    """Return a short description of one of FAILURES. The caller adds the address."""
     if isinstance(failure, TimeoutError):
         return "timed out"
     if isinstance(failure, socket.gaierror | UnicodeError):
-        return "the host's name is not known"
+        return "cannot resolve the hostname"
     if isinstance(failure, ProtocolError):
-        return "it does not speak the Redis protocol"
+        return "the server does not speak the Redis protocol"
     return (getattr(failure, "strerror", None) or str(failure)).lower()
 
 
 def in_background(work: Callable[[], T]) -> Future[T]:
-    """Do it in a thread: who asked may stop waiting for it, and a process ends without it.
+    """Run `work` in a daemon thread, so that neither the caller nor process exit has to wait for it.
 
-    Where there is no thread to be had, as when the process ends, it is done at once.
+    If no thread can be started, as during interpreter shutdown, `work` runs in the calling thread.
     """
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
@@ -69,16 +69,20 @@ def in_background(work: Callable[[], T]) -> Future[T]:
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """In seconds: one try at one node, a whole call (no further node is tried after it), the TCP connect."""
+    """A client's timeouts, in seconds.
 
-    # A node ends a command within 4 s and says how; only one that hangs is given up here.
+    `node_s` limits the wait for one node's reply. `call_s` limits a whole call: no further node is tried after it.
+    `connect_s` limits each TCP connection attempt.
+    """
+
+    # By default a node replies within 4 s, if only with an error, so `node_s` expires only if the node is unresponsive.
     node_s: float = 5.0
     call_s: float = 10.0
     connect_s: float = 1.0
 
 
 class _Replies:
-    """Those to come. `found`: the last one, or the first error."""
+    """Collects the replies to commands that were sent together. `found` is the first error, or else the last reply."""
 
     def __init__(self, reader: Reader, count: int) -> None:
         self.found: Any = None
@@ -97,7 +101,7 @@ class _Replies:
 
 
 class Link:
-    """A connection to one node, which says HELLO 3 first."""
+    """A connection to one node. It starts with HELLO 3 to select RESP3."""
 
     def __init__(self, node: Node, timeouts: Timeouts) -> None:
         self.node = node
@@ -122,8 +126,10 @@ class Link:
                     self._socket.close()
 
     def open(self) -> Future[str]:
-        """Connect, or go on with that: it goes on whether anybody waits for it or not. The result is what went wrong,
-        or "" when a command can be sent."""
+        """Start connecting in the background, or return the attempt that was already started.
+
+        The future's result is "" on success, or else the reason for the failure.
+        """
         if self._opening is None:
             self._opening = in_background(self._open)
         return self._opening
@@ -139,8 +145,11 @@ class Link:
         return greeting if isinstance(greeting, ErrorReply) else ""
 
     def is_open(self) -> bool:
-        """Whether a command can be sent. The node may have closed the connection since the last one: a write into it
-        would end with an unknown outcome for nothing. Unread bytes are answers to nobody, and as bad."""
+        """Whether the connection is ready for a command.
+
+        The node may have closed an idle connection. A write sent on it would needlessly end with an unknown outcome. A
+        connection with unread data is also unusable, because the data would be mistaken for the next reply.
+        """
         self.drop_if_inherited()
         if self._opening is None or not self._opening.done():
             return False
@@ -153,9 +162,10 @@ class Link:
         return False
 
     def ask(self, command: bytes, timeout_s: float, count: int = 1) -> Any:
-        """Send a command and wait for its reply. After one of FAILURES the connection is of no use.
+        """Send a command and return its reply. The connection is unusable after one of FAILURES is raised.
 
-        `count`: of several that are sent together. Their reply is the last one, or the first error."""
+        If `command` holds `count` pipelined commands, return the first error, or else the last reply.
+        """
         self._socket.settimeout(timeout_s)
         self._socket.sendall(command)
         replies = _Replies(self._reader, count)
@@ -164,7 +174,7 @@ class Link:
         return replies.found
 
     async def ask_async(self, command: bytes, timeout_s: float, count: int = 1) -> Any:
-        """As `ask`, for asyncio."""
+        """The asyncio version of `ask`."""
         loop = asyncio.get_running_loop()
         self._socket.setblocking(False)
         async with asyncio.timeout(timeout_s):
@@ -180,13 +190,13 @@ class Link:
         self._reader.feed(data)
 
     def close(self) -> None:
-        """One that is being opened is closed when that is over."""
+        """Close the connection. If it is still being opened, close it when the attempt finishes."""
         self.drop_if_inherited()
         if self._opening is not None:
             self._opening.add_done_callback(self._shut)
             self._opening = None
 
-    __del__ = close  # of a client that nobody closes
+    __del__ = close  # in case the client is never closed
 
     def _shut(self, _: Future[str]) -> None:
         if self._socket is not None:

@@ -1,15 +1,16 @@
-r"""Cutting what is typed, pasted or piped into commands, and a command into its words. Pure.
+r"""Splits shell input into commands and arguments, and suggests corrections for mistyped command names.
 
-Words are quoted as in redis-cli:
+Arguments are quoted as in redis-cli:
 
-    bare    up to the next blank
-    "…"     with \n \r \t \a \b \\ \" and \xHH (a byte)
-    '…'     with \' only
-    A closing quote is followed by a blank or the end.
+    bare    ends at the next whitespace
+    "…"     supports \n \r \t \a \b \\ \" and \xHH (one byte)
+    '…'     supports only \'
 
-A line is a command. It goes on in the next line only within a quote that begins a word and is closed further down: the
-apostrophe of `Ocean's` opens nothing that another line could close. What copying puts before a command does not count:
-a byte-order mark, the prompt of a shell. A line that begins with `#` is a remark.
+A closing quote must be followed by whitespace or the end of the input.
+
+Each line is one command. A command continues on the next line only inside a quote that starts an argument and is closed
+later, so the apostrophe in `Ocean's` never joins two lines. A byte-order mark or a copied shell prompt before a command
+is ignored. A line that starts with `#` is a comment.
 """
 
 from __future__ import annotations
@@ -21,22 +22,24 @@ from difflib import get_close_matches
 from functools import lru_cache
 from itertools import accumulate
 
+from kvclient.requests import READS
+
 _SPACE = " \t\v\f\0\r\n"
 _BLANK, _BARE, _END_OF_WORD = r"[ \t\v\f\0]", r"""[^ \t\v\f\0\r\n"']""", r"(?=[ \t\v\f\0\r\n]|\Z)"
 _QUOTED = r""""(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\'|\\)*+'"""
-# Behind an apostrophe or the like, where a quote does not reach into the next line.
+# A quote that starts in the middle of an argument, such as an apostrophe, cannot span lines.
 _QUOTED_IN_LINE = r""""(?:[^"\\\r\n]++|\\[^\r\n])*+"|'(?:[^'\\\r\n]++|\\'|\\)*+'"""
 # The prompts of this shell and of redis-cli: "10.0.0.1:3000> ", "127.0.0.1:6379[1]> ", "not connected> ", "> ".
 _PROMPT = r"""(?:not connected|(?:redis )?[^\s"'>]+:[0-9]+(?:\[[0-9]+\])?(?:\(TX\))?)?>[ \t]*"""
 _BEFORE = rf"(?:{_BLANK}|\ufeff)*(?:{_PROMPT})*"
 _WORD = re.compile(rf"({_BARE}*+)({_QUOTED})?{_END_OF_WORD}", re.DOTALL)
 _WORDS_OF_COMMAND = rf"(?:{_BLANK}++|(?:{_QUOTED}|{_BARE}++(?:{_QUOTED_IN_LINE})?){_END_OF_WORD})*+"
-# What cannot be cut into words goes to the end of its line, as a remark does.
+# A malformed command or a comment extends to the end of its line.
 _COMMAND = re.compile(rf"({_BEFORE}(?:(?!#){_WORDS_OF_COMMAND})?[^\r\n]*+)(?:[\r\n]|\Z)", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPES = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"a": b"\a", b"b": b"\b"}
 _LOOKS_QUOTED = re.compile(r"(?<!\S)[“”„‟«‘‚]|[”»](?!\S)")
-_JOINERS = "\u200c\u200d"  # parts of letters and of emoji
+_JOINERS = "\u200c\u200d"  # These zero-width characters are normal in some scripts and in emoji.
 
 _NAMES = """
     APPEND AUTH BGSAVE BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS CLEAR CLIENT CLUSTER COMMAND CONFIG COPY DBSIZE
@@ -48,7 +51,33 @@ _NAMES = """
     SETBIT SETEX SETNX SETRANGE SLOWLOG STRLEN SUBSTR TIME TOUCH TTL TYPE UNLINK UNWATCH UPD WAIT WATCH
 """
 COMMANDS = frozenset(_NAMES.split())
-"""By these a line is known as a command that got into a quote by mistake."""
+"""The commands of kvnode and of the shell. A quoted line that starts with one of them indicates a stray quote."""
+
+_UNSUPPORTED_NAMES = """
+    ACL ASKING BGREWRITEAOF BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH BZMPOP BZPOPMAX BZPOPMIN FAILOVER FCALL FCALL_RO
+    FUNCTION GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH
+    GEOSEARCHSTORE HEXPIRE HEXPIREAT HEXPIRETIME HGETDEL HGETEX HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL HSETEX
+    HTTL LINDEX LINSERT LLEN LMOVE LMPOP LOLWUT LPOP LPOS LPUSH LPUSHX LRANGE LREM LSET LTRIM MIGRATE MODULE MONITOR
+    PFADD PFCOUNT PFMERGE PSUBSCRIBE PSYNC PUBLISH PUBSUB PUNSUBSCRIBE REPLICAOF RPOP RPOPLPUSH RPUSH RPUSHX SADD SAVE
+    SCARD SDIFF SDIFFSTORE SHUTDOWN SINTER SINTERCARD SINTERSTORE SISMEMBER SLAVEOF SMEMBERS SMISMEMBER SMOVE SORT
+    SORT_RO SPOP SPUBLISH SRANDMEMBER SREM SSCAN SSUBSCRIBE SUBSCRIBE SUNION SUNIONSTORE SUNSUBSCRIBE SWAPDB SYNC
+    UNSUBSCRIBE WAITAOF XACK XADD XAUTOCLAIM XCLAIM XDEL XGROUP XINFO XLEN XPENDING XRANGE XREAD XREADGROUP XREVRANGE
+    XSETID XTRIM ZADD ZCARD ZCOUNT ZDIFF ZDIFFSTORE ZINCRBY ZINTER ZINTERCARD ZINTERSTORE ZLEXCOUNT ZMPOP ZMSCORE
+    ZPOPMAX ZPOPMIN ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANGESTORE ZRANK ZREM ZREMRANGEBYLEX ZREMRANGEBYRANK
+    ZREMRANGEBYSCORE ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION ZUNIONSTORE
+"""
+_KNOWN = COMMANDS.union(_UNSUPPORTED_NAMES.split())
+"""COMMANDS, plus the Redis commands that kvnode does not implement."""
+
+_SAFE_NAMES = """
+    APPEND AUTH BGSAVE BITFIELD CLEAR CLIENT CLUSTER DECR DECRBY DISCARD EXEC EXIT GETSET HELP HINCRBY HINCRBYFLOAT
+    HMSET HSET HSETNX INCR INCRBY INCRBYFLOAT LASTSAVE LATENCY MSET MSETNX MULTI PERSIST PSETEX QUIT RAW READONLY
+    READWRITE SELECT SET SETBIT SETEX SETNX SETRANGE SHELL SLOWLOG STATUS UNWATCH UPD WAIT WATCH
+"""
+_SUGGESTIBLE = frozenset(_SAFE_NAMES.split()).union(name.decode() for name in READS)
+"""The only commands that may be suggested. This is an allowlist because the server may have commands that this client
+does not know. It omits every command that can delete keys, fields or scripts, expire an existing value, or overwrite
+one key with another."""
 
 
 class SplitError(ValueError):
@@ -56,7 +85,7 @@ class SplitError(ValueError):
 
 
 def split(text: str) -> list[bytes]:
-    """The words of one command; none for a remark. Raises SplitError."""
+    """Split one command into its arguments. A comment gives an empty list. Raises SplitError."""
     text = _without_prompt(text).strip(_SPACE)
     words: list[bytes] = []
     at = len(text) if text.startswith("#") else 0
@@ -65,7 +94,7 @@ def split(text: str) -> list[bytes]:
             at += 1
             continue
         if text[at] == "#" and text[at + 1 : at + 2] in tuple(_SPACE):
-            raise SplitError('a lone # within a command: a remark has a line of its own, the character is written "#"')
+            raise SplitError('a comment must be on its own line; to pass # as an argument, write "#"')
         word = _WORD.match(text, at)
         if word is None:
             raise SplitError(_what_is_broken(text, at))
@@ -73,7 +102,7 @@ def split(text: str) -> list[bytes]:
             if _name(row) in COMMANDS:
                 raise SplitError(
                     f"the quote at {_shown(text, at)} is closed only after a line that looks like a command, "
-                    f"{_shown(row, 0)}: none of these lines was carried out; in double quotes \\n is a line feed"
+                    f"{_shown(row, 0)}: none of these lines was executed; for a newline, use \\n in double quotes"
                 )
         words.append(_encode(word[1]) + _unquoted(word[2] or ""))
         at = word.end()
@@ -88,50 +117,67 @@ def _unquoted(quoted: str) -> bytes:
 
 
 def _what_is_broken(text: str, at: int) -> str:
-    """Why no word begins there."""
+    """Explain why the argument at offset `at` cannot be parsed."""
     quote = next(place for place in range(at, len(text)) if text[place] in "\"'")
     if re.compile(_QUOTED, re.DOTALL).match(text, quote):
-        return "a closing quote must be followed by a blank"
+        return "a closing quote must be followed by a space"
     is_apostrophe = text[quote] == "'" and quote > at
     remedy = f'; write "{_shown(text, at).split(maxsplit=1)[0]}"' if is_apostrophe else ""
-    return f"a quote is not closed: {_shown(text, quote)}{remedy}"
+    return f"unclosed quote: {_shown(text, quote)}{remedy}"
 
 
 def lines(text: str) -> list[str]:
-    """The commands of `text`, remarks and what cannot be split included; empty lines are left out."""
+    """Split `text` into commands. Comments and malformed lines are included, and empty lines are dropped."""
     pieces = (_without_prompt(piece).strip(_SPACE) for piece in _COMMAND.findall(text))
     return [piece for piece in pieces if piece]
 
 
 @lru_cache(maxsize=4)
 def rows_of_commands(text: str) -> frozenset[int]:
-    """The numbers of the lines, from 0, with which a command begins; the others begin within a quote."""
+    """Return the zero-based numbers of the lines that start a command. The other lines start inside a quote."""
     return frozenset(accumulate((piece.count("\n") + 1 for piece in _COMMAND.findall(text)), initial=0))
 
 
 def look_alikes(text: str) -> list[str]:
-    """What in a command's bare words looks like a quote or a blank and is none, each as a sentence."""
+    """Return warnings about unquoted characters that look like quotes or spaces but are treated as data."""
     bare = re.sub(_QUOTED, "", text, flags=re.DOTALL)
     found = []
     if _LOOKS_QUOTED.search(bare):
-        found.append('typographic quotes are part of the text; "…" keeps words together')
-    # Blanks that are none here, and marks without a width.
+        found.append('typographic quotes are treated as data; use "…" to quote an argument')
+    # Find Unicode spaces, which do not separate arguments, and zero-width characters.
     unseen = {c for c in bare if c not in " " + _JOINERS and unicodedata.category(c) in ("Zs", "Zl", "Zp", "Cf")}
-    found += [f"U+{ord(c):04X} ({unicodedata.name(c, '?').lower()}) is part of the text" for c in sorted(unseen)]
+    found += [f"U+{ord(c):04X} ({unicodedata.name(c, '?').lower()}) is treated as data" for c in sorted(unseen)]
     return found
 
 
 def did_you_mean(word: str, names: Collection[str]) -> str:
-    """The name that was meant, as a question; "" where none is near. `names` in capitals."""
+    """Return "did you mean X?" for a mistyped command, or "" if there is no safe suggestion.
+
+    `names` holds the available commands, in uppercase. The word is also compared with the Redis commands that are not
+    available, so that neither LPUSH nor a typo of it is corrected to an unrelated command.
+
+    Safety: if the best match could destroy data, nothing is suggested, because users follow suggestions without
+    checking them.
+    """
     first = re.split(r"\W", word.upper(), maxsplit=1)[0]
-    within = [name for name in names if len(name) > 2 and first.startswith(name)]  # DELETE, SETEX
-    turned = [name for name in names if sorted(name) == sorted(first)]  # GTE
-    near = [max(within, key=len)] if within else turned or get_close_matches(first, names, n=1)
-    return f"did you mean {near[0]}?" if near else ""
+    best = _best_match(first, _KNOWN.union(names))
+    return f"did you mean {best}?" if best in names and best in _SUGGESTIBLE else ""
+
+
+def _best_match(word: str, names: Collection[str]) -> str:
+    """Return the name that is most similar to `word`, or "" if none is similar."""
+    same_length = [name for name in names if len(name) == len(word)]
+    reordered = [name for name in same_length if sorted(name) == sorted(word)]  # GTE for GET
+    one_wrong = [name for name in same_length if sum(a != b for a, b in zip(name, word, strict=True)) == 1]
+    prefixes = [name for name in names if len(name) > 2 and word.startswith(name)]  # INCREMENT for INCR
+    for candidates, cutoff in ((reordered, 0), (one_wrong, 0), (names, 0.8), (prefixes, 0), (names, 0.65)):
+        if matches := get_close_matches(word, candidates, n=1, cutoff=cutoff):
+            return matches[0]
+    return ""
 
 
 def _without_prompt(text: str) -> str:
-    """From where the command begins, behind what copying has put before it."""
+    """Strip leading whitespace, byte-order marks and copied shell prompts."""
     return re.sub(_BEFORE, "", text, count=1)
 
 
@@ -141,16 +187,16 @@ def _name(row: str) -> str:
 
 
 def typed(text: str) -> tuple[list[str], str]:
-    """For completion: the finished words of a line that is still being typed, and the word under the cursor."""
+    """Split the line being typed into its completed words and the word under the cursor."""
     *_, line = text.split("\n")
-    line = re.sub(_QUOTED_IN_LINE, "_", line)  # blanks within quotes part no words …
-    line = re.sub(r"""(?<!\S)["'].*""", "_", line)  # … nor do those behind one that is still open
+    line = re.sub(_QUOTED_IN_LINE, "_", line)  # Spaces inside quotes do not separate words.
+    line = re.sub(r"""(?<!\S)["'].*""", "_", line)  # The same holds after a quote that is still open.
     words = line.split(" ")
     return [word for word in words[:-1] if word], words[-1]
 
 
 def _shown(text: str, at: int) -> str:
-    """The beginning of what stands there, for a message."""
+    """Return a short excerpt of `text` from offset `at`, for an error message."""
     return text[at : at + 20].splitlines()[0]
 
 

@@ -1,4 +1,4 @@
-"""What the tests of both clients share."""
+"""Fixtures that run a test against both clients."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import uvloop
 
 from kvclient import AsyncKVClient, KVClient, Timeouts
 
-# The tests are no package: this makes fake_node importable for its neighbours.
+# The tests are not a package, so `fake_node` has to be on the path.
 sys.path.insert(0, str(Path(__file__).parent))
 
 SHORT = Timeouts(node_s=0.3, call_s=5.0, connect_s=0.3)
@@ -29,7 +29,7 @@ def run_sync(addresses: list[str], *calls: Callable[[Any], Any], timeouts: Timeo
 def run_async(
     run: Callable[[Any], Any], addresses: list[str], *calls: Callable[[Any], Any], timeouts: Timeouts = SHORT
 ) -> list[Any]:
-    """What the event loop has to handle itself, nobody having waited for it, is a fault of the client."""
+    """Run the calls in an event loop, and fail if the client leaves an exception for the loop to handle."""
     faults: list[dict[str, Any]] = []
 
     async def all_calls() -> list[Any]:
@@ -52,6 +52,6 @@ def run_async(
     ids=["sync", "asyncio", "uvloop"],
 )
 def run(request: pytest.FixtureRequest) -> Callable[..., list[Any]]:
-    """Calls of a client, one after the other, and their results."""
+    """A function that makes calls on a client in order and returns their results."""
     chosen: Callable[..., list[Any]] = request.param
     return chosen

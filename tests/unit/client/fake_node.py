@@ -1,4 +1,4 @@
-"""A node of the tests' own, on a real socket: it answers HELLO, and everything else as the test says."""
+"""A fake node on a real socket. It answers HELLO itself, and the test supplies all other replies."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Answer = Callable[[list[bytes]], bytes | None]
 
 
 class FakeNode:
-    """`received`: the commands in their order, HELLO left out. `greeting`: the answer to that."""
+    """`received` lists the commands in order, except HELLO. `greeting` is the reply to HELLO."""
 
     def __init__(self, answer: Answer, greeting: bytes | None = HELLO) -> None:
         self.received: list[list[bytes]] = []
@@ -58,7 +58,7 @@ class FakeNode:
 
     @property
     def connections(self) -> int:
-        """How many there have been."""
+        """The number of connections accepted so far."""
         return len(self._connections)
 
     def hang_up(self) -> None:
@@ -104,7 +104,7 @@ def fake_node(answer: Answer, greeting: bytes | None = HELLO) -> Iterator[FakeNo
 
 @contextmanager
 def unused_address() -> Iterator[str]:
-    """An address at which connections are refused: bound, so that no one else gets it, but not listening."""
+    """Yield an address that refuses connections. The port is reserved, but nothing listens on it."""
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{bound.getsockname()[1]}"

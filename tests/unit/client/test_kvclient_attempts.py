@@ -1,4 +1,4 @@
-"""When which node is tried. What becomes of a command that was sent: test_kvclient_failover.py."""
+"""The order and timing of connection attempts. test_kvclient_failover.py covers failures after sending."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_each_node_is_tried_once_beginning_with_the_current_one() -> None:
     with pytest.raises(NotApplied) as caught:
         call.next_node(0.0, [])
     assert caught.value.text == (
-        "no node took the command: "
+        "no node accepted the command: "
         "b:2: connection refused; c:3: connection refused; a:1: connection refused"
     )  # fmt: skip
     assert caught.value.code == ""

@@ -15,7 +15,7 @@ from kvclient.cli import main
 
 
 def answer(command: list[bytes]) -> bytes:
-    """A small store's replies, enough to see what is printed."""
+    """Return canned replies that are enough to test the output."""
     match [command[0].upper(), *command[1:]]:
         case [b"GET", b"missing"]:
             return b"_\r\n"
@@ -59,7 +59,7 @@ def all_commands(group: click.Group) -> Iterator[tuple[str, click.Command]]:
 
 
 def test_every_command_and_option_has_a_help_and_is_in_the_docs() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "CLIENT.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "CLIENTS.md").read_text()
     for name, command in all_commands(main):
         assert command.help, name
         assert len(command.get_short_help_str(limit=200).split("\n")[0]) < 60, name
@@ -120,7 +120,7 @@ def test_an_error_is_status_1_and_on_standard_error(node: FakeNode) -> None:
     with unused_address() as nobody:
         result = run(node, "--node", nobody, "get", "k")
         assert (result.exit_code, result.stdout) == (1, "")
-        assert result.stderr == f"(error) no node took the command: {nobody}: connection refused\n"
+        assert result.stderr == f"(error) no node accepted the command: {nobody}: connection refused\n"
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,7 @@ def test_wrong_usage_is_status_2(node: FakeNode, args: list[str]) -> None:
 def test_a_bad_environment_is_named() -> None:
     result = run("a:b", "get", "k")
     assert result.exit_code == 2
-    assert "KVCLIENT_NODES: 'a:b' is not an address" in result.stderr
+    assert "KVCLIENT_NODES: 'a:b' is not a valid address" in result.stderr
 
 
 def test_flushall_asks_first(node: FakeNode) -> None:
@@ -173,6 +173,21 @@ def test_status(node: FakeNode) -> None:
         result = run(node, *both, "--json")
         assert [status["error"] is None for status in json.loads(result.stdout)] == [True, False]
         assert run(node, "status", "--node", nobody).exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("state", "label"),
+    [
+        ("cut off, disk full, no vote", "no quorum, disk full, non-voter"),
+        ("set aside", "repairing"),
+        ("damage, strays", "corrupt, diverged"),
+    ],
+)
+def test_status_uses_standard_terms_only_in_the_table(state: str, label: str) -> None:
+    with fake_node(lambda command: bulk(f"node:A\r\nrole:follower\r\nstate:{state}\r\n".encode())) as node:
+        assert run(node, "status", "--pretty").stdout.splitlines()[1].endswith(f"  {label}")
+        assert run(node, "status", "--raw").stdout.splitlines()[1].endswith(f"\t{state}")
+        assert json.loads(run(node, "status", "--json").stdout)[0]["state"] == state
 
 
 def test_a_pipe_gets_a_reply_per_command_and_the_status_of_the_last(node: FakeNode) -> None:
@@ -234,7 +249,7 @@ def test_a_quote_of_a_script_does_not_reach_into_the_next_line(node: FakeNode) -
 def test_an_error_can_end_a_script(node: FakeNode, script: str) -> None:
     result = run(node, "shell", "--fail", stdin=script)
     assert (result.exit_code, len(result.stdout.splitlines())) == (1, 1)
-    assert result.stderr.startswith("ended here, nothing after it was carried out: ")
+    assert result.stderr.startswith("stopped at the first failed command: ")
     assert [b"GET", b"k"] not in node.received
 
 
@@ -265,7 +280,7 @@ def test_the_letter_case_of_a_command_does_not_matter(node: FakeNode, name: str)
 
 def test_an_unknown_command_is_answered_with_the_one_that_was_meant(node: FakeNode) -> None:
     assert "No such command 'GTE'; did you mean get?" in run(node, "GTE", "k").stderr
-    assert "`raw` sends any command" in run(node, "BITCOUNT", "k").stderr
+    assert "Use `kvclient raw` to send any command" in run(node, "BITCOUNT", "k").stderr
 
 
 @pytest.mark.parametrize(

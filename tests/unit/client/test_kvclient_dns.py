@@ -1,4 +1,4 @@
-"""Both clients where a name server is silent, late or wrong, and where a node takes connections and says nothing."""
+"""Both clients with slow or failing DNS, and with a node that accepts connections but never replies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvclient import KVClient, NotApplied, Timeouts, wire
 from tests.unit.fake_names import FakeNames, fake_names
 
 CALL = Timeouts(node_s=5, call_s=5)
-"""As of `kvclient --timeout 5`: one node may take all the time of a call."""
+"""The timeouts of `kvclient --timeout 5`, with which one node can use up the whole call."""
 SHORT = Timeouts(node_s=5, call_s=0.1)
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -49,7 +49,7 @@ def test_a_silent_name_leaves_the_time_for_a_healthy_node(names: FakeNames, node
 def test_a_node_that_does_not_greet_leaves_the_time_for_a_healthy_one(node: FakeNode, run: Run) -> None:
     with fake_node(lambda _: b"+PONG\r\n", greeting=None) as frozen:
         assert run([frozen.address, node.address], ping, timeouts=CALL) == [True]
-        with pytest.raises(NotApplied, match=r"^no node took the command: 127\.0\.0\.1:\d+: timed out$"):
+        with pytest.raises(NotApplied, match=r"^no node accepted the command: 127\.0\.0\.1:\d+: timed out$"):
             run([frozen.address], ping, timeouts=Timeouts(node_s=0.1))
         assert frozen.received == []
 
@@ -57,14 +57,14 @@ def test_a_node_that_does_not_greet_leaves_the_time_for_a_healthy_one(node: Fake
 def test_a_silent_name_alone_ends_the_call_in_its_time(names: FakeNames, run: Run) -> None:
     with pytest.raises(NotApplied) as caught:
         run(["silent.test:1"], ping, timeouts=SHORT)
-    assert caught.value.text == "no node took the command: silent.test:1: timed out"
+    assert caught.value.text == "no node accepted the command: silent.test:1: timed out"
 
 
 def test_a_name_that_can_not_be_is_one_that_is_not_known(names: FakeNames, run: Run) -> None:
     names.tell("b.test", error=UNKNOWN)
     with pytest.raises(NotApplied) as caught:
         run(["node-b..internal:1", "b.test:1"], ping, timeouts=CALL)
-    assert caught.value.text.count("the host's name is not known") == 2
+    assert caught.value.text.count("cannot resolve the hostname") == 2
 
 
 def test_a_look_up_that_takes_longer_than_a_call_serves_a_later_one(names: FakeNames, node: FakeNode, run: Run) -> None:
@@ -110,7 +110,7 @@ def test_status_asks_all_nodes_at_once(run: Run) -> None:
     both = threading.Barrier(2)
 
     def answer(_: list[bytes]) -> bytes:
-        both.wait(10)  # each answers when the other one has been asked
+        both.wait(10)  # Each node replies only after both have been queried.
         return bulk(b"# Raft\r\nrole:leader\r\n")
 
     with fake_node(answer) as a, fake_node(answer) as b:

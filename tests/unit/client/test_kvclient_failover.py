@@ -89,7 +89,7 @@ def test_when_no_node_takes_it_the_error_names_each(run: Run) -> None:
         with pytest.raises(NotApplied) as caught:
             run([nobody, node.address], lambda c: c.set("k", "v"))
         assert caught.value.text == (
-            f"no node took the command: {nobody}: connection refused; {node.address}: CLUSTERDOWN no leader"
+            f"no node accepted the command: {nobody}: connection refused; {node.address}: CLUSTERDOWN no leader"
         )
 
 
@@ -197,7 +197,7 @@ def test_a_call_that_never_gets_its_turn_says_so(monkeypatch: pytest.MonkeyPatch
     async def main(address: str) -> None:
         async with AsyncKVClient(address, timeouts=Timeouts(call_s=0.1)) as client:
             await client._turns.acquire()
-            with pytest.raises(NotApplied, match="have taken all its time"):
+            with pytest.raises(NotApplied, match="timed out waiting for a connection"):
                 await client.get("b")
 
     with fake_node(lambda command: None) as node:

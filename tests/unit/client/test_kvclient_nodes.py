@@ -66,7 +66,7 @@ def test_what_is_no_address(text: str) -> None:
 def test_several_addresses_in_their_order_and_once() -> None:
     assert parse_nodes(["b:2,a:1", "b:2 c:3"]) == (Node("b", 2), Node("a", 1), Node("c", 3))
     assert parse_nodes("a:1") == (Node("a", 1),)
-    with pytest.raises(ValueError, match="no address"):
+    with pytest.raises(ValueError, match="no node address"):
         parse_nodes([])
 
 
@@ -102,13 +102,41 @@ def test_a_list_as_other_programs_and_people_write_it(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["127.0.0.1 4310", "127.0.0.1: 4310", "4310,a:1", "A=4310", "A=a/11"])
 def test_a_port_parted_from_its_host_is_not_another_host(text: str) -> None:
-    with pytest.raises(ValueError, match="is not an address"):
+    with pytest.raises(ValueError, match="is not a valid address"):
         parse_nodes(text)
 
 
 def test_semicolons_and_passwords() -> None:
-    with pytest.raises(ValueError, match="part them by commas"):
+    with pytest.raises(ValueError, match="with commas, not semicolons"):
         parse_nodes("a:1;b:2")
-    with pytest.raises(ValueError, match="a user or a password") as refused:
+    with pytest.raises(ValueError, match="a username or password") as refused:
         parse_nodes("redis://:secret@a:1")
+    assert "secret" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("url", "cause"),
+    [
+        ("redis://a:1/2", "it selects database 2, but kvnode has only database 0"),
+        ("redis://[::1]/10", "it selects database 10,"),
+        ("redis://a:1?db=3", "it selects database 3,"),
+        ("rediss://a:1", "does not support TLS"),
+        ("REDISS://a:1/0", "does not support TLS"),
+        ("unix:///run/redis.sock", "the only supported URL scheme is redis://"),
+        ("redis://a:1/0?protocol=3", "query parameters are not supported"),
+        ("redis://a:99999/0", "expected host:port"),
+    ],
+)
+def test_the_error_for_an_unsupported_url_names_the_cause(url: str, cause: str) -> None:
+    with pytest.raises(ValueError, match=cause):
+        parse_nodes(url)
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["rediss://user:secret@a:1/2", "redis://:secret,x@a:1", "redis://:secret x@a:1", "redis://a:1?password=secret"],
+)
+def test_a_password_is_named_as_the_cause_but_not_shown(url: str) -> None:
+    with pytest.raises(ValueError, match="kvnode has no authentication") as refused:
+        parse_nodes(url)
     assert "secret" not in str(refused.value)

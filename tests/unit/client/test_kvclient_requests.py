@@ -30,7 +30,7 @@ def test_arguments() -> None:
     assert [encode(value) for value in (b"a", "ü", -3, bytearray(b"b"), memoryview(b"c"))] == [
         b"a", "ü".encode(), b"-3", b"b", b"c",
     ]  # fmt: skip
-    with pytest.raises(TypeError, match="its name"):
+    with pytest.raises(TypeError, match="command name is required"):
         requests.command()
 
 
@@ -80,7 +80,10 @@ def test_methods_say_what_they_take_and_give(client: type) -> None:
     assert str(inspect.signature(client.set_get)) == (
         "(self, /, key: 'Argument', value: 'Argument', *, nx: 'bool' = False, xx: 'bool' = False) -> 'bytes | None'"
     )
-    assert (client.get.__name__, client.get.__doc__) == ("get", "The value, or None.")
+    assert (client.get.__name__, client.get.__doc__) == (
+        "get",
+        "Return the value of a key, or None if the key does not exist.",
+    )
 
 
 def test_what_a_program_of_the_first_version_may_give_is_taken() -> None:

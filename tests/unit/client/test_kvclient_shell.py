@@ -1,4 +1,4 @@
-"""The interactive shell, its keys through a pipe in place of a keyboard."""
+"""The interactive shell, with keystrokes sent through a pipe."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def type_into(address: str, keys: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
-    """What the shell prints while the keys are typed, prompts left out."""
+    """Type `keys` into the shell and return its output, without the prompts."""
     with create_pipe_input() as keyboard, create_app_session(input=keyboard, output=DummyOutput()):
         keyboard.send_text(keys)
         with KVClient(address) as client:
@@ -63,10 +63,10 @@ class TestShell:
         with fake_node(answer) as node:
             printed = type_into(node.address, f'get a{ENTER}bad{ENTER}get "a{ENTER}{ENTER}\0{ENTER}{CTRL_D}', capsys)
         assert printed == [
-            f"\x1b[2mkvnode 1.2 at {node.address}. Type `help` for the commands, Ctrl-D to leave.\x1b[0m",
+            f"\x1b[2mkvnode 1.2 at {node.address}. Type `help` to list commands, or Ctrl-D to exit.\x1b[0m",
             '"value of a"',
             "\x1b[31m(error) ERR unknown command\x1b[0m",
-            '\x1b[31ma quote is not closed: "a\x1b[0m',
+            '\x1b[31munclosed quote: "a\x1b[0m',
         ]
 
     def test_the_prompt_tells_of_a_transaction(self) -> None:
@@ -110,13 +110,13 @@ class TestShell:
         with fake_node(answer) as node:
             printed = type_into(node.address, f"{paste}{ENTER}{CTRL_D}", capsys)
             assert [command[0] for command in node.received] == [b"INFO", b"COMMAND", b"get"]
-        assert printed[2] == """\x1b[31ma quote is not closed: 's; write "Ocean's"\x1b[0m"""
+        assert printed[2] == """\x1b[31munclosed quote: 's; write "Ocean's"\x1b[0m"""
         assert printed[-1] == '"value of a"'
 
     def test_what_leaving_keeps_from_being_carried_out_is_told(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(answer) as node:
             printed = type_into(node.address, f"\x1b[200~get a\nexit\nget b\nget c\x1b[201~{ENTER}", capsys)
-        assert printed[-1] == "\x1b[31mnot carried out: the last 2 of the pasted lines\x1b[0m"
+        assert printed[-1] == "\x1b[31mskipped the last 2 of the pasted lines\x1b[0m"
 
     @pytest.mark.parametrize(
         ("typed", "is_carried_out", "told"),
@@ -135,7 +135,7 @@ class TestShell:
             printed = type_into(node.address, f"FlushAll{ENTER}{typed}{enter}{CTRL_D}", capsys)
             assert ([b"FlushAll"] in node.received) == is_carried_out
         assert told in printed[-1]
-        assert any("not carried out: get a" in line for line in printed) == (typed == "get a")
+        assert any("not executed: get a" in line for line in printed) == (typed == "get a")
 
     def test_remarks_on_what_was_typed(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(answer) as node:
@@ -157,15 +157,15 @@ class TestShell:
         with unused_address() as nobody:
             printed = type_into(nobody, f"get a{ENTER}{CTRL_D}", capsys)
         assert printed == [
-            f"\x1b[31mno node took the command: {nobody}: connection refused\x1b[0m",
-            f"\x1b[31m(error) no node took the command: {nobody}: connection refused\x1b[0m",
+            f"\x1b[31mno node accepted the command: {nobody}: connection refused\x1b[0m",
+            f"\x1b[31m(error) no node accepted the command: {nobody}: connection refused\x1b[0m",
         ]
 
     def test_a_change_of_node_is_told(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(lambda command: b"" if command[0] == b"get" else answer(command)) as a, fake_node(answer) as b:
             printed = type_into(f"{a.address},{b.address}", f"get a{ENTER}{CTRL_D}", capsys)
         assert printed[-2] == '"value of a"'
-        assert f"now at {b.address}" in printed[-1]
+        assert f"switched to {b.address}" in printed[-1]
 
 
 def test_the_history_is_kept_and_private(history: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -228,7 +228,7 @@ def test_the_history_is_below_the_home(
 
 
 def test_on_a_terminal(tmp_path: Path) -> None:
-    """One without a size, a type or UTF-8. The lines of a paste show whether a quote is open."""
+    """The terminal has no size, type or UTF-8 support. Pasted lines show whether a quote is open."""
     terminal, its_other_end = pty.openpty()
     with fake_node(answer) as node:
         environment = {"KVCLIENT_NODES": node.address, "HOME": str(tmp_path), "LC_ALL": "C", "PYTHONPATH": str(ROOT)}

@@ -16,7 +16,7 @@ Answers = dict[bytes, bytes]
 
 
 def answer(**others: bytes) -> Callable[[list[bytes]], bytes]:
-    """As a node that takes transactions; `others`: what it answers to some commands instead."""
+    """Reply like a node that supports transactions. `others` overrides the replies to some commands."""
     answers = {"MULTI": b"+OK\r\n", "WATCH": b"+OK\r\n", "EXEC": b"*2\r\n+OK\r\n-ERR no integer\r\n", **others}
     return lambda command: answers.get(command[0].decode(), b"+QUEUED\r\n")
 
@@ -64,7 +64,7 @@ def test_the_first_error_is_told(run: Run) -> None:
 
 def test_what_needs_a_connection_is_refused(run: Run) -> None:
     with fake_node(answer()) as node:
-        with pytest.raises(CommandError, match="a connection of their own"):
+        with pytest.raises(CommandError, match="a dedicated connection"):
             run([node.address], lambda client: client.command("multi"))
         with pytest.raises(AttributeError):
             run([node.address], lambda client: client.pipeline().close())
@@ -89,11 +89,11 @@ def test_node_errors_keep_their_meaning_for_scripts(run: Run, reply: bytes, erro
         assert b.received == []
 
 
-# As the shell does it
+# Transactions in the shell
 
 
 def talk(address: list[str], *lines: bytes) -> Any:
-    """The last reply."""
+    """Run the commands and return the last reply."""
     with KVClient(address, timeouts=Timeouts(0.3, 5, 0.3)) as client:
         conversation = Conversation(client)
         for line in lines:
@@ -132,10 +132,10 @@ def test_after_a_lost_connection_all_is_refused_up_to_the_end(begin: bytes) -> N
             node.hang_up()
             received = len(node.received)
             for line in (b"SET k v", b"MULTI", b"GET k"):
-                with pytest.raises(NotApplied, match="is lost"):
+                with pytest.raises(NotApplied, match="lost the connection"):
                     conversation.command(line.split())
             if end == b"EXEC":
-                with pytest.raises(NotApplied, match="is lost"):
+                with pytest.raises(NotApplied, match="lost the connection"):
                     conversation.command([end])
             else:
                 assert conversation.command([end]) == b"OK"

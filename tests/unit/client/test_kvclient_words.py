@@ -5,7 +5,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvclient.render import quoted
-from kvclient.words import COMMANDS, SplitError, did_you_mean, lines, look_alikes, rows_of_commands, split, typed
+from kvclient.words import COMMANDS, SplitError, lines, look_alikes, rows_of_commands, split, typed
 from kvnode.store.commands.table import COMMANDS as TABLE
 
 
@@ -33,7 +33,7 @@ def test_broken_quotes(text: str) -> None:
 
 
 def test_an_apostrophe_is_answered_with_the_way_to_write_it() -> None:
-    with pytest.raises(SplitError, match=r"""not closed: 's now; write "Ocean's"$"""):
+    with pytest.raises(SplitError, match=r"""unclosed quote: 's now; write "Ocean's"$"""):
         split("set film Ocean's now")
 
 
@@ -66,7 +66,7 @@ def test_a_command_within_a_quote_is_neither_stored_nor_carried_out() -> None:
     assert lines(f"{text}\nget b") == [text, "get b"]
     assert rows_of_commands(f"get a\n{text}\nget b") >= {0, 1, 4}
     assert not rows_of_commands(f"get a\n{text}\nget b") & {2, 3}
-    with pytest.raises(SplitError, match="DEL b: none of these lines was carried out"):
+    with pytest.raises(SplitError, match="DEL b: none of these lines was executed"):
         split(text)
 
 
@@ -99,17 +99,17 @@ def test_remarks() -> None:
     assert split("SET color #fff") == [b"SET", b"color", b"#fff"]
     assert split("SET a #") == split('SET a "#"') == [b"SET", b"a", b"#"]
     assert split('DEL a "#" b') == [b"DEL", b"a", b"#", b"b"]
-    with pytest.raises(SplitError, match='a remark has a line of its own, the character is written "#"'):
+    with pytest.raises(SplitError, match='a comment must be on its own line; to pass # as an argument, write "#"'):
         split("DEL a # the old one")
 
 
 def test_what_looks_like_a_blank_or_a_quote_is_text_and_told() -> None:
     assert split("SET a b\u00a0") == [b"SET", b"a", b"b\xc2\xa0"]
-    assert look_alikes("SET a b\u00a0") == ["U+00A0 (no-break space) is part of the text"]
+    assert look_alikes("SET a b\u00a0") == ["U+00A0 (no-break space) is treated as data"]
     assert split("SET g “hello”") == [b"SET", b"g", "“hello”".encode()]
     assert [remark.partition(" are")[0] for remark in look_alikes("SET g “hello”")] == ["typographic quotes"]
     assert look_alikes('SET film "“a” \u00a0" Ocean’s é 👩\u200d💻') == []
-    assert look_alikes("GET \u200ea") == ["U+200E (left-to-right mark) is part of the text"]
+    assert look_alikes("GET \u200ea") == ["U+200E (left-to-right mark) is treated as data"]
 
 
 @given(st.lists(st.binary(), min_size=1))
@@ -128,14 +128,6 @@ def test_any_text_is_split_or_refused(text: str) -> None:
         except SplitError:
             continue
         assert lines(line) == [line]
-
-
-@pytest.mark.parametrize(
-    ("word", "meant"),
-    [("delete", "DEL"), ("GTE", "GET"), ("setext", "SETEX"), ("SET\u00a0a", "SET"), ("getdell", "GETDEL"), ("xyz", "")],
-)
-def test_which_command_was_meant(word: str, meant: str) -> None:
-    assert did_you_mean(word, COMMANDS) == (f"did you mean {meant}?" if meant else "")
 
 
 def test_what_is_being_typed() -> None:
