@@ -27,7 +27,7 @@ _SOURCES: Final = {
     file.name.encode(): file.read_bytes() for file in files("kvnode.scripting").iterdir() if file.name.endswith(".lua")
 }
 
-MISSING: Final = "ERR EVAL needs the Python package lupa, which is not installed at this node"
+MISSING: Final = "ERR EVAL needs the Python package lupa, which is not installed on this node"
 WORDS_MAX: Final = 1_000  # keys and arguments that are handed over one by one
 MEMORY_MIN: Final = 4 * 1024 * 1024
 COMPILED_BYTES_MAX: Final = 8 * 1024 * 1024  # Beyond this, the oldest scripts are compiled again when they next run.
@@ -150,7 +150,7 @@ class Machine:
                         raise self._ended(MEMORY)
                     if self._clock() > deadline:
                         what = f"passing its {len(keys) + len(args)} keys and arguments"
-                        raise Undone(f"ERR script ended: {what} took more than {limit_ms:g} ms")
+                        raise Undone(f"ERR script aborted: {what} took more than {limit_ms:g} ms")
                     self._add_arguments(name, offset, *piece)
         except Undone:
             self._reset_arguments()
@@ -168,9 +168,9 @@ class Machine:
 
     def _ended(self, reason: int) -> CommandError:
         if reason == TIME:
-            return Undone(f"ERR script ended: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)")
+            return Undone(f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)")
         return Undone(
-            f"ERR script ended: it needed more than {self._memory_max} bytes of memory (script_memory_bytes_max)"
+            f"ERR script aborted: it needed more than {self._memory_max} bytes of memory (script_memory_bytes_max)"
         )
 
     def _start(self) -> None:
@@ -302,8 +302,8 @@ class Machine:
 
 
 def _refuse_attribute(_object: object, _name: object, _is_setting: bool) -> object:
-    raise AttributeError("not for scripts")
+    raise AttributeError("scripts cannot access Python attributes")
 
 
 def _no_call(_words: list[bytes]) -> Reply:
-    raise CommandError("ERR no script runs")
+    raise CommandError("ERR no script is running")

@@ -37,7 +37,7 @@ class Text:
         """Raises CommandError where there is something wrong that Lua would not say."""
         code, flags = _without_shebang(text)
         if code.startswith(b"\x1b"):
-            raise compile_error("bytecode is not loaded")
+            raise compile_error("loading bytecode is not allowed")
         if wrong := refusal(code):
             raise Undone(compile_error(wrong).text)
         return cls(sha, text, code, flags)

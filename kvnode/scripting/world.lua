@@ -112,7 +112,7 @@ local world
 local refusal = foreign("refusal")
 local function chunk(text, name)
   if type(text) ~= "string" then error("bad argument #1 to 'loadstring' (string expected, got " .. type(text) .. ")") end
-  if sub(text, 1, 1) == "\27" then return nil, "bytecode is not loaded" end
+  if sub(text, 1, 1) == "\27" then return nil, "loading bytecode is not allowed" end
   local wrong = refusal(text)
   if wrong then return nil, wrong end
   -- Lua's parser keeps the name only up to the first NUL, and nothing else may hold that: here `name` does.

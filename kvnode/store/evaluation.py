@@ -57,7 +57,7 @@ class NotYet(Undone):
 
 
 def _run_nothing(command: list[bytes], **_: bool) -> Reply:
-    return CommandError("ERR commands within commands are not possible here")
+    return CommandError("ERR nested commands are not supported here")
 
 
 class Evaluation:

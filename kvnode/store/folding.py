@@ -92,7 +92,7 @@ class Changes:
             elif verb == "VERSION" or verb in SCRIPT_EFFECTS:
                 self.preamble.add(entry)
             elif verb not in MARKERS:
-                raise InvariantError(f"an entry that cannot be folded: {entry!r:.200}")
+                raise InvariantError(f"cannot compact entry into a checkpoint: {entry!r:.200}")
 
     def _add_to(self, entry: Entry) -> None:
         """To what is known of its key."""

@@ -47,7 +47,7 @@ class KeySpace(Contents):
             self.apply_all(entries)
             self.limit_touched(len(self._touched) - touched_before)
         except (LookupError, TypeError, ValueError) as error:
-            raise InvariantError(f"an entry of unknown form among {entries!r:.200}") from error
+            raise InvariantError(f"malformed entry in {entries!r:.200}") from error
 
     def apply_all(self, entries: Sequence[Entry]) -> None:
         """What `apply` does, without the care that it takes."""
@@ -82,7 +82,7 @@ class KeySpace(Contents):
         """Apply one; of those that `apply` raises, only InvariantError."""
         effect = EFFECTS.get(entry[0])
         if effect is None:
-            raise InvariantError(f"an entry that cannot be applied: {entry!r:.200}")
+            raise InvariantError(f"cannot apply entry: {entry!r:.200}")
         self.raise_level(effect.level)
         effect.apply(self, entry)
 
@@ -109,7 +109,7 @@ def _tx(keyspace: KeySpace, entry: Entry) -> None:
     _, effects = entry
     for effect in effects:
         if effect[0] == "TX":
-            raise InvariantError(f"an entry within another one: {entry!r:.200}")
+            raise InvariantError(f"unexpected nested entry: {entry!r:.200}")
     keyspace.apply_all(effects)
 
 

@@ -73,7 +73,7 @@ class Snapshot(Before):
         self, start: bytes | None = None, end: bytes | None = None, *, count: int = READ_SLICE
     ) -> Iterator[Sequence[bytes]]:
         """The keys in [start, end) in order, in slices of up to `count`. None: from the first, to the last."""
-        invariant(self._index is not None, "the keys of a snapshot whose index was out of date")
+        invariant(self._index is not None, "cannot list the keys of a snapshot whose index was stale")
         if count <= 0 or (start is not None and end is not None and start >= end):
             return
         after, is_first = start, True

@@ -47,7 +47,7 @@ def bitfield_ro(view: View, args: list[bytes]) -> Reply:
 
 def _operations(args: list[bytes]) -> list[Operation]:
     if len(args) > WORDS_AT_ONCE:
-        raise CommandError(f"ERR too many operations ({len(args)} words, the limit is {WORDS_AT_ONCE})")
+        raise CommandError(f"ERR too many operations ({len(args)} arguments, the limit is {WORDS_AT_ONCE})")
     found = []
     overflow = b"WRAP"
     at = 2

@@ -139,7 +139,7 @@ def bitop(store: Evaluation, args: list[bytes]) -> Reply:
     if operation == b"NOT" and len(args) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
     if len(args) > WORDS_AT_ONCE:
-        raise CommandError(f"ERR too many keys (BITOP takes {WORDS_AT_ONCE - 3})")
+        raise CommandError(f"ERR too many keys (the limit is {WORDS_AT_ONCE - 3} source keys)")
     values = [string_at(store, key) for key in args[3:]]
     total = sum(map(size_of, values))
     if total > BITOP_BYTES_MAX:

@@ -85,7 +85,7 @@ def info(wanted: list[bytes]) -> Reply:
     """COMMAND INFO: an array for each command `wanted`, null for an unknown one; all commands when none is named."""
     specs = [find_full(name) for name in wanted] if wanted else COMMANDS
     if sum(1 + len(spec.subcommands) for spec in specs if spec is not None) > ROWS_MAX:
-        raise CommandError(f"ERR too many commands are asked for (the limit is {ROWS_MAX}, subcommands included)")
+        raise CommandError(f"ERR too many commands requested (the limit is {ROWS_MAX}, including subcommands)")
     return [None if spec is None else _info_of(spec) for spec in specs]
 
 

@@ -42,7 +42,7 @@ def lcs(view: View, args: list[bytes]) -> Reply:
     if options >= {b"LEN", b"IDX"}:
         raise CommandError("ERR If you want both the length and indexes, please just use IDX.")
     if max(len(one), len(other)) > BYTES_MAX or len(one) * len(other) > PAIRS_MAX:
-        limit = f"the limit is {BYTES_MAX} for each, and {PAIRS_MAX} for one times the other"
+        limit = f"the limit is {BYTES_MAX} for each length and {PAIRS_MAX} for their product"
         raise CommandError(f"ERR values are too long for LCS ({len(one)} and {len(other)} bytes, {limit})")
     ranges = common(one, other)
     length = sum(size for _, _, size in ranges)

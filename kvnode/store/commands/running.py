@@ -40,7 +40,7 @@ def run(store: Evaluation, command: list[bytes], *, is_script: bool = False, may
         spec = _resolve_for_script(command, may_write) if is_script else resolve(command)
         evaluate = SIMPLE.get(spec.name, spec.evaluate)
         if evaluate is None:
-            raise CommandError(f"ERR {spec.name.lower()} is not possible here")
+            raise CommandError(f"ERR {spec.name.lower()} is not allowed in a transaction or script")
         if spec.is_wide(command):
             return _as_part(store, _expire_and_evaluate(store, command))
         if store.keyspace.deadlines.count:
@@ -87,7 +87,7 @@ def _as_part(store: Evaluation, slices: Reading) -> Reading:
 
 def _check_changes(store: Evaluation) -> None:
     if store.bytes > CHANGED_BYTES_MAX:
-        raise Undone(f"ERR too much is changed at once (the limit is {CHANGED_BYTES_MAX} bytes)")
+        raise Undone(f"ERR transaction or script writes too much data (the limit is {CHANGED_BYTES_MAX} bytes)")
 
 
 def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:

@@ -132,7 +132,7 @@ def parse_cursor(data: bytes) -> int:
     if cursor == 0:
         return 0
     if not CURSOR_OF_PLACE_0 <= cursor < CURSOR_OF_PLACE_0 + PLACES:
-        raise CommandError(f"ERR unknown cursor {cursor}: begin again with 0")
+        raise CommandError(f"ERR unknown cursor {cursor}; restart the scan with cursor 0")
     return cursor - CURSOR_OF_PLACE_0
 
 

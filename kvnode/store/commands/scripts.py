@@ -168,8 +168,8 @@ def _row(name: str, summary: str, script: str) -> CommandSpec:
 
 
 SCRIPT_COMMANDS: Final = (
-    _row("EVAL", "Run a script in Lua", "script"),
-    _row("EVAL_RO", "Run a script that changes nothing", "script"),
-    _row("EVALSHA", "Run a script that is known by its SHA1", "sha1"),
-    _row("EVALSHA_RO", "Run a script that is known by its SHA1 and changes nothing", "sha1"),
+    _row("EVAL", "Run a Lua script atomically", "script"),
+    _row("EVAL_RO", "Run a Lua script that is not allowed to write", "script"),
+    _row("EVALSHA", "Run a loaded or cached script, given its SHA1", "sha1"),
+    _row("EVALSHA_RO", "Run a loaded or cached script that is not allowed to write", "sha1"),
 )

@@ -40,11 +40,13 @@ _INTERNAL: Final = {
         "EXEC",
         -2,
         Kind.WRITE,
-        "Several commands as one",
+        "Run a queued transaction",
         evaluate=transactions.execute,
         slices=transactions.execute_in_slices,
     ),
-    transactions.WATCH: CommandSpec("WATCH", -4, Kind.WRITE, "Remember keys for EXEC", evaluate=transactions.watch),
+    transactions.WATCH: CommandSpec(
+        "WATCH", -4, Kind.WRITE, "Register watched keys on the leader", evaluate=transactions.watch
+    ),
     **scripts.INTERNAL_COMMANDS,
 }
 """What nodes make of those of their clients."""

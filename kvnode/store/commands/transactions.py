@@ -77,7 +77,7 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
     try:
         next(slices)
         slices.close()
-        raise TakesLong("ERR the transaction takes long")
+        raise TakesLong("ERR transaction needs more than one time slice")
     except StopIteration as stop:
         store.end_part(part)
         reply: Reply = stop.value
@@ -128,7 +128,7 @@ class _Pace:
     def pause(self) -> Generator[None, None, None]:
         self._spent_s += self._stopwatch() - self._since_s
         if self._spent_s > SECONDS_MAX:
-            raise Undone(f"ERR the transaction takes too long, and was not applied (the limit is {SECONDS_MAX:g} s)")
+            raise Undone(f"ERR transaction took too long and was rolled back (the limit is {SECONDS_MAX:g} s)")
         yield
         self._since_s = self._stopwatch()
 

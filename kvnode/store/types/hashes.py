@@ -138,7 +138,7 @@ def _dump(value: Hash) -> list[bytes]:
 def _load(key: bytes, items: list[bytes]) -> Iterator[Entry]:
     """HSETs of up to ENTRY_BYTES each."""
     if len(items) % 2:
-        raise ValueError("a field without a value")
+        raise ValueError("hash field has no value")
     start = size = 0
     for at in range(0, len(items), 2):
         more = len(items[at]) + len(items[at + 1]) + PAIR_BYTES

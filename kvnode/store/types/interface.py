@@ -48,5 +48,5 @@ def existing(contents: Contents, entry: Entry) -> Any:
     """The value that the entry changes."""
     value = contents.values.get(entry[1])
     if value is None:
-        raise InvariantError(f"an entry that cannot be applied: {entry!r:.200}")
+        raise InvariantError(f"cannot apply entry: {entry!r:.200}")
     return value

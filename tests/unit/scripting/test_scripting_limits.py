@@ -70,7 +70,7 @@ def test_a_script_ends_after_its_time(text: str) -> None:
     scripts = Scripts(40, 64 * MIB, TickingClock())
     with pytest.raises(CommandError) as caught:
         run(text, scripts=scripts)
-    assert caught.value.text == "ERR script ended: it ran for more than 40 ms (script_time_max_ms)"
+    assert caught.value.text == "ERR script aborted: it ran for more than 40 ms (script_time_max_ms)"
     assert is_served(scripts)
 
 
@@ -81,7 +81,7 @@ def test_a_script_ends_that_takes_too_much_memory(text: str) -> None:
     call.data[b"big"] = bytes(MIB)
     with pytest.raises(CommandError) as caught:
         run(text, scripts=scripts, call=call)
-    assert re.match(r"ERR script ended: it needed more than 16777216 bytes of memory", caught.value.text)
+    assert re.match(r"ERR script aborted: it needed more than 16777216 bytes of memory", caught.value.text)
     assert is_served(scripts)
 
 
@@ -143,8 +143,8 @@ def test_the_time_of_commands_counts() -> None:
         ("local t = {} function t:f(a, b, c, ...) end", "more than 3 named parameters before '...'"),
         ("assert(loadstring('local function f(a, b, c, d, ...) end'))", "more than 3 named parameters before '...'"),
         ("assert(loadstring(string.rep('x=1 ', 1e6)))", "too long"),
-        ("assert(loadstring('\\27Lua'))", "bytecode is not loaded"),
-        ("\x1bLua", "bytecode is not loaded"),
+        ("assert(loadstring('\\27Lua'))", "loading bytecode is not allowed"),
+        ("\x1bLua", "loading bytecode is not allowed"),
     ],
 )
 def test_what_would_break_lua_is_refused(text: str, error: str) -> None:
@@ -167,9 +167,9 @@ def test_replies_and_arguments_find_room_or_end_the_script(megabytes: int) -> No
                 assert reply == megabytes * MIB
                 outcomes.add("whole")
             except CommandError as error:
-                outcomes.add(error.text[:17])
+                outcomes.add(error.text[:19])
             assert is_served(scripts)
-    assert outcomes <= {"whole", "ERR script ended:"}
+    assert outcomes <= {"whole", "ERR script aborted:"}
     assert "whole" in outcomes
     with pytest.raises(CommandError, match="bytes of memory"):
         scripts.run(scripts.load(b"return 1"), [bytes(40 * MIB)], [], call)

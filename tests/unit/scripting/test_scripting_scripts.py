@@ -161,7 +161,7 @@ def test_without_lupa_only_known_scripts_run(scripts: Scripts) -> None:
     assert scripts.run(scripts.load(RELEASE), [b"lock"], [b"token"], call) == 1
     with pytest.raises(CommandError) as caught:
         scripts.load(b"return 1")
-    assert caught.value.text == "ERR EVAL needs the Python package lupa, which is not installed at this node"
+    assert caught.value.text == "ERR EVAL needs the Python package lupa, which is not installed on this node"
     with pytest.raises(CommandError, match="needs the Python package lupa"):
         scripts.run(scripts.load(RELEASE), [], [], call)
 

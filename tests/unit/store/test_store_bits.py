@@ -120,9 +120,12 @@ def test_limits() -> None:
     assert ask(evaluation, b"BITOP", b"XOR", b"k", b"k", b"k", b"short") == (
         f"ERR values are too long for BITOP ({BITOP_BYTES_MAX + 1} bytes, the limit is {BITOP_BYTES_MAX})"
     )
-    assert ask(evaluation, b"BITOP", b"OR", b"k", *[b"short"] * 1_998) == "ERR too many keys (BITOP takes 1997)"
+    assert (
+        ask(evaluation, b"BITOP", b"OR", b"k", *[b"short"] * 1_998)
+        == "ERR too many keys (the limit is 1997 source keys)"
+    )
     assert ask(evaluation, b"BITFIELD", b"k", *[b"GET", b"u1", b"0"] * 700) == (
-        "ERR too many operations (2102 words, the limit is 2000)"
+        "ERR too many operations (2102 arguments, the limit is 2000)"
     )
 
 

@@ -154,7 +154,7 @@ def test_an_entry_that_is_none_stops_the_node(entry: object, has_snapshot: bool)
     keyspace = KeySpace()
     if has_snapshot:
         keyspace.snapshot()
-    with pytest.raises(InvariantError, match="unknown form"):
+    with pytest.raises(InvariantError, match="malformed entry"):
         keyspace.apply([entry])
 
 
@@ -270,7 +270,7 @@ def test_the_keys_of_a_snapshot_are_known_when_the_index_is_up_to_date() -> None
     with keyspace.snapshot() as of_values:
         keyspace.apply([("SET", b"a", b"2"), ("SET", b"b", b"2")])
         assert [of_values.get(key) for key in (b"a", b"b")] == [b"1", None]
-        with pytest.raises(InvariantError, match="out of date"):
+        with pytest.raises(InvariantError, match="index was stale"):
             next(of_values.slices())
         taking = take_snapshot(Committed(keyspace))
         with pytest.raises(StopIteration) as stop:

@@ -292,7 +292,7 @@ def test_lcs_has_a_limit() -> None:
     assert run(evaluation, "LCS a b LEN") == 4_095
     run(evaluation, "APPEND b x")
     answer(evaluation, b"SET", b"c", bytes(65_537))
-    limit = "the limit is 65536 for each, and 16777216 for one times the other"
+    limit = "the limit is 65536 for each length and 16777216 for their product"
     for key, size in ((b"b", 4_097), (b"c", 65_537)):
         text = f"ERR values are too long for LCS (4096 and {size} bytes, {limit})"
         assert answer(evaluation, b"LCS", b"a", key) == text

@@ -120,7 +120,7 @@ def test_docs_of_one_command() -> None:
     docs = ask(b"COMMAND", b"DOCS", b"Upd", b"nosuch", b"client|nosuch")
     assert docs == {
         "upd": {
-            "summary": "Replace the value of a key; an error when there is none",
+            "summary": "Replace the value of an existing key; fail if the key is missing",
             "since": "0.1.0",
             "group": "string",
             "complexity": "O(1)",
