@@ -1,4 +1,4 @@
-"""`python -m tests.differential`: for as long as one wants. Exit code 0: no difference; 1: at least one."""
+"""Runs the differential test for any number of seeds. Exits with 1 if it finds a difference."""
 
 from __future__ import annotations
 
@@ -14,12 +14,10 @@ from tests.differential.servers import kvnode_server, redis_server, rows_of_redi
 
 @click.command()
 @click.option("--seed", default=1, show_default=True, help="The first seed.")
-@click.option(
-    "--runs", default=1000, show_default=True, help="How many sequences, one for each seed from the first on."
-)
-@click.option("--control", is_flag=True, help="Two of Redis, with all its types: what differs is chance or the clock.")
+@click.option("--runs", default=1000, show_default=True, help="Number of sequences, one per seed.")
+@click.option("--control", is_flag=True, help="Compare two Redis servers, to check for false positives.")
 def main(seed: int, runs: int, control: bool) -> None:
-    """Send the same to kvnode and to Redis, and print the shortest sequence for each difference."""
+    """Send random commands to kvnode and Redis, and print the shortest sequence that shows each difference."""
     count = 0
     server = redis_server if control else kvnode_server
     with (

@@ -1,10 +1,10 @@
-"""Sequences of commands, drawn from the rows of a command table: whatever comes to stand in the table is drawn too.
+"""Generates random command sequences from a command table, so new commands are covered automatically.
 
     speaker = Speaker(Random(1), rows)
     speaker.sequence(30)        [[b"SET", b"a", b"10", b"px", b"7000000", b"XX"], [b"INCR", b"a"], …]
 
-Nothing in them depends on how fast the servers are: a key lives for at least a quarter of an hour, or its time is over,
-and no two times of a sequence are close to each other.
+The results do not depend on the speed of the servers. A key either expires immediately or lives for at least 15
+minutes, and the expiry times in a sequence are far apart.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ Command = list[bytes]
 
 TIME_STEP_S = 1000
 FAR_S = 4_102_444_800
-"""The year 2100: what is due at a certain time is due after that."""
+"""The year 2100 as a Unix time. Absolute expiry times are later than this."""
 TIMES = {"seconds": 1, "milliseconds": 1000, "unix-time-seconds": 1, "unix-time-milliseconds": 1000}
-"""Arguments that are times, by the names that Redis gives them, and how many make a second."""
+"""Redis's names for time arguments, with their units per second."""
 
 CLOCK = "*"
-"""For XADD: an id that is the time."""
+"""The XADD ID that depends on the current time."""
 WAITING = {"timeout", "BLOCK"}
-"""A command with such an argument may wait for ever if the wrong word gets there."""
+"""Arguments that could make a command block forever if they were mutated."""
 LEAVES_OTHERS = {"SPOP", "INCRBYFLOAT", "HINCRBYFLOAT"}
-"""What these leave may differ, by chance or on purpose, so the key is removed at once."""
+"""Commands that may store different values on the two servers. Their key is deleted right afterward."""
 
 
 class Speaker:
@@ -40,7 +40,7 @@ class Speaker:
         self._times = random.sample(range(1, 500), 499)
 
     def sequence(self, count: int) -> list[Command]:
-        """Mostly of two groups, so that commands find the type of value that they are for."""
+        """Return commands mostly from two groups, so that they tend to find keys of the right type."""
         random = self._random
         groups = list(self._rows)
         chosen = random.choices(groups, [len(rows) for rows in self._rows.values()], k=2)
@@ -61,12 +61,12 @@ class Speaker:
         return commands
 
     def right(self, row: CommandSpec) -> Command:
-        """A command as its row says."""
+        """Return a command that follows the syntax in `row`."""
         name = row.name.encode().split(b"|")
         return [*(self._in_some_case(word) for word in name), *self._all(row.arguments)]
 
     def _all(self, arguments: tuple[Arg, ...]) -> list[bytes]:
-        """The words for arguments that follow each other: options in any order, and sometimes one of them twice."""
+        """Generate consecutive arguments. Options are shuffled and occasionally repeated."""
         random = self._random
         words: list[bytes] = []
         options: list[list[bytes]] = []
@@ -84,7 +84,7 @@ class Speaker:
         return words + _shuffled(random, options)
 
     def _some(self, arg: Arg) -> list[bytes]:
-        """None where it may be missing, several where there may be several."""
+        """Generate one argument. An optional one may be omitted, and a repeatable one may be repeated."""
         random = self._random
         if arg.optional and random.random() < 0.6:
             return []
@@ -119,7 +119,7 @@ class Speaker:
         return random.choice(KEYS if random.random() < 0.05 else pools.get(arg.type, VALUES))
 
     def _wrong(self, command: Command) -> Command:
-        """With something about it that is not as it should be; it may mean something all the same."""
+        """Return a randomly mutated command, which may still be valid."""
         random = self._random
         words = list(command)
         at = random.randrange(len(words))

@@ -1,6 +1,6 @@
-"""What differs from Redis 7.0 on purpose: the table by which the tests judge, and from which docs/COMMANDS.md is made.
+"""The intended differences from Redis 7.0. The differential tests and docs/COMMANDS.md both use this table.
 
-Whatever else differs is a fault.
+Any other difference is a bug.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvnode.store.commands.table import COMMANDS
 from tests.differential.replies import Typed
 
 Explains = Callable[[list[bytes], Typed, Typed], bool]
-"""(command, our reply, theirs): whether that is how they are to differ."""
+"""Given a command, kvnode's reply and Redis's reply, returns whether they differ in the intended way."""
 
 ALL = "all"
 
@@ -26,7 +26,7 @@ def _tells_limit(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
 
 
 def _quotes_bytes(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
-    """Errors that are alike up to where they quote bytes that are no text."""
+    """Whether both replies are errors that are equal up to the point where they quote binary data."""
     has_bytes = any(not byte.isascii() or not byte.isprintable() for byte in b" ".join(command).decode("latin-1"))
     if not has_bytes or ours[0] != "-" or theirs[0] != "-":
         return False
@@ -35,7 +35,7 @@ def _quotes_bytes(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
 
 
 def _is_in_midst(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
-    """A scan that is not over: each server has a cursor of its own, and other keys come first. Others' are refused."""
+    """Whether a scan is unfinished, so that cursors and key order differ, or kvnode rejected a foreign cursor."""
     if ours[0] == theirs[0] == "*":
         return any(reply[1][0][1] != b"0" for reply in (ours, theirs))
     return ours[0] == "-" and b" cursor" in ours[1]
@@ -59,8 +59,13 @@ def _remembers_growth(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """`commands`: their names, or ALL. Without `explains`, these are not sent to both; but with `is_same` they are, and
-    have to be answered alike: the difference does not show there."""
+    """One intended difference. `commands` is a space-separated list of names or ALL, and `why` is the text for the
+    page.
+
+    If `explains` is set, the tests compare the commands and accept the differences that it recognizes. If `is_same` is
+    set, the replies must be equal, because the tests never trigger the difference. Otherwise the commands are not
+    compared.
+    """
 
     commands: str
     why: str
@@ -74,76 +79,100 @@ class Difference:
 DIFFERENCES = (
     Difference(
         ALL,
-        "A key may have 64 KiB, a value 16 MiB, the keys and values of a reply 64 MiB, a pattern 1 KiB: nothing that a "
-        "client sends may hold up the others. Redis allows 512 MiB, and replies of any length.",
+        "By default, keys are limited to 64 KiB, values to 16 MiB, patterns to 1 KiB and the data in a reply to "
+        "64 MiB, so that one client cannot block the others. Redis allows 512 MiB strings and replies of any size.",
         _tells_limit,
     ),
-    Difference(ALL, "An error that quotes bytes that are no text writes them out: `\\xff`.", _quotes_bytes),
-    Difference("KEYS", "The keys come in order.", is_same=True),
-    Difference("LCS", "Values of up to 64 KiB, whose lengths multiplied are up to 16 Mi.", is_same=True),
-    Difference("BITFIELD BITFIELD_RO", "Up to 2,000 words.", is_same=True),
-    Difference("BITOP", "Up to 1,997 values, of 64 MiB together.", is_same=True),
+    Difference(ALL, "Error messages escape binary data, as in `\\xff`.", _quotes_bytes),
+    Difference("KEYS", "Returns the keys in sorted order.", is_same=True),
+    Difference("LCS", "Each value is limited to 64 KiB, and the product of their lengths to 16,777,216.", is_same=True),
+    Difference("BITFIELD BITFIELD_RO", "At most 2,000 arguments.", is_same=True),
+    Difference("BITOP", "At most 1,997 source keys and 64 MiB of input.", is_same=True),
+    Difference("HRANDFIELD", "A negative count is [limited](LIMITS.md#data).", is_same=True),
     Difference(
-        "MULTI", "`WAIT`, `BGSAVE`, and commands that change how a connection is answered are not queued.", is_same=True
-    ),
-    Difference("EXEC", "Outside a transaction, one with too many arguments leaves keys watched.", is_same=True),
-    Difference(
-        "EVAL EVALSHA EVAL_RO EVALSHA_RO",
-        "The leader runs it, also after `READONLY`. A script that exceeds a [limit](LIMITS.md) is rolled back.",
+        "COPY DUMP RENAME RENAMENX RESTORE",
+        "A large value blocks the node, and hashes have a [size limit](LIMITS.md#data).",
         is_same=True,
     ),
     Difference(
-        "SCRIPT|LOAD SCRIPT|FLUSH", "It is a durable write at every member ([limits](LIMITS.md)).", is_same=True
+        "MULTI",
+        "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, `DEBUG DIGEST`, `HELLO`, "
+        "`READONLY`, `READWRITE`, `CLIENT REPLY` or `CLIENT REPLYSEQ`.",
+        is_same=True,
     ),
-    Difference("WATCH", "A leader change also aborts the transaction.", is_same=True),
-    Difference("SCAN", "A cursor goes on at any node, and after a restart.", _is_in_midst),
-    Difference("HSCAN SSCAN ZSCAN", "The cursors are others.", _is_in_midst),
+    Difference("EXEC", "Outside a transaction, `EXEC` with extra arguments does not unwatch keys.", is_same=True),
+    Difference(
+        "WATCH",
+        "`EXEC` also aborts after a leader change, or if [too many keys](LIMITS.md#transactions) are watched.",
+        is_same=True,
+    ),
+    Difference(
+        "EVAL EVALSHA EVAL_RO EVALSHA_RO",
+        "Runs on the leader, even after `READONLY`. A script that exceeds its time or memory limit is aborted and "
+        "rolled back. The Lua environment also differs; see [Scripts](LIMITS.md#scripts).",
+        is_same=True,
+    ),
+    Difference(
+        "SCRIPT|LOAD", "A replicated, durable write. Loaded scripts are [limited](LIMITS.md#scripts).", is_same=True
+    ),
+    Difference(
+        "SCRIPT|FLUSH",
+        "A replicated, durable write. Other connections keep the scripts that they sent with `EVAL`.",
+        is_same=True,
+    ),
+    Difference("SCAN", "A cursor is valid on every node and survives restarts.", _is_in_midst),
+    Difference("HSCAN SSCAN ZSCAN", "Cursor values and batch sizes differ.", _is_in_midst),
     Difference(
         "INCRBYFLOAT HINCRBYFLOAT",
-        "Adds decimals of 34 digits: 1000.1 and 0.2 make 1000.3, where Redis on x86 answers 1000.29999999999999999. "
-        "A number in hexadecimal is none.",
+        "Uses 34-digit decimal arithmetic: 1000.1 + 0.2 is 1000.3, while Redis on x86 returns 1000.29999999999999999. "
+        "Hexadecimal numbers are rejected.",
         _is_nearly,
     ),
-    Difference("SELECT MOVE", "There is database 0 alone."),
-    Difference("COPY", "There is database 0 alone.", _has_one_database),
-    Difference("DUMP RESTORE", "The bytes have a form of their own: neither reads what the other has written."),
+    Difference("SELECT MOVE", "Only database 0 exists."),
+    Difference("COPY", "Only database 0 exists.", _has_one_database),
+    Difference("DUMP RESTORE", "The format is incompatible with Redis's."),
     Difference(
         "OBJECT|ENCODING",
-        "As the value is now; in Redis, a value that has grown may keep the form that it had to take.",
+        "Depends only on the current value. In Redis it also depends on earlier writes.",
         _remembers_growth,
     ),
-    Difference("OBJECT|IDLETIME", "Always 0: when a key was last read is not noted.", _always(":", 0)),
+    Difference("OBJECT|IDLETIME", "Always 0.", _always(":", 0)),
     Difference("OBJECT|REFCOUNT", "Always 1.", _always(":", 1)),
-    Difference("AUTH", "There are no users and no passwords yet."),
-    Difference("CLUSTER", "Always the error that a Redis without Redis Cluster answers."),
-    Difference("READONLY READWRITE", "About reads that may be stale; in Redis, about replicas of a Redis Cluster."),
-    Difference("WAIT", "Counts the members that have the write on their disks; in Redis, those that have received it."),
-    Difference("BGSAVE LASTSAVE", "About the checkpoints of the members."),
-    Difference("INFO ROLE HELLO", "Tells of this node and its cluster."),
-    Difference("CLIENT CONFIG DEBUG LATENCY MEMORY SLOWLOG", "About this node."),
-    Difference("COMMAND", "Tells of the commands of this page."),
-    Difference("QUIT RESET TIME", ""),  # the same, but no reply that could be compared
+    Difference("AUTH", "Always fails, because kvnode has no authentication."),
+    Difference("CLUSTER", "Always fails, like Redis with cluster support disabled."),
+    Difference("READONLY", "Lets this node serve the connection's reads locally, so they may be stale."),
+    Difference("READWRITE", "Makes the connection's reads linearizable again."),
+    Difference("WAIT", "Counts the nodes that have fsynced the write, not only received it."),
+    Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
+    Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
+    Difference("CLIENT|NO-EVICT", "Has no effect."),
+    Difference("CONFIG|SET", "Changes [some settings](CONFIGURATION.md) on this node until it restarts."),
+    Difference("DEBUG|DIGEST", "Digests can be compared between kvnode nodes, but not with Redis."),
+    Difference("INFO", "The [fields](MONITORING.md) differ."),
+    Difference("LATENCY|HISTOGRAM", "Always empty."),
+    # These replies describe the server or the connection, so they cannot be compared.
+    Difference("CLIENT COMMAND CONFIG DEBUG HELLO LATENCY MEMORY QUIT RESET ROLE SLOWLOG TIME", ""),
 )
 
 REDIS_COMMANDS = Path(__file__).with_name("redis-7.0.txt")
-"""All but the internal ones, as COMMAND DOCS tells them, a line each: group, name, the words that are options."""
+"""Redis's public commands from COMMAND DOCS, one per line: group, name and option keywords."""
 
 
 def redis_commands() -> dict[str, tuple[str, list[str]]]:
-    """Name -> group, options."""
+    """Return the group and the option keywords of each Redis command."""
     lines = [line.split() for line in REDIS_COMMANDS.read_text().splitlines()]
     return {name: (group, options) for group, name, *options in lines}
 
 
 def rows_to_compare() -> list[CommandSpec]:
-    """What both know and ought to answer alike, without the options that only kvnode has."""
+    """Return the commands that both servers should answer alike, without the options that only kvnode has."""
     known = redis_commands()
     every = [row for command in COMMANDS for row in (command.subcommands or (command,)) if row.name in known]
     return compared(replace(row, arguments=_only(row.arguments, {*known[row.name][1]})) for row in every)
 
 
 def _only(arguments: tuple[Arg, ...], words: set[str]) -> tuple[Arg, ...]:
-    """Those whose tokens are among `words`."""
+    """Return the arguments whose tokens are all in `words`."""
     known = [arg for arg in arguments if words.issuperset((arg.token or "").split())]
     found = [replace(arg, arguments=_only(arg.arguments, words)) for arg in known]
     return tuple(arg for arg in found if arg.arguments or arg.type not in ("oneof", "block"))

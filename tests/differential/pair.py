@@ -1,4 +1,4 @@
-"""A sequence of commands at two servers, what differs, and the shortest sequence that shows it."""
+"""Runs a command sequence on two servers, finds the first difference, and shrinks the sequence that shows it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.differential.commands import Command, Speaker
 from tests.differential.replies import Typed, are_same, read, shown
 
 COMMANDS = 30
-"""In a sequence."""
+"""The number of commands in a sequence."""
 VALUE_OF = {
     b"string": [b"GET", b"?"],
     b"hash": [b"HGETALL", b"?"],
@@ -34,7 +34,7 @@ Explained = Callable[[str, Command, Typed, Typed], bool]
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """`commands`: up to and with the one whose replies differ."""
+    """A difference between the servers. `commands` ends with the command whose replies differ."""
 
     protocol: int
     commands: list[Command]
@@ -44,7 +44,7 @@ class Finding:
 
     @property
     def kind(self) -> tuple[str, ...]:
-        """Equal for findings that are likely one and the same: of errors, what comes before a quoted word counts."""
+        """A key for deduplicating findings. Error texts are compared only up to their first quote."""
         errors = [reply[1].partition(b"'")[0].decode() if reply[0] == "-" else "" for reply in (self.ours, self.theirs)]
         return self.name, self.ours[0], self.theirs[0], *errors
 
@@ -55,7 +55,7 @@ class Finding:
 
 
 class Pair:
-    """Connections to two servers that hear the same. `names`: the commands that both know."""
+    """Connections to two servers that receive the same commands. `names` holds the commands that both support."""
 
     def __init__(self, ours: Wire, theirs: Wire, names: set[str], is_on_purpose: Explained) -> None:
         self._wires = (ours, theirs)
@@ -63,7 +63,7 @@ class Pair:
         self._is_on_purpose = is_on_purpose
 
     def compare(self, commands: Sequence[Command], protocol: int) -> Finding | None:
-        """Run them on an empty key space: the first reply that differs, or a key that does in the end."""
+        """Run the commands on empty servers. Return the first difference in the replies or in the final data."""
         begin = [[b"RESET"], [b"HELLO", b"%d" % protocol], [b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]]
         replies = self._ask([*begin, *commands, [b"RESET"], [b"KEYS", b"*"]])
         asked = [*commands, [b"RESET"], [b"KEYS", b"*"]]
@@ -82,7 +82,7 @@ class Pair:
         return Finding(protocol, list(asked[: at + 1]), name, ours, theirs)
 
     def shortest(self, finding: Finding) -> Finding:
-        """Without the commands that it does not take: tried again after each pass, since some need another one gone."""
+        """Shrink a finding by removing commands, until no single command can be removed."""
         count = None
         while count != len(finding.commands):
             count = len(finding.commands)
@@ -94,14 +94,14 @@ class Pair:
         return finding
 
     def _ask(self, commands: Sequence[Command]) -> list[tuple[Typed, Typed]]:
-        """Ours and theirs for each command."""
+        """Return both servers' replies to each command."""
         data = b"".join(pack_command(tuple(command)) for command in commands)  # type: ignore[arg-type]
         for wire in self._wires:
             wire.send(data)
         return [tuple(_reply(wire, commands, at) for wire in self._wires) for at in range(len(commands))]
 
     def _questions(self, keys: Typed) -> Iterator[Command]:
-        """For all that there is to know about the key space."""
+        """Yield the commands that read the type, value and TTL of every key."""
         names = [key for _, key in keys[1]]
         types = self._ask([[b"TYPE", key] for key in names])
         for key, (_, (_, kind)) in zip(names, types, strict=True):
@@ -125,7 +125,7 @@ class Pair:
                 parts = list(zip(queue, ours[1], theirs[1], strict=True))
             else:
                 kept |= {sha_of(each[1]) for each in queue if is_eval(each)}
-            if name in ("EXEC", "DISCARD"):  # also where it is refused: what was queued is then never run
+            if name in ("EXEC", "DISCARD"):  # Even a rejected EXEC drops the queue.
                 queue = []
             for part, *pair in parts:
                 name = self._name(part)
@@ -134,7 +134,7 @@ class Pair:
         return None
 
     def _name(self, command: Command) -> str:
-        """As in the table, `OBJECT|ENCODING`, or "?" for what is none."""
+        """Return the command's name in the table, such as `OBJECT|ENCODING`, or "?" if it is unknown."""
         words = [word[:40].decode("latin-1").upper() for word in command[:2]]
         return next((name for name in ("|".join(words), words[0]) if name in self._names), "?")
 
@@ -144,11 +144,11 @@ def _reply(wire: Wire, commands: Sequence[Command], at: int) -> Typed:
         return read(wire)
     except (ConnectionError, TimeoutError) as error:
         asked = "; ".join(map(str, commands[: at + 1]))
-        raise AssertionError(f"{wire.socket.getpeername()} does not answer the last of {asked}") from error
+        raise AssertionError(f"{wire.socket.getpeername()} did not reply to the last of {asked}") from error
 
 
 def findings(pair: Pair, rows: Sequence[CommandSpec], seeds: Iterable[int]) -> Iterator[Finding]:
-    """The first of each kind, with its shortest sequence. Odd seeds speak RESP3."""
+    """Yield the first finding of each kind, shrunk. Odd seeds use RESP3."""
     kinds = set()
     for seed in seeds:
         found = pair.compare(Speaker(Random(seed), rows).sequence(COMMANDS), 2 + seed % 2)

@@ -1,8 +1,8 @@
-"""Replies as they come over the connection, each with its type; and which of them are the same.
+"""Reads replies with their RESP types, and decides whether two replies are equivalent.
 
     (":", 1)  ("+", b"OK")  ("$", b"value")  ("$", None)  ("*", [(":", 1), …])  ("%", [key, value, …])
 
-hiredis and redis-py make one of what is two here: a status and a string, a map and an array.
+hiredis and redis-py are not used, because they do not distinguish a status from a string or a map from an array.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from tests.cluster.wire import Wire
 Typed = tuple[str, Any]
 
 TOLERANCE_S = 300
-"""Less than half of what lies between two times of a sequence, more than any pause of a machine."""
+"""Less than half the gap between two expiry times in a sequence, but longer than any pause of the machine."""
 CLOCKS = {"TTL": 1, "PTTL": 1000, "EXPIRETIME": 1, "PEXPIRETIME": 1000}
-"""What answers a time, and how many make a second."""
+"""Commands that return a time, with their units per second."""
 UNORDERED = {
     **dict.fromkeys(("KEYS", "HKEYS", "HVALS", "SMEMBERS", "SUNION", "SINTER", "SDIFF", "SCAN", "SSCAN"), 1),
     **dict.fromkeys(("HGETALL", "HSCAN", "ZSCAN"), 2),
 }
-"""Whose elements come in any order, and how many belong together."""
+"""Commands that return items in any order, with the number of elements per item."""
 DRAW_LOTS = {"RANDOMKEY", "HRANDFIELD", "SRANDMEMBER", "ZRANDMEMBER", "SPOP"}
 
 
 def read(wire: Wire) -> Typed:
-    """The next reply."""
+    """Read the next reply."""
     line = wire.line()
     if not line.endswith(b"\r\n"):
         raise ConnectionError(f"the connection ended with {line!r}")
@@ -41,7 +41,7 @@ def read(wire: Wire) -> Typed:
 
 
 def are_same(name: str, ours: Typed, theirs: Typed) -> bool:
-    """Whether two servers that hold the same, and are both right, may answer the command `name` so."""
+    """Whether two correct servers with the same data could give these replies to the command `name`."""
     if ours == theirs:
         return True
     if ours[0] != theirs[0]:
@@ -54,7 +54,7 @@ def are_same(name: str, ours: Typed, theirs: Typed) -> bool:
 
 
 def _form(reply: Typed) -> Any:
-    """What is left without the values."""
+    """Return the structure of a reply without its values."""
     kind, value = reply
     return kind, [_form(element) for element in value] if isinstance(value, list) else value is None
 
@@ -70,7 +70,7 @@ def _sorted(name: str, reply: Typed) -> Any:
 
 
 def shown(reply: Typed, characters_max: int = 300) -> str:
-    """For people: `:1`, `$'value'`, `*[:1, $'a']`."""
+    """Format a reply for display: `:1`, `$'value'`, `*[:1, $'a']`."""
     kind, value = reply
     text = f"[{', '.join(map(shown, value))}]" if isinstance(value, list) else repr(value).removeprefix("b")
     return (kind + text)[:characters_max]

@@ -1,4 +1,4 @@
-"""The two servers, each with nothing but what a test puts there, and ended with it."""
+"""Starts an empty kvnode or Redis server for a test, and stops it afterward."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.cluster.wire import Wire
 
 @contextmanager
 def redis_server(directory: Path, *more: str) -> Iterator[Wire]:
-    """A connection to a Redis of its own, which keeps nothing. `more`: what else is on its command line."""
+    """Start Redis without persistence and yield a connection. `more` holds extra command-line arguments."""
     (port,) = free_ports(1)
     options = {"port": str(port), "bind": HOST, "dir": str(directory), "save": "", "appendonly": "no"}
     command = ["redis-server", *(word for name, value in options.items() for word in (f"--{name}", value)), *more]
@@ -29,7 +29,7 @@ def redis_server(directory: Path, *more: str) -> Iterator[Wire]:
 
 
 def _connected(process: subprocess.Popen[bytes], port: int) -> Wire | None:
-    assert process.poll() is None, f"redis-server ended with {process.returncode}"
+    assert process.poll() is None, f"redis-server exited with {process.returncode}"
     try:
         return Wire((HOST, port))
     except ConnectionRefusedError:
@@ -38,7 +38,7 @@ def _connected(process: subprocess.Popen[bytes], port: int) -> Wire | None:
 
 @contextmanager
 def kvnode_server(directory: Path) -> Iterator[Wire]:
-    """A connection to a cluster of one."""
+    """Start a single-node cluster and yield a connection."""
     cluster = Cluster(directory / "cluster", "A")
     try:
         cluster.start()
@@ -46,7 +46,7 @@ def kvnode_server(directory: Path) -> Iterator[Wire]:
         with cluster.connect("A") as wire:
             yield wire
     except AssertionError as error:
-        error.add_note(f"What the node has printed:\n{cluster.log_text('A')[-LOG_CHARACTERS_SHOWN:]}")
+        error.add_note(f"Server log:\n{cluster.log_text('A')[-LOG_CHARACTERS_SHOWN:]}")
         raise
     finally:
         cluster.close()

@@ -1,4 +1,4 @@
-"""The same sequences of commands at kvnode and at Redis 7.0. More of them: `python -m tests.differential`."""
+"""Compares kvnode with Redis 7.0 on random command sequences. For a longer run: `python -m tests.differential`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SEEDS = range(300)
 
 
 def redis_version() -> str:
-    """That of the redis-server that is installed, "" without one."""
+    """Return the installed redis-server's version, or "" if there is none."""
     if shutil.which("redis-server") is None:
         return ""
     told = subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=True).stdout
@@ -42,7 +42,7 @@ def test_kvnode_answers_as_redis(tmp_path: Path) -> None:
 
 @needs_redis
 def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None:
-    """One of two does not know APPEND. That is excused; what it leaves behind is not."""
+    """One server lacks APPEND. The differing reply is accepted, but the differing data must be found."""
     rows = [row for row in rows_to_compare() if row.name in ("SET", "APPEND", "STRLEN", "DEL")]
     with redis_server(tmp_path) as theirs, redis_server(tmp_path, "--rename-command", "APPEND", "") as ours:
         pair = Pair(ours, theirs, {row.name for row in rows}, lambda name, *_: name == "APPEND")
@@ -50,12 +50,12 @@ def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None
     assert {finding.name for finding in found} >= {"STRLEN", "DEL"}
     for finding in found:
         assert finding.commands[-2][0].upper() == b"APPEND", str(finding)
-        assert len(finding.commands) <= 3, str(finding)  # the third is a SET whose value it lets grow
+        assert len(finding.commands) <= 3, str(finding)  # A SET may be needed before the APPEND.
 
 
 @needs_redis
 def test_two_of_redis_do_not_differ(tmp_path: Path) -> None:
-    """With all types that Redis has: what is chance or the clock is allowed for before kvnode has them."""
+    """Randomness and timing cause no false positives, even for the types that kvnode does not have yet."""
     with redis_server(tmp_path) as theirs, redis_server(tmp_path) as ours:
         rows = compared(rows_of_redis(theirs))
         found = list(findings(Pair(ours, theirs, {row.name for row in rows}, is_on_purpose), rows, range(40)))
@@ -71,4 +71,4 @@ def test_the_commands_of_redis_are_those_that_it_tells(tmp_path: Path) -> None:
 
 
 def test_the_page_is_what_the_tables_say() -> None:
-    assert PAGE.read_text(encoding="utf-8") == render(), f"write it anew: {COMMAND_LINE}"
+    assert PAGE.read_text(encoding="utf-8") == render(), f"regenerate the page: {COMMAND_LINE}"

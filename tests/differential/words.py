@@ -1,4 +1,4 @@
-"""The words that sequences are made of: few, so that commands meet each other's keys, and each for a reason."""
+"""The argument values for generated commands. The pools are small, so that commands often use the same keys."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ SCRIPTS = (
 )
 
 BY_NAME = {
-    "BLOCK": (b"1", b"2", b"-1", b"x"),  # 0 is for ever
+    "BLOCK": (b"1", b"2", b"-1", b"x"),  # 0 would block forever
     "bit": (b"0", b"1", b"1", b"2"),
     "cursor": (b"0", b"0", b"0", b"x"),
     "element": MEMBERS,
@@ -74,7 +74,7 @@ BY_NAME = {
     "double min": (b"-inf", b"0", b"(1", b"x"),
     "member": MEMBERS,
     "min-idle-time": (b"0", b"0", b"100000", b"x"),
-    "offset": (b"0", b"1", b"7", b"8", b"100", b"#1", b"-1", b"4294967296", b"x"),  # between them memory would go
+    "offset": (b"0", b"1", b"7", b"8", b"100", b"#1", b"-1", b"4294967296", b"x"),  # larger valid ones waste memory
     "operation": (b"AND", b"or", b"XOR", b"NOT", b"NAND"),
     "script": SCRIPTS,
     "sha1": (*(sha1(script).hexdigest().encode() for script in SCRIPTS), b"0" * 40, b"x"),
@@ -83,10 +83,10 @@ BY_NAME = {
     "string min": (b"-", b"-", b"[f", b"(f", b"+", b"x"),
     "string start": (b"-", b"-", b"0", b"1", b"(1", b"[f"),
     "string stop": (b"+", b"-1", b"2", b"(5", b"[h"),
-    "timeout": (b"0.001", b"0.002", b"-1", b"x"),  # the same
+    "timeout": (b"0.001", b"0.002", b"-1", b"x"),  # 0 would block forever
     "type": (b"string", b"HASH", b"list", b"set", b"zset", b"stream", b"nonsense"),
 }
-"""For arguments of these names, types and names, or tokens; for others it is their type that counts."""
+"""Pools selected by an argument's name, type and name, or token. Other arguments use the pool for their type."""
 
 NOT_TIMES = (b"0", b"-1", *ODD_NUMBERS, b"9223372036854775807", b"-9223372036854775808", b"9223372036854775")
-"""As a time to live, what is long over or none at all."""
+"""TTL arguments that are invalid or already expired."""
