@@ -96,8 +96,8 @@ DIFFERENCES = (
     ),
     Difference(
         "MULTI",
-        "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, `DEBUG DIGEST`, `HELLO`, "
-        "`READONLY`, `READWRITE`, `CLIENT REPLY` or `CLIENT REPLYSEQ`.",
+        "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, "
+        "`DEBUG DIGEST`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY` or `CLIENT REPLYSEQ`.",
         is_same=True,
     ),
     Difference("EXEC", "Outside a transaction, `EXEC` with extra arguments does not unwatch keys.", is_same=True),
