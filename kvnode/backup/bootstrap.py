@@ -69,7 +69,7 @@ def found_member(files: Files, directory: Path, identity: Identity, write: Calla
         replace_durably(files, directory / UNFINISHED, encode_identity(identity))
         files.rename(directory / UNFINISHED, directory / identities.NAME)
         files.fsync_dir(directory)
-    except (Exception, KeyboardInterrupt):
+    except (Exception, KeyboardInterrupt, SystemExit):
         if files.kind(directory / identities.NAME) is None:
             _clear(files, directory)
         raise

@@ -27,7 +27,7 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.members import Address, Member
-from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
+from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, RecordsError
 
 ANSWER_S = 5.0
 NICENESS = 10
@@ -233,9 +233,8 @@ def _refuse_peer_port(address: Address) -> None:
     """Raise Refusal if `address` is a node's peer port."""
     try:
         RecordsClient(address, "?", "").close()
-    except Refused as error:
-        if "refused the handshake" in str(error):
-            raise Refusal(f"{address} is a peer port; use the node's client port") from None
+    except HandshakeRefused:
+        raise Refusal(f"{address} is a peer port; use the node's client port") from None
     except RecordsError:
         pass
 

@@ -49,13 +49,9 @@ class Refusal(Failure):
     exit_code = 2
 
 
-class Terminated(SystemExit, Exception):
-    """Exits after a signal. It is also an Exception, so that code that cleans up after errors runs for it too."""
-
-
 def exit_on_signal(number: int, frame: FrameType | None) -> NoReturn:
     """Exit with 128 plus the signal number. Unlike the default action, this handler unwinds the stack."""
-    raise Terminated(128 + number)
+    raise SystemExit(128 + number)
 
 
 @contextmanager

@@ -197,9 +197,10 @@ def blocks(files: Files, path: Path, start: int = 0) -> Generator[Sequence[Any],
         head, data = _read_frame(files, fd, start)
         if head[0] != MAGIC:
             raise BadRecord("not a checkpoint file")
-        if head[1:2] not in ((1,), (2,)):
+        version = head[1] if len(head) > 1 else None
+        if version not in (1, 2):
             raise ForeignLogError(
-                f"{path} has format version {head[1:2]}, but this release supports only versions 1 and 2. "
+                f"{path} has format version {version!r}, but this release supports only versions 1 and 2. "
                 "Use a newer release of kvnode."
             )
         types = HEADER_TYPES[head[1]]

@@ -43,8 +43,9 @@ def decode_note(data: bytes, kind: str, types: tuple[type, ...]) -> list[Any]:
         raise BadRecord("the payload is not valid msgpack") from None
     if type(array) is not list or array[:1] != [kind]:
         raise BadRecord(f"not a {kind} file")
-    if array[1:2] != [VERSION]:
-        raise NewerNote(f"the file has format version {array[1:2]}, but this release supports only version {VERSION}")
+    version = array[1] if len(array) > 1 else None
+    if version != VERSION:
+        raise NewerNote(f"the file has format version {version!r}, but this release supports only version {VERSION}")
     fields: list[Any] = array[2:]
     if len(fields) < len(types) or any(type(f) is not t is not object for f, t in zip(fields, types, strict=False)):
         raise BadRecord(f"a field of the {kind} file is missing or has the wrong type")

@@ -309,7 +309,7 @@ def _fields(payload: bytes, offset: int) -> tuple[Any, ...]:
     try:
         fields = _unpack(payload, use_list=False, raw=False, strict_map_key=True)
     except (ValueError, TypeError, OverflowError) as error:
-        reason = f"the payload is not valid msgpack ({error or type(error).__name__})"
+        reason = f"the payload is not valid msgpack ({str(error) or type(error).__name__})"
         raise BadRecord(reason, offset, may_be_torn=False) from None
     if type(fields) is not tuple:
         raise BadRecord("the record's payload is not an array", offset, may_be_torn=False)

@@ -290,12 +290,13 @@ class _Opening:
 
     def _mend_in_what_room_there_is(self, found: Survey, notes: Notes) -> tuple[Identity, HardState, Cut | None]:
         """Apply the fixes. If the disk is full, which may be why the node last exited, free the reserve and retry."""
+        earlier = len(self.findings)
         try:
             return self._mend(found, notes)
         except OSError as error:
             if error.errno not in NO_ROOM or not Reserve(self.files, self.directory, 0).release():
                 raise
-        self.findings.clear()
+        del self.findings[earlier:]  # The retry reports its findings again.
         return self._mend(found, notes)
 
     def _mend(self, found: Survey, notes: Notes) -> tuple[Identity, HardState, Cut | None]:

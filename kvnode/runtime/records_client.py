@@ -49,6 +49,10 @@ class Refused(RecordsError):
     """The other side refused the handshake or violated the protocol. A retry will not help."""
 
 
+class HandshakeRefused(Refused):
+    """The address is a peer port, but the member rejected the handshake."""
+
+
 class ClientPort(Refused):
     """The other side replied in RESP, so the address is a client port."""
 
@@ -111,7 +115,7 @@ class RecordsClient:
             raise Refused(f"{self.address} is not a kvnode peer port: {error}") from None
         if answer[:1] != ["welcome"]:
             reason = str(answer[1]) if answer[:1] == ["refused"] and len(answer) > 1 else "no reason given"
-            raise Refused(f"the member at {self.address} refused the handshake: {reason:.300}")
+            raise HandshakeRefused(f"the member at {self.address} refused the handshake: {reason:.300}")
         self._frames.frame_bytes_max = RECORD_BYTES_MAX + wire.ENVELOPE_BYTES_MAX
 
     def _ask(self, question: bytes) -> bytes:
