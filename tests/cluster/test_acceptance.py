@@ -1,4 +1,8 @@
-"""The two scenarios of the system that this one replaces."""
+"""Acceptance tests on a real three-node cluster.
+
+A write through any node must be visible on every node. A node that is shut down cleanly and restarted must catch up on
+the writes, updates and deletions that it missed. test_crash_replay.py covers nodes that are killed.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +12,8 @@ import redis
 from tests.cluster.harness import Cluster
 
 
-def seen(cluster: Cluster, key: str) -> dict[str, bytes | None]:
-    """What each running node answers."""
+def read_from_all(cluster: Cluster, key: str) -> dict[str, bytes | None]:
+    """Return the value of `key` as read through each running node."""
     return {id: cluster.client(id).get(key) for id in cluster.running}
 
 
@@ -18,22 +22,22 @@ def everywhere(cluster: Cluster, value: bytes | None) -> dict[str, bytes | None]
 
 
 @pytest.mark.parametrize("node", ["A", "B", "C"])
-def test_basic(shared: Cluster, node: str) -> None:
+def test_set_update_and_delete_are_visible_on_every_node(shared: Cluster, node: str) -> None:
     client = shared.client(node)
     assert client.set("testKey", "testValue") is True
-    assert seen(shared, "testKey") == everywhere(shared, b"testValue")
+    assert read_from_all(shared, "testKey") == everywhere(shared, b"testValue")
     assert client.execute_command("UPD", "testKey", "newValue") == b"OK"
-    assert seen(shared, "testKey") == everywhere(shared, b"newValue")
+    assert read_from_all(shared, "testKey") == everywhere(shared, b"newValue")
     assert client.delete("testKey") == 1
-    assert seen(shared, "testKey") == everywhere(shared, None)
+    assert read_from_all(shared, "testKey") == everywhere(shared, None)
     assert client.delete("testKey") == 0
     with pytest.raises(redis.ResponseError, match="no such key"):
         client.execute_command("UPD", "testKey", "newValue")
-    assert seen(shared, "testKey") == everywhere(shared, None)
+    assert read_from_all(shared, "testKey") == everywhere(shared, None)
 
 
 @pytest.mark.parametrize("stopped", ["leader", "follower"])
-def test_recovery(cluster: Cluster, stopped: str) -> None:
+def test_stopped_node_catches_up_after_restart(cluster: Cluster, stopped: str) -> None:
     leader = cluster.wait_for_leader()
     node = leader if stopped == "leader" else cluster.followers()[0]
     cluster.client(node).mset({f"before{number}": number for number in range(100)})
@@ -49,8 +53,8 @@ def test_recovery(cluster: Cluster, stopped: str) -> None:
     cluster.start(node)
     digest = cluster.wait_until_equal()
     assert cluster.info(node)["applied_seq"] >= missed
-    assert seen(cluster, "before1") == everywhere(cluster, b"updated")
-    assert seen(cluster, "before2") == everywhere(cluster, None)
-    assert seen(cluster, "while99") == everywhere(cluster, b"99")
+    assert read_from_all(cluster, "before1") == everywhere(cluster, b"updated")
+    assert read_from_all(cluster, "before2") == everywhere(cluster, None)
+    assert read_from_all(cluster, "while99") == everywhere(cluster, b"99")
     assert cluster.digest(node) == digest
     assert cluster.client(node).dbsize() == 199

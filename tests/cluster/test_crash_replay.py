@@ -1,6 +1,9 @@
-"""Nodes that are killed while clients write: what was acknowledged is there, and only what was missed is fetched.
+"""Kills real nodes with SIGKILL while clients write or while a node catches up, and then restarts them.
 
-KVNODE_TEST_KILL_ROUNDS sets how often all nodes are killed at once (the suite does a few rounds).
+Every acknowledged write must survive, and all nodes must converge to the same state. A restarted node must replay its
+own log and fetch only the entries that it missed.
+
+KVNODE_TEST_KILL_ROUNDS sets how many times the whole cluster is killed (default: 3).
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ ROUNDS = int(os.environ.get("KVNODE_TEST_KILL_ROUNDS", "3"))
 
 
 def check_everywhere(cluster: Cluster, told: Told) -> None:
-    """Every node holds the same, and every acknowledged write, read locally."""
+    """Check that all nodes converge, and that a local read on each one finds every acknowledged write."""
     cluster.wait_until_equal()
     for id in cluster.running:
         client = cluster.client(id)
@@ -26,7 +29,7 @@ def check_everywhere(cluster: Cluster, told: Told) -> None:
 
 
 @pytest.mark.parametrize("killed", ["follower", "leader"])
-def test_one_is_killed_while_clients_write(cluster: Cluster, killed: str) -> None:
+def test_killed_node_replays_its_log_and_fetches_only_missed_entries(cluster: Cluster, killed: str) -> None:
     node = cluster.wait_for_leader() if killed == "leader" else cluster.followers()[0]
     others = [id for id in cluster.ids if id != node]
     with load(cluster, "key", *others, pipeline=8) as writers:
@@ -40,22 +43,22 @@ def test_one_is_killed_while_clients_write(cluster: Cluster, killed: str) -> Non
     cluster.start(node)
     check_everywhere(cluster, told)
     assert len(told.acknowledged) >= 3000
-    # It comes back with what its own log holds, and is sent the rest: no entry twice, none that it had.
+    # The node must receive exactly the entries that were not in its own log, each of them once.
     recovered = recovered_seq(cluster.log_text(node)[len(log) :])
     missed = cluster.info(node)["applied_seq"] - recovered
     assert recovered > 500
     assert missed >= 1500
-    assert end - recovered <= missed <= end - recovered + 1  # a record of a change of term is no write
+    assert end - recovered <= missed <= end - recovered + 1  # A new leader may have logged one more entry.
     assert cluster.info(node)["catch_up_entries_received"] == missed
 
 
 def recovered_seq(log: str) -> int:
-    """The last seq that a node says it has found in its log."""
+    """Return the last seq that a node replayed at startup, according to its server log."""
     line = next(line for line in log.splitlines() if "log read" in line)
     return int(next(word for word in line.split() if word.startswith("last_seq=")).removeprefix("last_seq="))
 
 
-def test_a_node_that_missed_nothing_is_sent_nothing(cluster: Cluster) -> None:
+def test_restarted_node_that_missed_nothing_fetches_nothing(cluster: Cluster) -> None:
     node = cluster.followers()[0]
     client = cluster.client(node)
     for number in range(200):
@@ -69,10 +72,10 @@ def test_a_node_that_missed_nothing_is_sent_nothing(cluster: Cluster) -> None:
     assert cluster.client(node).dbsize() == 200
 
 
-def test_all_are_killed_while_clients_write(cluster: Cluster) -> None:
-    """Round after round over the same logs, with kills at any moment, at once or one after the other."""
+def test_acknowledged_writes_survive_killing_all_nodes(cluster: Cluster) -> None:
+    """Kill all nodes at a random moment, together or with one going first. Every round reuses the same logs."""
     rng = random.Random(os.environ.get("KVNODE_TEST_SEED", "kills"))
-    everything = Told()
+    all_rounds = Told()
     for number in range(ROUNDS):
         with load(cluster, f"round{number}:", clients=2, pipeline=rng.choice((1, 1, 16))) as writers:
             writers.wait_for(rng.randrange(1, 600))
@@ -85,22 +88,22 @@ def test_all_are_killed_while_clients_write(cluster: Cluster) -> None:
             else:
                 cluster.kill(*order)
             told = writers.stop()
-        everything.acknowledged |= told.acknowledged
-        everything.refused |= told.refused
-        everything.faults += told.faults
+        all_rounds.acknowledged |= told.acknowledged
+        all_rounds.refused |= told.refused
+        all_rounds.faults += told.faults
         rng.shuffle(order)
         for id in order:
             cluster.start(id)
         cluster.wait_for_leader()
-        # Fresh connections, linearizable reads: nothing of what any round was told may be missing.
+        # Check this round's writes with linearizable reads. All rounds are checked periodically and at the end.
         told.check(cluster.client(rng.choice(cluster.ids)))
         if number % 10 == 9 or number == ROUNDS - 1:
-            check_everywhere(cluster, everything)
-    assert everything.acknowledged
+            check_everywhere(cluster, all_rounds)
+    assert all_rounds.acknowledged
 
 
-def test_killed_while_it_catches_up(cluster: Cluster) -> None:
-    """A returning node is killed at any point of its catch-up, again and again, and goes on where it was."""
+def test_node_killed_during_catch_up_recovers(cluster: Cluster) -> None:
+    """Kill a follower three times at random points of its catch-up. It must still end up with every write."""
     node = cluster.followers()[0]
     others = [id for id in cluster.ids if id != node]
     cluster.kill(node)
@@ -113,7 +116,7 @@ def test_killed_while_it_catches_up(cluster: Cluster) -> None:
         cluster.start(node)
         begun = cluster.info(node)["last_seq"]
         goal = min(end, begun + rng.randrange(1, 1000))
-        eventually(lambda goal=goal: cluster.info(node)["last_seq"] >= goal, "it catches up")  # type: ignore[misc]
+        eventually(lambda goal=goal: cluster.info(node)["last_seq"] >= goal, "catch-up advances")  # type: ignore[misc]
         cluster.kill(node)
     cluster.start(node)
     check_everywhere(cluster, told)

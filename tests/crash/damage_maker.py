@@ -1,4 +1,4 @@
-"""Damaged logs in memory for tests: surveyed, healed with the records of an undamaged twin, opened again."""
+"""Helpers that build a small in-memory log to corrupt, inspect it, and repair it from an intact copy of its records."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ WHOSE = {"cluster_id": cluster_id(MEMBERS), "node_id": "A", "members": MEMBERS}
 
 
 def damaged_log(synced: int = len(RECORDS)) -> MemoryDisk:
-    """A copy of LOG to be damaged; the mark says that the first `synced` records are durable."""
+    """Return an intact copy of LOG for the caller to corrupt. The durable marker covers the first `synced` records."""
     disk = LOG.copy()
     disk.put(DIRECTORY / "mark", MARKS[synced])
     return disk
@@ -35,7 +35,7 @@ def end_of(records: Sequence[Record]) -> RecordEnd:
 
 
 def look(disk: MemoryDisk) -> Survey:
-    """A survey, which writes nothing."""
+    """Survey the data directory, and check that the survey does not modify it."""
     before, calls = disk.contents(), len(disk.calls)
     found = survey(DIRECTORY, files=disk, **WHOSE)  # type: ignore[arg-type]
     assert (disk.contents(), len(disk.calls)) == (before, calls)
@@ -48,12 +48,12 @@ def open_damaged(disk: MemoryDisk, segment_bytes: int = 400) -> DamagedLog:
 
 
 def missing(hole: Hole, records: Sequence[Record] = RECORDS) -> list[Record]:
-    """What belongs into the hole."""
+    """Return the records that belong in the gap."""
     return [record for record in records if hole.before.seq < record.first_seq < hole.next_seq]
 
 
 class Giver:
-    """Gives the records of a log's first hole, as they come from members."""
+    """Supplies the records for a log's first gap as raw bytes, as a peer would."""
 
     def __init__(self, log: DamagedLog) -> None:
         self.log = log
@@ -68,7 +68,7 @@ class Giver:
 
 
 def fill(log: DamagedLog, records: Sequence[Record] = RECORDS) -> None:
-    """Close the first hole, record by record."""
+    """Repair the first gap, one record at a time."""
     hole = log.holes[0]
     wanted = missing(hole, records)
     for number, record in enumerate(wanted[:-1]):
@@ -78,7 +78,7 @@ def fill(log: DamagedLog, records: Sequence[Record] = RECORDS) -> None:
 
 
 def heal(disk: MemoryDisk, records: Sequence[Record] = RECORDS) -> int:
-    """Close all holes; returns how many there were."""
+    """Repair all gaps and return how many there were."""
     log = open_damaged(disk)
     count = 0
     while log.holes:

@@ -1,6 +1,6 @@
-"""What may have happened to a data directory, and what a start does about it: one table for all tests of damage.
+"""A table of corrupt data directories and the expected result of starting a node on each.
 
-The log is that of damage_maker.py: twelve records in three segments, of a node that may vote.
+Every case starts from the log in damage_maker.py, which has 12 records in 3 segments, on a node that is a voter.
 """
 
 from __future__ import annotations
@@ -25,7 +25,11 @@ FIRST, SECOND, LAST = SEGMENTS
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`good`: how many of the records there are in the end. `then`: what a start does when the holes are closed."""
+    """One way to corrupt the data directory, and the expected `outcome` of the next start.
+
+    `good` is the number of records that remain after recovery and repair. If the log has gaps, `then` is the outcome of
+    the start that follows their repair.
+    """
 
     outcome: Outcome
     damages: tuple[Damage, ...]
@@ -37,7 +41,7 @@ class Case:
 
 
 def voting_log(*damages: Damage) -> MemoryDisk:
-    """The damaged log of a node that may vote."""
+    """Return a voter's disk with `damages` applied."""
     disk = damaged_log()
     disk.put(DIRECTORY / "identity", encode_identity(replace(identity_of(disk), may_vote=True)))
     disk.put(DIRECTORY / "ballot", encode_hard_state(HardState(3, "B")))
@@ -47,7 +51,7 @@ def voting_log(*damages: Damage) -> MemoryDisk:
 
 
 def flip(number: int, byte: int = 20) -> Damage:
-    """A byte of a record."""
+    """Flip one bit of the record with index `number`."""
 
     def damage(disk: MemoryDisk) -> None:
         raw = RECORDS[number].raw
@@ -68,7 +72,7 @@ def flip_header(position: int) -> Damage:
 
 
 def zero(position: int, start: int, end: int) -> Damage:
-    """A region of a segment; negative offsets count from its end."""
+    """Overwrite a range of a segment with zeros. Negative offsets count from its end, and `end=0` is the end."""
 
     def damage(disk: MemoryDisk) -> None:
         data = bytearray(disk.file(SEGMENTS[position]).data)
@@ -101,7 +105,7 @@ def end_with_junk(disk: MemoryDisk) -> None:
 
 
 def belong_to(cluster: str, node: str) -> Damage:
-    """All segments are those of another node."""
+    """Rewrite all segment headers so that they name the given cluster and node."""
 
     def damage(disk: MemoryDisk) -> None:
         for position, path in enumerate(SEGMENTS):
@@ -113,66 +117,66 @@ def belong_to(cluster: str, node: str) -> Damage:
     return damage
 
 
-def rows_of(outcome: Outcome) -> Callable[..., Case]:
+def case_factory(outcome: Outcome) -> Callable[..., Case]:
     return lambda *damages, **more: Case(outcome, damages, **more)
 
 
-starts, cuts, heals, rejoins, refuses = map(rows_of, Outcome)
-TORN: Final = put("mark", encode_mark(end_of(RECORDS[:11])))
-"""The mark that reached the disk is an older one, as after a power loss."""
+starts, cuts, heals, rejoins, refuses = map(case_factory, Outcome)
+STALE_MARKER: Final = put("mark", encode_mark(end_of(RECORDS[:11])))
+"""Leaves the durable marker one record behind the log, as a power failure can."""
 
 DAMAGES: Final[dict[str, Case]] = {
-    "nothing": starts(),
-    "one copy of the ballot is bad": starts(put("ballot", b"x" + encode_hard_state(HardState(3, "B"))[1:])),
-    "an older mark": starts(TORN),
-    "a torn last record": cuts(TORN, flip(11), good=11),
-    "a last record without its end": cuts(TORN, put(LAST.name, bytes(LOG.file(LAST).data)[:-5]), good=11),
-    "garbage behind the last record": cuts(put(LAST.name, bytes(LOG.file(LAST).data) + b"junk")),
-    "a record": heals(flip(2)),
-    "the first record": heals(flip(0)),
-    "the last record of a segment": heals(flip(5)),
-    "several records": heals(flip(1), flip(3), flip(8)),
-    "a header": heals(flip_header(1)),
-    "the first header": heals(flip_header(0)),
-    "the header of the last segment": heals(flip_header(2)),
-    "a header and the record behind it": heals(flip_header(1), flip(6)),
-    "across a boundary": heals(zero(0, -80, 0), zero(1, 0, 90)),
+    "no corruption": starts(),
+    "one copy of the hard state is corrupt": starts(put("ballot", b"x" + encode_hard_state(HardState(3, "B"))[1:])),
+    "a stale marker": starts(STALE_MARKER),
+    "a torn last record": cuts(STALE_MARKER, flip(11), good=11),
+    "an incomplete last record": cuts(STALE_MARKER, put(LAST.name, bytes(LOG.file(LAST).data)[:-5]), good=11),
+    "garbage after the last record": cuts(put(LAST.name, bytes(LOG.file(LAST).data) + b"junk")),
+    "a corrupt record": heals(flip(2)),
+    "a corrupt first record": heals(flip(0)),
+    "a corrupt record at the end of a segment": heals(flip(5)),
+    "several corrupt records": heals(flip(1), flip(3), flip(8)),
+    "a corrupt header": heals(flip_header(1)),
+    "a corrupt first header": heals(flip_header(0)),
+    "a corrupt last header": heals(flip_header(2)),
+    "a corrupt header and the record after it": heals(flip_header(1), flip(6)),
+    "zeros across a segment boundary": heals(zero(0, -80, 0), zero(1, 0, 90)),
     "the first segment is missing": heals(remove(FIRST.name)),
     "a segment in the middle is missing": heals(remove(SECOND.name)),
     "two segments are missing": heals(remove(FIRST.name, SECOND.name)),
     "a segment is empty": heals(put(SECOND.name, b"")),
     "two segments are garbage": heals(put(FIRST.name, b"g" * 300), put(SECOND.name, b"g" * 300)),
-    "two segments are exchanged": heals(swap),
-    "junk behind a segment": heals(end_with_junk),
-    "a file between": heals(put(segment_name(5), b"stray"), flip(1)),
-    "a hole before a bad tail": heals(flip(2), flip(11), good=11, then=Outcome.REJOINS),
-    "a hole before a header alone": heals(flip(10), flip(11), good=11, then=Outcome.REJOINS),
-    "a hole and no ballot": heals(flip(2), remove("ballot"), then=Outcome.REJOINS),
-    "a bad last record": rejoins(flip(11), good=11),
-    "a bad end": rejoins(flip(10), flip_header(2), flip(11), good=10),
-    "a short last segment": rejoins(put(LAST.name, bytes(LOG.file(LAST).data)[:-1]), good=11),
+    "two segments are swapped": heals(swap),
+    "garbage after the first segment": heals(end_with_junk),
+    "a stray segment and a corrupt record": heals(put(segment_name(5), b"stray"), flip(1)),
+    "a gap and a corrupt tail": heals(flip(2), flip(11), good=11, then=Outcome.REJOINS),
+    "a gap followed only by a header": heals(flip(10), flip(11), good=11, then=Outcome.REJOINS),
+    "a gap and no hard state": heals(flip(2), remove("ballot"), then=Outcome.REJOINS),
+    "a corrupt last record": rejoins(flip(11), good=11),
+    "a corrupt tail across two segments": rejoins(flip(10), flip_header(2), flip(11), good=10),
+    "a truncated last segment": rejoins(put(LAST.name, bytes(LOG.file(LAST).data)[:-1]), good=11),
     "the last segment is missing": rejoins(remove(LAST.name), good=11),
-    "the last two are missing": rejoins(remove(SECOND.name, LAST.name), good=6),
-    "the last two are garbage": rejoins(put(SECOND.name, b"\x92" * 99), put(LAST.name, b""), good=6),
-    "no segment": rejoins(remove(*(path.name for path in SEGMENTS)), good=0),
+    "the last two segments are missing": rejoins(remove(SECOND.name, LAST.name), good=6),
+    "the last two segments are garbage": rejoins(put(SECOND.name, b"\x92" * 99), put(LAST.name, b""), good=6),
+    "no segments": rejoins(remove(*(path.name for path in SEGMENTS)), good=0),
     "all segments are garbage": rejoins(*(put(path.name, b"*3\r\n$3\r\nSET") for path in SEGMENTS), good=0),
-    "no ballot": rejoins(remove("ballot")),
-    "a bad ballot": rejoins(put("ballot", bytes(9000))),
-    "an old ballot": rejoins(put("ballot", encode_hard_state(HardState(0, None)))),
-    "no mark": rejoins(remove("mark")),
-    "a bad mark": rejoins(put("mark", b"junk")),
-    "a mark of another log": rejoins(put("mark", encode_mark(RecordEnd(4, 1, 7)))),
-    "a mark within a record": rejoins(put("mark", encode_mark(RecordEnd(5, 1, RECORDS[2].checksum)))),
-    "no identity": rejoins(remove("identity")),
-    "a bad identity": rejoins(put("identity", b"junk")),
-    "a torn tail and no mark": rejoins(remove("mark"), put(LAST.name, bytes(LOG.file(LAST).data) + b"junk")),
-    "a torn tail and no ballot": rejoins(
+    "no hard state": rejoins(remove("ballot")),
+    "a corrupt hard state": rejoins(put("ballot", bytes(9000))),
+    "a stale hard state": rejoins(put("ballot", encode_hard_state(HardState(0, None)))),
+    "no marker": rejoins(remove("mark")),
+    "a corrupt marker": rejoins(put("mark", b"junk")),
+    "a marker from another log": rejoins(put("mark", encode_mark(RecordEnd(4, 1, 7)))),
+    "a marker inside a record": rejoins(put("mark", encode_mark(RecordEnd(5, 1, RECORDS[2].checksum)))),
+    "no node metadata": rejoins(remove("identity")),
+    "corrupt node metadata": rejoins(put("identity", b"junk")),
+    "a torn tail and no marker": rejoins(remove("mark"), put(LAST.name, bytes(LOG.file(LAST).data) + b"junk")),
+    "a torn tail and no hard state": rejoins(
         put("mark", encode_mark(end_of(RECORDS[:11]))), flip(11), remove("ballot"), good=11
     ),
-    "nothing but segments": rejoins(remove("identity", "ballot", "mark"), flip(11), good=11),
-    "nothing but an identity": rejoins(remove("ballot", "mark", *(path.name for path in SEGMENTS)), good=0),
+    "only segments are left": rejoins(remove("identity", "ballot", "mark"), flip(11), good=11),
+    "only node metadata is left": rejoins(remove("ballot", "mark", *(path.name for path in SEGMENTS)), good=0),
     "the log of another node": refuses(belong_to(cluster_id(MEMBERS), "B")),
     "the log of another cluster": refuses(belong_to("other", "A")),
-    "nothing says whose it is": refuses(remove("identity", *(path.name for path in SEGMENTS))),
-    "the identity of another node": refuses(put("identity", encode_identity(replace(identity_of(LOG), node_id="B")))),
+    "no node metadata and no segments": refuses(remove("identity", *(path.name for path in SEGMENTS))),
+    "the metadata of another node": refuses(put("identity", encode_identity(replace(identity_of(LOG), node_id="B")))),
 }

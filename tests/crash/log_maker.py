@@ -1,4 +1,4 @@
-"""Logs for tests: records that chain, and directories in memory."""
+"""Helpers that build valid records and write-ahead logs on an in-memory disk."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MEMBERS = ("A", "B", "C")
 def chain(
     count: int, *, entries: int = 2, term: int = 1, after: Record | None = None, value: bytes = b"v"
 ) -> list[Record]:
-    """`count` records of `entries` entries, that continue `after`."""
+    """Return `count` records of `entries` entries each, which continue the checksum chain of `after`."""
     records: list[Record] = []
     for _ in range(count):
         last = records[-1] if records else after
@@ -38,7 +38,7 @@ def open_memory(
     seen: list[Record] | None = None,
     begin_state: BeginState | None = None,
 ) -> Recovered:
-    """Open the log of node A on a disk in memory; the records read are added to `seen`."""
+    """Open node A's log on an in-memory disk, and append the replayed records to `seen`."""
     return open_log(
         DIRECTORY,
         cluster_id=cluster_id(MEMBERS),
@@ -52,7 +52,10 @@ def open_memory(
 
 
 def make_log(records: Sequence[Record], *, synced: int | None = None, segment_bytes: int = 400) -> MemoryDisk:
-    """A stopped disk with these records, appended one by one; the mark says the end of the first `synced` of them."""
+    """Return a disk with a closed log that holds `records`, appended one at a time.
+
+    The durable marker covers the first `synced` records, or all of them by default.
+    """
     disk = MemoryDisk()
     log = open_memory(disk, segment_bytes=segment_bytes).log
     log.save_hard_state(records[-1].term, None)

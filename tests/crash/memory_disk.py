@@ -1,17 +1,18 @@
-"""A disk in memory, for the port kvnode.log.files.Files: it counts calls, stops at the n-th, fails, fills up.
+"""An in-memory disk that simulates crashes, I/O errors and a full disk. It implements `kvnode.log.files.Files`.
 
-What was written is in the cache; what was fsynced is on the platter. An fsync that fails leaves pages that look written
-and are not: no later fsync writes them, and they can be read until the cache is dropped (Rebello et al., "Can
-Applications Recover from fsync Failures?", ATC 2020). `after_crash(model)` is the disk that the next start finds when
-the power fails:
+Writes go to a simulated page cache and become durable only when they are fsynced. A failed fsync marks the dirty pages
+as clean without writing them. They stay readable until the cache is dropped, but no later fsync writes them (Rebello et
+al., "Can Applications Recover from fsync Failures?", ATC 2020).
 
-    kept             the cache survived: the process was killed, the machine was not
-    synced           only what was fsynced: files and directories
-    torn_512         unsynced writes arrived in part: each sector of 512 bytes the old or the new one, at random
-    torn_4096        the same in pages
-    renames_first    directories as in the cache, contents of files only as fsynced
-    entries_missing  contents as in the cache, directories only as fsynced
-    zero_tail        sizes as in the cache, unsynced contents zero
+`after_crash(model)` returns the disk that a node finds when it restarts. The crash model decides what survives:
+
+    kept             everything, because only the process was killed and the page cache is intact
+    synced           only file contents and directory entries that were fsynced
+    torn_512         a random mix of old and new 512-byte sectors for each unsynced write
+    torn_4096        the same with 4096-byte pages
+    renames_first    all directory entries, but only fsynced file contents
+    entries_missing  all file contents, but only fsynced directory entries
+    zero_tail        the new file sizes, with the fsynced contents padded with zeros
 """
 
 from __future__ import annotations
@@ -26,29 +27,29 @@ MODELS = ("kept", "synced", "torn_512", "torn_4096", "renames_first", "entries_m
 
 
 class PowerCut(BaseException):
-    """The machine stops before this call takes effect."""
+    """Simulates a power failure just before a disk operation takes effect."""
 
 
 class MemoryFile:
-    """`unreadable`: offsets of bytes whose reading fails."""
+    """A file's cached contents (`data`) and durable contents (`synced`). Reads fail at the `unreadable` offsets."""
 
     def __init__(self, data: bytes = b"") -> None:
         self.data = bytearray(data)
         self.synced = bytes(data)
         self.unreadable: set[int] = set()
         self.lost_pages: set[int] = set()
-        """Pages that an fsync has failed to write, and that count as written."""
+        """Pages that a failed fsync marked as clean without writing them."""
 
     def write(self, data: bytes, offset: int) -> None:
         self.data.extend(bytes(max(0, offset - len(self.data))))
         self.data[offset : offset + len(data)] = data
-        if self.lost_pages:  # what is written anew is written with its whole page
+        if self.lost_pages:  # A write makes the whole page dirty again.
             self.lost_pages.difference_update(range(offset // PAGE_BYTES, (offset + len(data)) // PAGE_BYTES + 1))
-        if self.unreadable:  # what is written anew can be read
+        if self.unreadable:  # Overwritten bytes become readable again.
             self.unreadable.difference_update(range(offset, offset + len(data)))
 
-    def on_its_way(self) -> bytes:
-        """What is in the cache, but for what no fsync will write any more."""
+    def syncable_data(self) -> bytes:
+        """Return the contents that a successful fsync would make durable: the cache without the lost pages."""
         if not self.lost_pages:
             return bytes(self.data)
         found = bytearray(self.data)
@@ -58,7 +59,7 @@ class MemoryFile:
         return bytes(found)
 
     def sync(self) -> None:
-        self.synced = self.on_its_way()
+        self.synced = self.syncable_data()
 
     def fail_to_sync(self) -> None:
         for page in range(-(-len(self.data) // PAGE_BYTES)):
@@ -67,7 +68,7 @@ class MemoryFile:
                 self.lost_pages.add(page)
 
     def drop_cache(self) -> None:
-        self.data[:] = self.on_its_way()
+        self.data[:] = self.syncable_data()
         self.lost_pages.clear()
 
     def truncate(self, size: int) -> None:
@@ -76,22 +77,27 @@ class MemoryFile:
         self.lost_pages = {page for page in self.lost_pages if page * PAGE_BYTES < size}
 
 
-Directory = dict[str, "MemoryFile | None"]  # None: a directory of that name
+Directory = dict[str, "MemoryFile | None"]  # None stands for a subdirectory.
 
 
 def _split(path: Path | str) -> tuple[str, str]:
-    """The directory's path and the name in it: strings, for a Path is taken apart each time it is made or hashed."""
+    """Return the parent directory and the name. They are strings because creating and hashing a Path is slow."""
     directory, slash, name = str(path).rpartition("/")
     return directory or slash, name
 
 
 class MemoryDisk:
-    """`calls` lists the changing calls so far, as (name, what); the `stop_at`-th of them (from 0) raises PowerCut.
+    """A file system in memory that records every modifying operation and can inject a fault at any of them.
 
-    `on_call` is called before each of them, when nothing of it has happened yet.
+    `calls` lists those operations as (operation, file name). The faults refer to them by their index in that list:
 
-    `fail_at`: the error that the n-th of them raises; a write that fails leaves `part_written` of its data. `room`: the
-    bytes that fit into all files together; a write that needs more writes what fits, and a new file needs one at least.
+    - `stop_at`: this call raises PowerCut.
+    - `fail_at`: these calls raise the given errors. A failed write still stores the fraction `part_written` of its
+      data.
+    - `on_call`: a callback that runs before each call takes effect.
+
+    `room` limits the total size of all files, in bytes. A write that exceeds it stores what fits and raises ENOSPC.
+    Creating a file needs at least 1 free byte.
     """
 
     def __init__(self) -> None:
@@ -103,7 +109,7 @@ class MemoryDisk:
         self.fail_at: dict[int, OSError] = {}
         self.part_written = 0.0
         self.room: int | None = None
-        self.size_in_all = 0  # as a node is told
+        self.size_in_all = 0  # The total disk size that `room_left` reports.
         self._open: dict[int, tuple[Path, MemoryFile]] = {}
         self._next_fd = 100
         self._locks: dict[int, Path] = {}
@@ -111,26 +117,26 @@ class MemoryDisk:
     def __repr__(self) -> str:
         return f"disk after {len(self.calls)} calls"
 
-    # What a test does with it.
+    # Methods for tests.
 
     def after_crash(self, model: str, seed: int = 0) -> MemoryDisk:
-        """The disk after the machine stopped now. A file that both directory tables name stays one file."""
+        """Return a new disk with the contents that would survive a crash now, under the given crash model."""
         disk = MemoryDisk()
         names = self.synced if model in ("synced", "entries_missing") else self.cached
         for path, directory in names.items():
             entries: Directory = {}
             for name, file in directory.items():
-                entries[name] = None if file is None else _found(file, model, Random(f"{seed}{name}"))
+                entries[name] = None if file is None else _file_after_crash(file, model, Random(f"{seed}{name}"))
             disk.cached[path] = entries
             disk.synced[path] = dict(entries)
         return disk
 
     def copy(self) -> MemoryDisk:
-        """The same disk, everything synced, nothing open."""
+        """Return a copy of the disk with everything synced and no open files."""
         return self.after_crash("kept")
 
     def contents(self) -> dict[str, bytes]:
-        """Every file but the locks: path -> bytes."""
+        """Return the contents of every file except lock files, by path."""
         return {
             f"{path.rstrip('/')}/{name}": bytes(file.data)
             for path, directory in self.cached.items()
@@ -139,7 +145,7 @@ class MemoryDisk:
         }
 
     def state(self) -> Hashable:
-        """Of a disk that a crash has left: a start does the same on another one with the same state."""
+        """Return a key for deduplicating crashed disks. Recovery behaves the same on disks with equal keys."""
         return tuple(
             (path, name, file and (bytes(file.data), file.synced, *map(frozenset, (file.lost_pages, file.unreadable))))
             for path, directory in sorted(self.cached.items())
@@ -154,7 +160,7 @@ class MemoryDisk:
         return file
 
     def put(self, path: Path | str, data: bytes) -> None:
-        """Replace a file's bytes, durably, as rot or an operator would."""
+        """Durably replace a file's contents, as bit rot or an operator would."""
         directory, name = _split(path)
         self.cached[directory][name] = self.synced[directory][name] = MemoryFile(data)
 
@@ -167,7 +173,7 @@ class MemoryDisk:
         files = {id(file): file for directory in self.cached.values() for file in directory.values()}
         return sum(len(file.data) for file in files.values() if file is not None)
 
-    # The port.
+    # The Files interface.
 
     def open_read(self, path: Path) -> int:
         return self._opened(path, self.file(path))
@@ -306,16 +312,18 @@ class MemoryDisk:
 
 
 def crashes(disk: MemoryDisk, act: Callable[[MemoryDisk], object]) -> list[tuple[MemoryDisk, str]]:
-    """What is left when the power fails before any call of `act`, or after the last one, in any model; and when it did.
+    """Run `act` and return the disks that a crash could leave, each with a description of the crash.
 
-    Each state once: between two fsyncs most models leave the same again and again."""
+    A crash is simulated before each disk operation and after the last one, under every crash model. Duplicates are
+    dropped, because most models leave the same state at every point between two fsyncs.
+    """
     found: dict[Hashable, tuple[MemoryDisk, str]] = {}
 
     def crash() -> None:
         stop_at = len(disk.calls)
         for model in MODELS:
             left = disk.after_crash(model, stop_at)
-            found.setdefault(left.state(), (left, f"stopped before call {stop_at} {disk.calls[-1:]}, model {model}"))
+            found.setdefault(left.state(), (left, f"crash before call {stop_at} {disk.calls[-1:]}, model {model}"))
 
     disk.on_call = crash
     act(disk)
@@ -324,17 +332,17 @@ def crashes(disk: MemoryDisk, act: Callable[[MemoryDisk], object]) -> list[tuple
     return [*found.values()]
 
 
-def _found(file: MemoryFile, model: str, random: Random) -> MemoryFile:
-    """What the next start finds of a file."""
+def _file_after_crash(file: MemoryFile, model: str, random: Random) -> MemoryFile:
+    """Return the file as it is after a crash under `model`."""
     if model != "kept":
         return MemoryFile(_content(file, model, random))
     found = MemoryFile(bytes(file.data))
-    found.synced, found.lost_pages = file.on_its_way(), set(file.lost_pages)
+    found.synced, found.lost_pages = file.syncable_data(), set(file.lost_pages)
     return found
 
 
 def _content(file: MemoryFile, model: str, random: Random) -> bytes:
-    new, old = file.on_its_way(), file.synced
+    new, old = file.syncable_data(), file.synced
     if model == "entries_missing" or new == old:
         return new
     if model in ("synced", "renames_first"):

@@ -1,5 +1,7 @@
-"""Power fails at every call while a checkpoint comes from another member and is installed, and while the front of a log
-is forgotten. Whatever is left opens, with all that was acknowledged and with the right to vote."""
+"""Simulates a power failure or I/O error at each disk operation of checkpoint transfer, installation and compaction.
+
+After any of these faults the log must open, no acknowledged write may be lost, and the node must still be a voter.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,8 @@ STATE = [("SET", b"key %02d" % number, b"value") for number in range(20)]
 CLUSTER = cluster_id(MEMBERS)
 
 
-def cover(disk: MemoryDisk, end: RecordEnd) -> Checkpoint:
+def add_checkpoint(disk: MemoryDisk, end: RecordEnd) -> Checkpoint:
+    """Write a checkpoint that covers the log up to `end`."""
     return write_checkpoint(disk, DIRECTORY, CLUSTER, end, 1000, STATE)
 
 
@@ -37,11 +40,11 @@ def voter(disk: MemoryDisk) -> MemoryDisk:
     return disk
 
 
-def fetch(disk: MemoryDisk, giver: MemoryDisk, bytes_max: int = 100) -> None:
-    """All that is still missing, as transfer.py does it."""
+def fetch(disk: MemoryDisk, peer: MemoryDisk, bytes_max: int = 100) -> None:
+    """Fetch the peer's checkpoint, resuming a partial download as kvnode/node/checkpoints/transfer.py does."""
     seq, offset = find_part(disk, DIRECTORY)
     while True:
-        seq, size, data = read_part(giver, DIRECTORY, seq, offset, bytes_max)
+        seq, size, data = read_part(peer, DIRECTORY, seq, offset, bytes_max)
         save_piece(disk, DIRECTORY, seq, offset, data)
         offset += len(data)
         if offset == size:
@@ -49,8 +52,13 @@ def fetch(disk: MemoryDisk, giver: MemoryDisk, bytes_max: int = 100) -> None:
             return
 
 
-def at_every_call(make: Callable[[], MemoryDisk], work: Callable[[MemoryDisk], object]) -> Sequence[tuple[Any, ...]]:
-    """(the disk after a crash before each call of `work`, in each model; whether it was done)."""
+def crash_at_every_call(
+    make: Callable[[], MemoryDisk], work: Callable[[MemoryDisk], object]
+) -> Sequence[tuple[Any, ...]]:
+    """Crash `work` before each of its disk operations and after the last one, under every crash model.
+
+    Return (disk after the crash, whether `work` had finished, description) for each crash.
+    """
     found = []
     calls, is_done = 0, False
     while not is_done:
@@ -66,33 +74,33 @@ def at_every_call(make: Callable[[], MemoryDisk], work: Callable[[MemoryDisk], o
 
 
 FIRST_SEQS = [int(path.stem) for path in segment_paths(make_log(RECORDS))]
-END_AT = next(place for place, record in enumerate(RECORDS, 1) if record.last_seq + 1 == FIRST_SEQS[3])
-"""So many records has the checkpoint that comes."""
-LOGS: dict[str, tuple[list[Record], bool, bool]] = {
-    "an empty one": ([], False, True),
-    "one that ends before": (RECORDS[:8], False, True),
-    "one that ends there": (RECORDS[:END_AT], False, True),
-    "one that goes on": (RECORDS, True, True),
-    "one with another term there": ([*RECORDS[:10], *chain(14, term=2, after=RECORDS[9])], False, True),
+CHECKPOINT_RECORDS = next(count for count, record in enumerate(RECORDS, 1) if record.last_seq + 1 == FIRST_SEQS[3])
+"""The number of records that the fetched checkpoint covers."""
+LOCAL_LOGS: dict[str, tuple[list[Record], bool, bool]] = {
+    "almost empty": ([], False, True),
+    "ends before the checkpoint": (RECORDS[:8], False, True),
+    "ends at the checkpoint": (RECORDS[:CHECKPOINT_RECORDS], False, True),
+    "continues after the checkpoint": (RECORDS, True, True),
+    "has another term at the checkpoint": ([*RECORDS[:10], *chain(14, term=2, after=RECORDS[9])], False, True),
 }
-"""Of the member that receives: its records, whether they stay, and whether it keeps its vote."""
+"""The receiving node's records, whether it keeps them after the installation, and whether it remains a voter."""
 
 
-@pytest.mark.parametrize("what", LOGS)
-def test_a_checkpoint_that_comes_is_installed_or_fetched_on(what: str) -> None:
-    records, stays, keeps_vote = LOGS[what]
-    giver = make_log(RECORDS)
-    end = end_of(RECORDS[END_AT - 1])
-    made = cover(giver, end)
+@pytest.mark.parametrize("local_log", LOCAL_LOGS)
+def test_checkpoint_transfer_completes_or_resumes_after_a_crash(local_log: str) -> None:
+    records, keeps_log, keeps_vote = LOCAL_LOGS[local_log]
+    peer = make_log(RECORDS)
+    end = end_of(RECORDS[CHECKPOINT_RECORDS - 1])
+    checkpoint = add_checkpoint(peer, end)
 
     def make() -> MemoryDisk:
         return voter(make_log(records) if records else make_log(RECORDS[:1]))
 
     def work(disk: MemoryDisk) -> None:
-        fetch(disk, giver)
+        fetch(disk, peer)
         open_memory(disk).log.close()
 
-    for disk, is_done, where in at_every_call(make, work):
+    for disk, is_done, where in crash_at_every_call(make, work):
         for _ in range(2):
             seen: list[Record] = []
             recovered = open_memory(disk, seen=seen)
@@ -102,9 +110,9 @@ def test_a_checkpoint_that_comes_is_installed_or_fetched_on(what: str) -> None:
             assert not is_done, where
             assert raws(seen) == raws(records or RECORDS[:1]), where
             recovered.log.close()
-            fetch(disk, giver)
-        assert recovered.checkpoint == made, where
-        assert recovered.last_seq == (records[-1].last_seq if stays else end.seq), where
+            fetch(disk, peer)
+        assert recovered.checkpoint == checkpoint, where
+        assert recovered.last_seq == (records[-1].last_seq if keeps_log else end.seq), where
         assert recovered.base == end, where
         log = recovered.log
         following = [record for record in RECORDS if record.first_seq > recovered.last_seq]
@@ -115,57 +123,60 @@ def test_a_checkpoint_that_comes_is_installed_or_fetched_on(what: str) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
-def test_a_call_that_fails_while_one_comes_is_no_loss(number: int) -> None:
-    giver = make_log(RECORDS)
-    made = cover(giver, end_of(RECORDS[END_AT - 1]))
+def test_io_error_during_checkpoint_transfer_loses_nothing(number: int) -> None:
+    peer = make_log(RECORDS)
+    checkpoint = add_checkpoint(peer, end_of(RECORDS[CHECKPOINT_RECORDS - 1]))
     for failing in itertools.count():
         disk = voter(make_log(RECORDS[:8]))
         disk.calls.clear()
         disk.fail_at = {failing: OSError(number, os.strerror(number))}
         with suppress(OSError):
-            fetch(disk, giver)
+            fetch(disk, peer)
             break
         recovered = open_memory(disk)
         if recovered.checkpoint is None:
             assert recovered.last_seq == RECORDS[7].last_seq
             recovered.log.close()
-            fetch(disk, giver)
+            fetch(disk, peer)
             recovered = open_memory(disk)
-        assert (recovered.checkpoint, recovered.identity.may_vote) == (made, True)
+        assert (recovered.checkpoint, recovered.identity.may_vote) == (checkpoint, True)
     assert failing > 5
 
 
-def test_one_that_came_and_can_not_be_read_is_fetched_again() -> None:
-    giver = make_log(RECORDS)
-    made = cover(giver, end_of(RECORDS[END_AT - 1]))
+def test_unreadable_received_checkpoint_is_fetched_again() -> None:
+    peer = make_log(RECORDS)
+    checkpoint = add_checkpoint(peer, end_of(RECORDS[CHECKPOINT_RECORDS - 1]))
     disk = voter(make_log(RECORDS[:8]))
-    fetch(disk, giver)
-    disk.file(checkpoint_path(DIRECTORY, made.end.seq, RECEIVED)).unreadable.add(60)
+    fetch(disk, peer)
+    disk.file(checkpoint_path(DIRECTORY, checkpoint.end.seq, RECEIVED)).unreadable.add(60)
     recovered = open_memory(disk)
     assert (recovered.checkpoint, recovered.last_seq) == (None, RECORDS[7].last_seq)
     recovered.log.close()
-    fetch(disk, giver)
-    assert open_memory(disk).checkpoint == made
+    fetch(disk, peer)
+    assert open_memory(disk).checkpoint == checkpoint
 
 
-def test_a_log_that_has_another_record_there_is_damaged() -> None:
-    """It may hold what was acknowledged, and is not dropped."""
-    giver = make_log(RECORDS)
-    first_seq = int(segment_paths(giver)[3].stem)
-    cover(giver, end_of(next(record for record in RECORDS if record.last_seq + 1 == first_seq)))
+def test_log_that_conflicts_with_a_received_checkpoint_is_reported_and_kept() -> None:
+    """The log has the checkpoint's term at the checkpoint's seq, but a different checksum.
+
+    It may hold acknowledged writes, so it must not be deleted.
+    """
+    peer = make_log(RECORDS)
+    first_seq = int(segment_paths(peer)[3].stem)
+    add_checkpoint(peer, end_of(next(record for record in RECORDS if record.last_seq + 1 == first_seq)))
     disk = make_log([*RECORDS[:10], *chain(20, after=RECORDS[9], value=b"o")])
     before = segment_paths(disk)
-    fetch(disk, giver)
+    fetch(disk, peer)
     with pytest.raises(DamageError, match="does not continue"):
         open_memory(disk)
     assert segment_paths(disk) == before
 
 
-def test_what_a_checkpoint_covers_goes_segment_by_segment() -> None:
+def test_crash_during_compaction_leaves_no_gap() -> None:
     stopped = make_log(RECORDS)
     first_seqs = [int(path.stem) for path in segment_paths(stopped)]
     for first_seq in first_seqs[2:5]:
-        cover(stopped, end_of(next(record for record in RECORDS if record.last_seq + 1 == first_seq)))
+        add_checkpoint(stopped, end_of(next(record for record in RECORDS if record.last_seq + 1 == first_seq)))
 
     def work(disk: MemoryDisk) -> None:
         log = open_memory(disk).log
@@ -173,38 +184,38 @@ def test_what_a_checkpoint_covers_goes_segment_by_segment() -> None:
             pass
         log.compact([first_seq - 1 for first_seq in first_seqs[2:5]], 0)
 
-    gone = set()
-    for disk, is_done, where in at_every_call(lambda: voter(stopped.copy()), work):
+    base_seqs = set()
+    for disk, is_done, where in crash_at_every_call(lambda: voter(stopped.copy()), work):
         recovered = open_memory(disk)
         assert (recovered.last_seq, recovered.findings) == (RECORDS[-1].last_seq, []), where
         log = recovered.log
         while log.read_history():
             pass
         assert log.base.seq + 1 in first_seqs[:4], where
-        gone.add(log.base.seq)
+        base_seqs.add(log.base.seq)
         assert log.base.seq + 1 == first_seqs[3] or not is_done, where
         assert disk.kind(checkpoint_path(DIRECTORY, first_seqs[4] - 1)) == "file", where
-    assert gone == {first_seq - 1 for first_seq in first_seqs[:4]}
+    assert base_seqs == {first_seq - 1 for first_seq in first_seqs[:4]}
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
-@pytest.mark.parametrize("what", LOGS)
-def test_a_call_that_fails_while_one_is_installed_or_the_front_goes_is_no_loss(what: str, number: int) -> None:
-    records, stays, _ = LOGS[what]
-    giver = make_log(RECORDS)
-    made = cover(giver, end_of(RECORDS[END_AT - 1]))
+@pytest.mark.parametrize("local_log", LOCAL_LOGS)
+def test_io_error_during_installation_or_compaction_loses_nothing(local_log: str, number: int) -> None:
+    records, keeps_log, _ = LOCAL_LOGS[local_log]
+    peer = make_log(RECORDS)
+    checkpoint = add_checkpoint(peer, end_of(RECORDS[CHECKPOINT_RECORDS - 1]))
     stopped = voter(make_log(records or RECORDS[:1]))
-    fetch(stopped, giver)
+    fetch(stopped, peer)
     for failing in itertools.count():
         disk = stopped.copy()
         disk.fail_at = {failing: OSError(number, os.strerror(number))}
         with suppress(LogError):
-            open_memory(disk).log.compact([made.end.seq], 0, 1 << 30)
+            open_memory(disk).log.compact([checkpoint.end.seq], 0, 1 << 30)
         for left in disk.copy(), disk.after_crash("synced"):
             recovered = open_memory(left)
-            assert (recovered.checkpoint, recovered.identity.may_vote) == (made, True), failing
-            assert recovered.last_seq == (records[-1].last_seq if stays else made.end.seq), failing
+            assert (recovered.checkpoint, recovered.identity.may_vote) == (checkpoint, True), failing
+            assert recovered.last_seq == (records[-1].last_seq if keeps_log else checkpoint.end.seq), failing
         if len(disk.calls) <= failing:
             break
     assert failing > 5
-    assert int(segment_paths(disk)[0].stem) == made.end.seq + 1
+    assert int(segment_paths(disk)[0].stem) == checkpoint.end.seq + 1

@@ -1,4 +1,8 @@
-"""What `verify` says of a damaged directory is what a start does with it, and what healing makes of it."""
+"""Starts a node on each corrupt data directory in damages.py.
+
+Recovery must start normally, truncate a torn write, wait for repair, continue as a non-voter or refuse to start, as the
+table specifies. It must replay only correct records, and `kvnode verify` must predict the outcome.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +29,13 @@ def case(request: pytest.FixtureRequest) -> Case:
 
 
 def start(disk: MemoryDisk) -> tuple[Outcome, list[Record]]:
-    """What a start does, and the records that are there then."""
+    """Open the log as a starting node does. Return the outcome and the replayed records."""
     seen: list[Record] = []
     before = disk.contents()
     try:
         recovered = open_memory(disk, seen=seen)
     except LogError as error:
-        assert disk.contents() == before, "nothing is changed where nothing is mended"
+        assert disk.contents() == before, "a failed start must not modify the directory"
         return Outcome.HEALS if isinstance(error, DamageError) and error.holes else Outcome.REFUSES, []
     recovered.log.close()
     if not recovered.identity.may_vote:
@@ -39,7 +43,7 @@ def start(disk: MemoryDisk) -> tuple[Outcome, list[Record]]:
     return Outcome.STARTS if recovered.cut is None else Outcome.CUTS, seen
 
 
-def test_a_start_does_it(case: Case) -> None:
+def test_startup_has_the_expected_outcome(case: Case) -> None:
     disk = case.make()
     outcome, seen = start(disk)
     assert outcome == case.outcome
@@ -52,11 +56,11 @@ def test_a_start_does_it(case: Case) -> None:
     assert raws(seen) == raws(RECORDS[: case.good])
     assert identity_of(disk).may_vote == (outcome is not Outcome.REJOINS)
     found = look(disk)
-    assert (found.findings, found.outcome(3)) == ([], Outcome.STARTS), "the next one finds nothing"
+    assert (found.findings, found.outcome(3)) == ([], Outcome.STARTS), "the next start must find no problems"
 
 
-def test_a_torn_tail_does_not_make_a_torn_write_of_a_hole_above_the_mark() -> None:
-    """Else all records after the hole are cut, and the node votes."""
+def test_gap_above_the_marker_is_repaired_even_if_the_tail_is_torn() -> None:
+    """Treating the gap as a torn write would truncate every record after it and still let the node vote."""
     old_mark = put("mark", encode_mark(end_of(RECORDS[:1])))
     disk = voting_log(old_mark, flip(2), put(LAST.name, bytes(LOG.file(LAST).data) + b"junk"))
     assert start(disk) == (Outcome.HEALS, [])
@@ -65,14 +69,14 @@ def test_a_torn_tail_does_not_make_a_torn_write_of_a_hole_above_the_mark() -> No
     assert (outcome, raws(seen)) == (Outcome.CUTS, raws(RECORDS))
 
 
-def test_verify_says_it_beforehand(case: Case, tmp_path: Path) -> None:
-    """In a process that has the directory alone: files, not a disk in memory."""
+def test_verify_predicts_the_startup_outcome(case: Case, tmp_path: Path) -> None:
+    """The command reads real files, so the in-memory disk is copied to a temporary directory."""
     for path, data in case.make().contents().items():
         target = tmp_path / Path(path).relative_to(DIRECTORY)
         target.parent.mkdir(exist_ok=True)
         target.write_bytes(data)
         target.chmod(0o600)
     result = CliRunner().invoke(main, ["verify", "--json", str(tmp_path)])
-    said = json.loads(result.stdout)
-    assert said["start"]["outcome"] == case.outcome
+    report = json.loads(result.stdout)
+    assert report["start"]["outcome"] == case.outcome
     assert result.exit_code == (case.outcome not in (Outcome.STARTS, Outcome.CUTS))

@@ -1,6 +1,8 @@
-"""Power fails at every call of every mending, in every model: the next starts get to the end, and nothing good is lost.
+"""Simulates a power failure before each disk operation of a log repair, under every crash model.
 
-A node never starts with the right to vote while something is missing.
+The tests cover filling a gap with records from a peer, recovering from a lost tail or lost metadata, and truncating the
+log at a gap whose records were never committed. After any crash, a restart must be able to finish the job without
+losing a record that it should keep. A node must never start as a voter while data is missing.
 """
 
 from __future__ import annotations
@@ -28,20 +30,20 @@ from tests.crash.damages import DAMAGES
 from tests.crash.log_maker import DIRECTORY, open_memory, raws
 from tests.crash.memory_disk import MemoryDisk, crashes
 
-GIVEN_UP = "never committed"
-HOLES = {name: case for name, case in DAMAGES.items() if case.outcome is Outcome.HEALS}
-NEEDS_A_LEADER = {name: case for name, case in DAMAGES.items() if case.outcome is Outcome.REJOINS}
+TRUNCATION_REASON = "never committed"
+GAP_CASES = {name: case for name, case in DAMAGES.items() if case.outcome is Outcome.HEALS}
+NON_VOTER_CASES = {name: case for name, case in DAMAGES.items() if case.outcome is Outcome.REJOINS}
 
 
 def lost_records(disk: MemoryDisk) -> set[int]:
-    """By their last seq: those that cannot be read any more."""
+    """Return the last seq of each record that can no longer be read."""
     found = look(disk)
     kept = {seq for run in found.picture.kept for seq in run.last_seqs}
     return {record.last_seq for record in RECORDS} - kept
 
 
-def open_to_the_end(disk: MemoryDisk) -> list[Record]:
-    """Start, heal, and start again, as a node does; what is read in the end."""
+def recover_and_repair(disk: MemoryDisk) -> list[Record]:
+    """Open the log as a node does, repairing and reopening it if it has gaps. Return the replayed records."""
     seen: list[Record] = []
     with suppress(DamageError):
         open_memory(disk, seen=seen).log.close()
@@ -52,38 +54,37 @@ def open_to_the_end(disk: MemoryDisk) -> list[Record]:
     return seen
 
 
-@pytest.mark.parametrize("name", HOLES)
-def test_healing_is_interrupted(name: str) -> None:
-    case = HOLES[name]
+@pytest.mark.parametrize("name", GAP_CASES)
+def test_gap_repair_survives_a_crash_at_any_point(name: str) -> None:
+    case = GAP_CASES[name]
     lost = lost_records(case.make())
-    is_all = case.then is Outcome.STARTS
+    is_fully_repaired = case.then is Outcome.STARTS
     count = 0
     for disk, what in crashes(case.make(), heal):
         assert lost_records(disk) <= lost, what
-        seen = open_to_the_end(disk)
+        seen = recover_and_repair(disk)
         assert raws(seen) == raws(RECORDS[: case.good]), what
         identity = identity_of(disk)
-        assert identity.may_vote == is_all, what
-        assert (identity.set_aside == "") == is_all, what
-        assert hard_state_of(disk) == (HardState(1, None) if name == "a hole and no ballot" else HardState(3, "B")), (
-            what
-        )
+        assert identity.may_vote == is_fully_repaired, what
+        assert (identity.set_aside == "") == is_fully_repaired, what
+        hard_state = HardState(1, None) if name == "a gap and no hard state" else HardState(3, "B")
+        assert hard_state_of(disk) == hard_state, what
         count += 1
     assert count >= 5
 
 
-def test_each_step_of_healing_makes_the_hole_smaller() -> None:
-    """A large hole is written as several segments, and the first ones stay when the last was not swapped in."""
-    case = HOLES["two segments are missing"]
+def test_interrupted_repair_keeps_its_progress() -> None:
+    """A large gap is repaired one segment at a time. Finished segments survive a crash."""
+    case = GAP_CASES["two segments are missing"]
     sizes = set()
     for disk, _ in crashes(case.make(), heal):
         sizes |= {sum(len(missing(hole)) for hole in look(disk).holes)}
     assert sizes == {11, 5, 0}
 
 
-@pytest.mark.parametrize("name", NEEDS_A_LEADER)
-def test_mending_what_needs_a_leader_is_interrupted(name: str) -> None:
-    case = NEEDS_A_LEADER[name]
+@pytest.mark.parametrize("name", NON_VOTER_CASES)
+def test_node_with_lost_data_is_a_non_voter_after_a_crash_in_recovery(name: str) -> None:
+    case = NON_VOTER_CASES[name]
     for disk, what in crashes(case.make(), open_memory):
         seen: list[Record] = []
         recovered = open_memory(disk, seen=seen)
@@ -99,10 +100,10 @@ def test_mending_what_needs_a_leader_is_interrupted(name: str) -> None:
         assert open_memory(disk).findings == [], what
 
 
-@pytest.mark.parametrize("name", NEEDS_A_LEADER)
-def test_the_right_to_vote_goes_before_anything_is_mended(name: str) -> None:
-    """Safety: Else a crash in between leaves a directory that looks good, and votes."""
-    disk = NEEDS_A_LEADER[name].make()
+@pytest.mark.parametrize("name", NON_VOTER_CASES)
+def test_node_becomes_a_non_voter_before_recovery_changes_files(name: str) -> None:
+    """Safety: Otherwise a crash could leave a directory that looks intact, and the node would vote with lost data."""
+    disk = NON_VOTER_CASES[name].make()
     open_memory(disk)
     changes = [call for call in disk.calls if call[0] in ("rename", "truncate", "unlink")]
     assert changes[0] == ("rename", "identity.tmp identity")
@@ -111,7 +112,7 @@ def test_the_right_to_vote_goes_before_anything_is_mended(name: str) -> None:
 
 
 def removals(disk: MemoryDisk) -> list[int]:
-    """The calls that take something of the log away: segments moved, or cut."""
+    """Return the indexes of the disk operations that move a segment away or truncate it."""
     return [
         number
         for number, (call, what) in enumerate(disk.calls)
@@ -119,39 +120,39 @@ def removals(disk: MemoryDisk) -> list[int]:
     ]
 
 
-@pytest.mark.parametrize("name", [name for name in NEEDS_A_LEADER if "mark" not in name])
-def test_the_mark_is_lowered_durably_before_anything_is_cut(name: str) -> None:
-    """Safety: What it says to be durable is there, at any moment."""
-    disk = NEEDS_A_LEADER[name].make()
+@pytest.mark.parametrize("name", [name for name in NON_VOTER_CASES if "mark" not in name])
+def test_marker_is_lowered_durably_before_truncation(name: str) -> None:
+    """Safety: The marker must never be ahead of the log, or recovery would report the truncated records as lost."""
+    disk = NON_VOTER_CASES[name].make()
     open_memory(disk)
-    if removals(disk) and name != "a torn tail and no ballot":
+    if removals(disk) and name != "a torn tail and no hard state":
         lowered = disk.calls.index(("rename", "mark.tmp mark"))
         assert disk.calls[lowered + 1] == ("fsync_dir", DIRECTORY.name)
         assert lowered + 1 < removals(disk)[0]
 
 
-@pytest.mark.parametrize("name", HOLES)
-def test_the_mark_is_lowered_durably_before_anything_is_given_up(name: str) -> None:
-    disk = HOLES[name].make()
+@pytest.mark.parametrize("name", GAP_CASES)
+def test_marker_is_lowered_before_truncating_at_a_gap(name: str) -> None:
+    disk = GAP_CASES[name].make()
     log = open_damaged(disk)
-    log.give_up(GIVEN_UP)
-    kept, lowered = (disk.calls.index(("rename", f"{note}.tmp {note}")) for note in ("identity", "mark"))
-    assert kept < lowered < removals(disk)[0]
+    log.give_up(TRUNCATION_REASON)
+    demoted, lowered = (disk.calls.index(("rename", f"{file}.tmp {file}")) for file in ("identity", "mark"))
+    assert demoted < lowered < removals(disk)[0]
 
 
-@pytest.mark.parametrize("name", HOLES)
-def test_giving_up_is_interrupted(name: str) -> None:
-    """Whatever happens in between, the node ends with what is before the hole, and without the right to vote."""
-    case = HOLES[name]
+@pytest.mark.parametrize("name", GAP_CASES)
+def test_truncation_at_a_gap_survives_a_crash_at_any_point(name: str) -> None:
+    """Wherever the crash occurs, the node ends up as a non-voter with exactly the records before the gap."""
+    case = GAP_CASES[name]
     before = look(case.make()).holes[0].before
     expected = [record for record in RECORDS if record.last_seq <= before.seq]
 
     def give_up(disk: MemoryDisk) -> None:
         log = open_damaged(disk)
         if log.holes:
-            cut = log.give_up(GIVEN_UP)
+            cut = log.give_up(TRUNCATION_REASON)
             assert log.identity == identity_of(disk)
-            assert (cut.reason, cut.first_seq) == (GIVEN_UP, before.seq + 1)
+            assert (cut.reason, cut.first_seq) == (TRUNCATION_REASON, before.seq + 1)
             assert (log.holes, log.last_seq) == ([], before.seq)
         log.close()
 
@@ -169,22 +170,22 @@ def test_giving_up_is_interrupted(name: str) -> None:
         assert mark_of(disk) == before, what
 
 
-@pytest.mark.parametrize("name", HOLES)
-def test_what_is_given_up_is_kept_aside(name: str) -> None:
-    disk = HOLES[name].make()
+@pytest.mark.parametrize("name", GAP_CASES)
+def test_records_truncated_at_a_gap_are_saved_in_a_copy(name: str) -> None:
+    disk = GAP_CASES[name].make()
     log = open_damaged(disk)
     hole = log.holes[0]
     kept_before = {seq for run in look(disk).picture.kept for seq in run.last_seqs if seq > hole.before.seq}
-    copies = log.give_up(GIVEN_UP).copies
+    copies = log.give_up(TRUNCATION_REASON).copies
     data = b"".join(bytes(disk.file(path).data) for path in copies)
     for record in RECORDS:
         assert (record.last_seq not in kept_before) or record.raw in data
 
 
-def test_a_log_that_is_given_up_can_be_gone_on_with() -> None:
-    disk = HOLES["a segment in the middle is missing"].make()
+def test_log_accepts_appends_after_truncation_at_a_gap() -> None:
+    disk = GAP_CASES["a segment in the middle is missing"].make()
     log = open_damaged(disk)
-    log.give_up(GIVEN_UP)
+    log.give_up(TRUNCATION_REASON)
     log.close()
     wal = open_memory(disk).log
     wal.append(RECORDS[6:])

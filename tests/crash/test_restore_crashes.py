@@ -1,4 +1,8 @@
-"""Power fails at every call while a member is restored: what a start finds is a whole directory, or none."""
+"""Simulates a power failure before each disk operation of `kvnode restore`, and a disk that fills up during it.
+
+A node must never start from a partially restored data directory, and an interrupted restore must succeed when it is run
+again.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +43,11 @@ def start(disk: MemoryDisk, seen: list[tuple[object, ...]]) -> Recovered:
     )
 
 
-def refuse_half(disk: MemoryDisk, where: str) -> bool:
-    """Whether it is whole. A start must find all of it, or take the directory for nobody's."""
+def check_restored(disk: MemoryDisk, where: str) -> bool:
+    """Open the directory and return whether the restore is complete.
+
+    If it is incomplete, the node must either refuse to start or start as an empty non-voter.
+    """
     seen: list[tuple[object, ...]] = []
     try:
         found = start(disk, seen)
@@ -62,7 +69,7 @@ def refuse_half(disk: MemoryDisk, where: str) -> bool:
     return True
 
 
-def test_a_crash_leaves_all_of_a_member_or_nothing() -> None:
+def test_restore_is_atomic_across_a_crash() -> None:
     calls, is_done = 0, False
     while not is_done:
         disk = MemoryDisk()
@@ -72,23 +79,23 @@ def test_a_crash_leaves_all_of_a_member_or_nothing() -> None:
             is_done = True
         for model in MODELS:
             where = f"call {calls}, {model}"
-            is_whole = refuse_half(disk.after_crash(model, calls), where)
-            assert is_whole or not is_done, where
+            is_complete = check_restored(disk.after_crash(model, calls), where)
+            assert is_complete or not is_done, where
             again = disk.after_crash(model, calls)
-            if is_whole:
+            if is_complete:
                 with pytest.raises(LogError, match="is not empty"):
                     restore(again)
             else:
                 restore(again)
-                assert refuse_half(again, where), where
+                assert check_restored(again, where), where
         calls += 1
     assert calls > 20
 
 
-def test_without_room_nothing_stays() -> None:
-    whole = MemoryDisk()
-    restore(whole)
-    for room in range(0, whole.bytes_used, 97):
+def test_restore_on_a_full_disk_leaves_no_files() -> None:
+    complete = MemoryDisk()
+    restore(complete)
+    for room in range(0, complete.bytes_used, 97):
         disk = MemoryDisk()
         disk.room = room
         with pytest.raises(OSError, match="No space left"):
@@ -96,4 +103,4 @@ def test_without_room_nothing_stays() -> None:
         assert disk.contents() == {}
         disk.room = None
         restore(disk)
-        assert refuse_half(disk, f"after {room} bytes")
+        assert check_restored(disk, f"after {room} bytes")

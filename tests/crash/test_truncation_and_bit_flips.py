@@ -1,10 +1,16 @@
-"""A small log of several segments, cut at every length and with every byte changed: never a wrong entry, none silent.
+"""Corrupts every byte of a small log with three segments, and truncates each segment at every length.
 
-What follows is always one of three things. With something good behind: a hole; nothing changes, and with the records of
-an undamaged twin the directory is byte for byte what it was. With nothing good behind, above the mark: a torn write;
-exactly the records before it are there, what was cut is kept, and the node may vote. At or below the mark: the records
-before it are there, and the node may not vote. (A crash may leave something good behind a torn write: see
-test_wal_power_loss.py.)
+Recovery must never replay a corrupt record or silently lose one that the durable marker covers. It must classify each
+fault as one of these:
+
+- A gap, if valid data follows it. Recovery changes nothing, and repair from an intact copy restores the records byte
+  for byte.
+- A torn write, if no valid data follows and it is above the durable marker. Recovery keeps exactly the records before
+  it and saves a copy of the truncated bytes. The node remains a voter.
+- A corrupt tail, if no valid data follows and it is at or below the marker. Recovery keeps the records before it, and
+  the node becomes a non-voter.
+
+A crash can also leave valid data after a torn write. test_wal_power_loss.py covers that case.
 """
 
 from __future__ import annotations
@@ -37,7 +43,7 @@ from tests.crash.memory_disk import MemoryDisk
 
 @dataclass
 class Layout:
-    """Of one segment: where each of its records begins, and the number of records in the log before it."""
+    """One segment of the test log. `starts` has its records' offsets, and `before` counts the records before it."""
 
     path: Path
     data: bytes
@@ -49,23 +55,22 @@ class Layout:
 
     @property
     def end(self) -> int:
-        """The number of records in the log up to its end."""
+        """The number of records in the log up to the end of this segment."""
         return self.before + len(self.starts)
 
     def good_in(self, data: bytes) -> int:
-        """The number of records in the log that end before the first byte that is not as in `data`; -1 when that is
-        in the header."""
+        """Return `good_until` for the first offset at which `data` differs from this segment."""
         pairs = enumerate(zip(self.data, data, strict=False))
         return self.good_until(next((at for at, (a, b) in pairs if a != b), min(len(self.data), len(data))))
 
     def good_until(self, offset: int) -> int:
-        """The same when it is at `offset`."""
+        """Return the number of records in the log that end before `offset`, or -1 if it is in the header."""
         if offset < self.starts[0]:
             return -1
         return self.before + sum(start <= offset for start in self.starts) - (0 if offset == len(self.data) else 1)
 
     def ends_cleanly(self, data: bytes) -> bool:
-        """Whether nothing but zeros follows where a record begins, or would."""
+        """Whether `data` is this segment truncated at a record boundary, apart from trailing zeros."""
         return data.rstrip(b"\0") in [self.data[:start].rstrip(b"\0") for start in self.starts]
 
 
@@ -83,12 +88,13 @@ def layouts() -> list[Layout]:
 LAYOUTS = layouts()
 
 
-def test_the_log_has_several_segments() -> None:
+def test_fixture_log_has_three_segments() -> None:
     assert [len(layout.starts) for layout in LAYOUTS] == [6, 5, 1]
     assert LAYOUTS[-1].end == len(RECORDS)
 
 
 def check_torn(disk: MemoryDisk, good: int, what: str) -> None:
+    """Check that recovery truncates a torn write after the first `good` records, without demoting the node."""
     found = look(disk)
     assert (found.torn is not None, found.holes, found.tail_damage) == (True, [], None), what
     assert found.last_seq == end_of(RECORDS[:good]).seq, what
@@ -102,7 +108,7 @@ def check_torn(disk: MemoryDisk, good: int, what: str) -> None:
     assert look(disk.copy()).findings == [], what
 
 
-def check_hole(
+def check_gap(
     disk: MemoryDisk,
     first: int,
     after: int,
@@ -111,9 +117,10 @@ def check_hole(
     read_first: list[bytes] | None = None,
     splits: bool = False,
 ) -> Hole:
-    """The records [first, after) are missing; nothing else is. Those before, or `read_first`, are read before that.
+    """Check that exactly RECORDS[first:after] are reported as a gap, and that repair restores them.
 
-    `splits`: that they were in the same segment as those before cannot be known; they get one of their own.
+    Recovery must replay the records before the gap, or `read_first` if given, and then fail. With `splits`, repair
+    cannot tell that the missing records belong to the preceding segment, so it must put them in a new one.
     """
     found = look(disk)
     assert (found.torn, found.tail_damage, len(found.holes)) == (None, None, 1), what
@@ -136,12 +143,13 @@ def check_hole(
         assert len(segments_of(disk)) == len(SEGMENTS) + 1, what
     else:
         assert segments_of(disk) == segments_of(LOG), what
-    check_whole(disk, len(RECORDS), what)
+    check_intact(disk, len(RECORDS), what)
     assert identity_of(disk).set_aside == "", what
     return hole
 
 
-def check_tail_damage(disk: MemoryDisk, good: int, what: str) -> None:
+def check_corrupt_tail(disk: MemoryDisk, good: int, what: str) -> None:
+    """Check that recovery keeps the first `good` records and makes the node a non-voter."""
     found = look(disk)
     assert (found.torn, found.holes) == (None, []), what
     assert found.tail_damage is not None, what
@@ -156,39 +164,41 @@ def check_tail_damage(disk: MemoryDisk, good: int, what: str) -> None:
     assert recovered.findings, what
     assert recovered.commit_seq <= recovered.last_seq, what
     assert mark_of(disk) == end_of(RECORDS[:good]), what
-    check_whole(disk, good, what)
+    check_intact(disk, good, what)
 
 
-def check_whole(disk: MemoryDisk, count: int, what: str) -> None:
-    """After a restart nothing is wrong any more."""
+def check_intact(disk: MemoryDisk, count: int, what: str) -> None:
+    """Check that a restart replays the first `count` records and finds no problems."""
     again: list[Record] = []
     recovered = open_memory(disk.copy(), seen=again)
     assert raws(again) == raws(RECORDS[:count]), what
     assert (recovered.cut, recovered.findings) == (None, []), what
 
 
-def check_change(disk: MemoryDisk, layout: Layout, offset: int, synced: int, what: str) -> None:
-    """One byte of the segment has changed."""
+def check_corrupt_byte(disk: MemoryDisk, layout: Layout, offset: int, synced: int, what: str) -> None:
+    """Check the outcome of corrupting the segment's byte at `offset`."""
     good = layout.good_until(offset)
     if good < 0:
-        check_hole(disk, layout.before, layout.before, what)
+        check_gap(disk, layout.before, layout.before, what)
     elif good < len(RECORDS) - 1:
-        check_hole(disk, good, good + 1, what)
+        check_gap(disk, good, good + 1, what)
     elif good >= synced:
         check_torn(disk, good, what)
     else:
-        check_tail_damage(disk, good, what)
+        check_corrupt_tail(disk, good, what)
 
 
 @pytest.mark.parametrize("synced", [0, 6, len(RECORDS)])
-def test_every_byte_changed(synced: int) -> None:
-    """How far the log was known to be durable matters in the last segment alone."""
+def test_corruption_of_any_byte_is_detected(synced: int) -> None:
+    """The position of the durable marker matters only in the last segment."""
     for layout in LAYOUTS[-1:] if synced else LAYOUTS:
         for offset in range(len(layout.data)):
             disk = damaged_log(synced)
             change = bytes([layout.data[offset] ^ 0xFF])
             disk.put(layout.path, layout.data[:offset] + change + layout.data[offset + 1 :])
-            check_change(disk, layout, offset, synced, f"byte {offset} of {layout.path.name}, mark after {synced}")
+            check_corrupt_byte(
+                disk, layout, offset, synced, f"byte {offset} of {layout.path.name}, marker after {synced}"
+            )
 
 
 TAILS = {"nothing": b"", "zeros": bytes(4096), "garbage": b"\xffjunk\x92\xce" * 9}
@@ -196,41 +206,44 @@ TAILS = {"nothing": b"", "zeros": bytes(4096), "garbage": b"\xffjunk\x92\xce" * 
 
 @pytest.mark.parametrize("synced", [0, 9, 11, len(RECORDS)])
 @pytest.mark.parametrize("tail", TAILS)
-def test_the_last_segment_ends_at_every_length(synced: int, tail: str) -> None:
+def test_last_segment_truncated_at_any_length_keeps_complete_records(synced: int, tail: str) -> None:
     layout = LAYOUTS[-1]
     for length in range(len(layout.data)):
-        what = f"cut at {length}, then {tail}, mark after {synced}"
+        what = f"truncated at {length}, then {tail}, marker after {synced}"
         disk = damaged_log(synced)
         disk.put(layout.path, layout.data[:length] + TAILS[tail])
         good = layout.good_in(layout.data[:length] + TAILS[tail])
         if good < 0:
-            # No crash leaves a segment without its header.
-            check_tail_damage(disk, layout.before, what)
+            # A crash never leaves a segment without a complete header, so this is corruption.
+            check_corrupt_tail(disk, layout.before, what)
         elif layout.ends_cleanly(layout.data[:length] + TAILS[tail]) and good >= synced:
-            check_whole(disk, good, what)
+            check_intact(disk, good, what)
         elif good >= synced:
             check_torn(disk, good, what)
         else:
-            check_tail_damage(disk, good, what)
+            check_corrupt_tail(disk, good, what)
 
 
 @pytest.mark.parametrize(("layout", "synced"), [(LAYOUTS[0], 0), (LAYOUTS[1], len(RECORDS))], ids=["first", "middle"])
 @pytest.mark.parametrize("tail", TAILS)
-def test_a_segment_with_others_behind_it_ends_at_every_length(layout: Layout, synced: int, tail: str) -> None:
+def test_earlier_segment_truncated_at_any_length_is_a_gap(layout: Layout, synced: int, tail: str) -> None:
     for length in range(len(layout.data)):
-        what = f"{layout.path.name} cut at {length}, then {tail}, mark after {synced}"
+        what = f"{layout.path.name} truncated at {length}, then {tail}, marker after {synced}"
         disk = damaged_log(synced)
         disk.put(layout.path, layout.data[:length] + TAILS[tail])
         good = layout.good_in(layout.data[:length] + TAILS[tail])
         is_clean = layout.ends_cleanly(layout.data[:length] + TAILS[tail])
-        check_hole(disk, max(good, layout.before), layout.end, what, splits=is_clean and good > layout.before)
+        check_gap(disk, max(good, layout.before), layout.end, what, splits=is_clean and good > layout.before)
 
 
 LONG = chain(3000, entries=1)
 
 
 def long_log(batch: int) -> MemoryDisk:
-    """In one segment, `batch` records to a write; after a loss of power, for the mark is that of an empty log."""
+    """Return a disk with LONG in one segment, written `batch` records at a time.
+
+    The durable marker is still that of an empty log, as it can be after a power failure.
+    """
     disk = MemoryDisk()
     log = open_memory(disk, segment_bytes=1 << 30).log
     log.save_hard_state(1, None)
@@ -242,18 +255,18 @@ def long_log(batch: int) -> MemoryDisk:
     return stopped
 
 
-def put_into(disk: MemoryDisk, offset: int, data: bytes) -> int:
-    """Change the bytes there; how many records end before."""
+def overwrite(disk: MemoryDisk, offset: int, data: bytes) -> int:
+    """Overwrite the segment at `offset` and return the number of records that end before it."""
     (path,) = segment_paths(disk)
     old = bytes(disk.file(path).data)
     disk.put(path, old[:offset] + data + old[offset + len(data) :])
     return sum(old.index(record.raw) + record.size <= offset for record in LONG)
 
 
-def test_rot_above_the_mark_takes_nothing_with_it() -> None:
-    """What follows calls the bad record committed: it was there, and this node may have acknowledged it."""
+def test_bit_rot_above_the_marker_does_not_truncate_later_records() -> None:
+    """Later records show that the corrupt one was committed, so this node may have acknowledged it."""
     disk = long_log(1)
-    good = put_into(disk, 9000, b"\xff")
+    good = overwrite(disk, 9000, b"\xff")
     (hole,) = look(disk).holes
     assert (hole.first_seq, hole.last_seq) == (good + 1, good + 1)
     with pytest.raises(DamageError):
@@ -264,8 +277,8 @@ def test_rot_above_the_mark_takes_nothing_with_it() -> None:
     assert raws(seen) == raws(LONG)
 
 
-def test_a_bad_place_with_a_segment_behind_it_is_no_torn_write() -> None:
-    """A segment is durable before there is another one, also where nothing in it was ever known to be committed."""
+def test_corruption_before_a_later_segment_is_not_a_torn_write() -> None:
+    """A segment is durable before the next one is created, even if none of its records is known to be committed."""
     records: list[Record] = []
     for seq in range(1, 13):
         checksum = records[-1].checksum if records else 0
@@ -277,10 +290,13 @@ def test_a_bad_place_with_a_segment_behind_it_is_no_torn_write() -> None:
     assert (found.torn, len(found.holes), found.last_seq) == (None, 1, 12)
 
 
-def test_a_write_of_many_records_that_arrived_in_part_is_cut() -> None:
-    """Records that were missed call each other committed; but a sector is as it was before."""
+def test_torn_write_of_many_records_is_truncated() -> None:
+    """A follower that catches up writes many committed records at once.
+
+    Later records then show the invalid one as committed, but a whole sector of zeros identifies the write as torn.
+    """
     disk = long_log(len(LONG))
-    good = put_into(disk, 9216, bytes(512))
+    good = overwrite(disk, 9216, bytes(512))
     found = look(disk)
     assert (found.holes, found.tail_damage, found.last_seq) == ([], None, good)
     recovered = open_memory(disk)
@@ -288,23 +304,23 @@ def test_a_write_of_many_records_that_arrived_in_part_is_cut() -> None:
 
 
 @pytest.mark.parametrize("zeros", [(9000, 400), (9300, 512)])
-def test_zeros_that_are_no_whole_sector_are_no_torn_write(zeros: tuple[int, int]) -> None:
+def test_zeros_that_cover_no_whole_sector_are_not_a_torn_write(zeros: tuple[int, int]) -> None:
     disk = long_log(len(LONG))
-    put_into(disk, zeros[0], bytes(zeros[1]))
+    overwrite(disk, zeros[0], bytes(zeros[1]))
     assert look(disk).holes
 
 
-def test_a_sector_of_zeros_far_from_the_end_is_no_torn_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No write is so long."""
+def test_zeroed_sector_far_from_the_end_is_not_a_torn_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The sector is more than the largest write away from the end, so the last write cannot have included it."""
     monkeypatch.setattr("kvnode.log.repair.layout.WRITE_BYTES_MAX", 100_000)
     disk = long_log(1)
-    put_into(disk, 9216, bytes(512))
+    overwrite(disk, 9216, bytes(512))
     assert look(disk).holes
     with pytest.raises(DamageError):
         open_memory(disk)
 
 
-def test_a_torn_tail_is_kept_aside_and_reported() -> None:
+def test_torn_tail_is_saved_in_a_copy_and_reported() -> None:
     disk = damaged_log(9)
     layout = LAYOUTS[-1]
     disk.put(layout.path, layout.data[:-5])
@@ -320,7 +336,7 @@ def test_a_torn_tail_is_kept_aside_and_reported() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 700, 1 << 20])
-def test_zeros_at_the_end_are_room_and_no_torn_write(count: int) -> None:
+def test_trailing_zeros_are_treated_as_preallocated_space(count: int) -> None:
     disk = damaged_log(11)
     layout = LAYOUTS[-1]
     disk.put(layout.path, layout.data + bytes(count))
@@ -335,7 +351,7 @@ def test_zeros_at_the_end_are_room_and_no_torn_write(count: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("tail", "words"),
+    ("tail", "reason_suffix"),
     [
         (RECORDS[-1].raw[:-1], "the log ends within a record"),
         (RECORDS[-1].raw[:7], "the log ends within a record"),
@@ -347,7 +363,7 @@ def test_zeros_at_the_end_are_room_and_no_torn_write(count: int) -> None:
         (b"junk" + RECORDS[0].raw, "the log ends with garbage"),
     ],
 )
-def test_the_report_says_which_kind_of_tail_it_was(tail: bytes, words: str) -> None:
+def test_truncation_report_describes_the_torn_tail(tail: bytes, reason_suffix: str) -> None:
     disk = damaged_log(11)
     layout = LAYOUTS[-1]
     disk.put(layout.path, layout.data[: layout.starts[-1]] + tail)
@@ -356,43 +372,43 @@ def test_the_report_says_which_kind_of_tail_it_was(tail: bytes, words: str) -> N
     cut = open_memory(disk).cut
     assert cut is not None
     assert cut.reason == found.torn.reason
-    assert cut.reason.endswith(words)
+    assert cut.reason.endswith(reason_suffix)
 
 
 @pytest.mark.parametrize("synced", [0, len(RECORDS)])
-def test_a_missing_segment_with_others_behind_it_is_a_hole(synced: int) -> None:
+def test_missing_earlier_segment_is_a_gap(synced: int) -> None:
     for layout in LAYOUTS[:-1]:
         disk = damaged_log(synced)
         disk.remove(layout.path)
-        hole = check_hole(disk, layout.before, layout.end, f"{layout.path.name} missing, mark after {synced}")
+        hole = check_gap(disk, layout.before, layout.end, f"{layout.path.name} missing, marker after {synced}")
         assert "the segment before it is missing" in str(hole)
 
 
-def test_the_last_segment_is_missing() -> None:
+def test_missing_last_segment_is_detected_by_the_marker() -> None:
     disk = damaged_log()
     disk.remove(SEGMENTS[-1])
-    check_tail_damage(disk, LAYOUTS[-1].before, "the last segment is missing")
-    above_the_mark = damaged_log(11)
-    above_the_mark.remove(SEGMENTS[-1])
-    check_whole(above_the_mark, LAYOUTS[-1].before, "nobody can know that it was there")
+    check_corrupt_tail(disk, LAYOUTS[-1].before, "the last segment is missing")
+    above_the_marker = damaged_log(11)
+    above_the_marker.remove(SEGMENTS[-1])
+    check_intact(above_the_marker, LAYOUTS[-1].before, "a lost segment above the marker cannot be detected")
 
 
-def test_two_neighbours_are_missing() -> None:
+def test_two_adjacent_missing_segments_are_one_gap() -> None:
     disk = damaged_log()
     disk.remove(SEGMENTS[0])
     disk.remove(SEGMENTS[1])
-    check_hole(disk, 0, LAYOUTS[-1].before, "the first two segments are missing")
+    check_gap(disk, 0, LAYOUTS[-1].before, "the first two segments are missing")
 
 
-def test_all_segments_are_missing() -> None:
+def test_losing_all_segments_makes_the_node_a_non_voter() -> None:
     disk = damaged_log()
     for path in SEGMENTS:
         disk.remove(path)
-    check_tail_damage(disk, 0, "no segment")
+    check_corrupt_tail(disk, 0, "no segment")
 
 
 @pytest.mark.parametrize("synced", [11, len(RECORDS)])
-def test_a_valid_record_in_the_wrong_place_is_damage_even_above_the_mark(synced: int) -> None:
+def test_misplaced_valid_record_is_corruption_even_above_the_marker(synced: int) -> None:
     last, before_last = RECORDS[-1], RECORDS[-2]
     wrong_chain = encode(before_last.checksum ^ 1, last.first_seq, 1, 0, 0, [["NOOP"]])
     wrong_seq = encode(before_last.checksum, last.first_seq - 1, 1, 0, 0, [["NOOP"]])
@@ -400,11 +416,11 @@ def test_a_valid_record_in_the_wrong_place_is_damage_even_above_the_mark(synced:
         disk = damaged_log(synced)
         layout = LAYOUTS[-1]
         disk.put(layout.path, layout.data[: layout.starts[-1]] + wrong.raw)
-        check_tail_damage(disk, 11, f"{wrong} in place of the last record")
+        check_corrupt_tail(disk, 11, f"{wrong} in place of the last record")
 
 
-def test_a_valid_record_of_later_seqs_is_what_a_hole_ends_with() -> None:
-    """Whether it belongs there is found out when the hole is filled."""
+def test_valid_record_that_skips_seqs_marks_the_end_of_a_gap() -> None:
+    """Only the repair of the gap can show whether the record really belongs to this log."""
     disk = damaged_log(11)
     layout = LAYOUTS[-1]
     later = encode(77, RECORDS[-1].first_seq + 1, 1, 0, 0, [["NOOP"]])
@@ -413,7 +429,7 @@ def test_a_valid_record_of_later_seqs_is_what_a_hole_ends_with() -> None:
     assert (hole.before, hole.next_seq, hole.next_prev_checksum) == (end_of(RECORDS[:11]), later.first_seq, 77)
 
 
-def test_a_lower_term_is_damage() -> None:
+def test_decreasing_term_is_corruption() -> None:
     records = chain(2, term=3)
     disk = make_log(records)
     lower = chain(1, term=2, after=records[-1])[0]
@@ -424,69 +440,69 @@ def test_a_lower_term_is_damage() -> None:
     assert recovered.last_seq == records[-1].last_seq
 
 
-def test_two_segments_exchanged() -> None:
+def test_swapped_segments_are_detected() -> None:
     disk = damaged_log(0)
     disk.put(SEGMENTS[0], LAYOUTS[1].data)
     disk.put(SEGMENTS[1], LAYOUTS[0].data)
-    hole = check_hole(disk, 0, LAYOUTS[-1].before, "the first two segments exchanged")
+    hole = check_gap(disk, 0, LAYOUTS[-1].before, "the first two segments swapped")
     assert "its name says 1" in str(hole)
     disk = damaged_log(0)
     disk.put(SEGMENTS[1], LAYOUTS[2].data)
     disk.put(SEGMENTS[2], LAYOUTS[1].data)
-    check_tail_damage(disk, LAYOUTS[1].before, "the last two segments exchanged")
+    check_corrupt_tail(disk, LAYOUTS[1].before, "the last two segments swapped")
 
 
 OTHER = make_log(chain(12, value=b"w"))
 
 
 @pytest.mark.parametrize("layout", LAYOUTS[:-1], ids=str)
-def test_a_segment_of_another_history_is_a_hole_as_long_as_it_is(layout: Layout) -> None:
+def test_earlier_segment_from_a_diverged_log_is_a_gap(layout: Layout) -> None:
     disk = damaged_log(0)
     disk.put(layout.path, bytes(OTHER.file(layout.path).data))
-    # That the first segment is not what the others continue is only seen behind it.
+    # Recovery replays a diverged first segment, because the mismatch only shows at the second one.
     read_first = raws(chain(6, value=b"w")) if layout.before == 0 else None
-    check_hole(disk, layout.before, layout.end, f"another history in {layout.path.name}", read_first=read_first)
+    check_gap(disk, layout.before, layout.end, f"diverged records in {layout.path.name}", read_first=read_first)
 
 
-def test_the_last_segment_is_of_another_history() -> None:
+def test_last_segment_from_a_diverged_log_is_a_corrupt_tail() -> None:
     disk = damaged_log(0)
     disk.put(SEGMENTS[-1], bytes(OTHER.file(SEGMENTS[-1]).data))
-    check_tail_damage(disk, LAYOUTS[-1].before, "another history in the last segment")
+    check_corrupt_tail(disk, LAYOUTS[-1].before, "diverged records in the last segment")
 
 
-@pytest.mark.parametrize("whose", [("other", "A"), ("", "B")])
+@pytest.mark.parametrize("owner", [("other", "A"), ("", "B")])
 @pytest.mark.parametrize("position", range(3))
-def test_a_segment_of_another_node_is_a_hole_as_long_as_it_is(whose: tuple[str, str], position: int) -> None:
+def test_segment_from_another_node_or_cluster_is_treated_as_missing(owner: tuple[str, str], position: int) -> None:
     disk = damaged_log(0)
     layout = LAYOUTS[position]
     (segment,) = [s for s in look(disk).segments if s.path == layout.path]
     header = segment.header
     assert header is not None
     foreign = type(header)(
-        whose[0] or header.cluster_id, whose[1], header.first_seq, header.prev_checksum, header.prev_term
+        owner[0] or header.cluster_id, owner[1], header.first_seq, header.prev_checksum, header.prev_term
     )
     disk.put(layout.path, encode_header(foreign) + layout.data[layout.starts[0] :])
     if layout is LAYOUTS[-1]:
-        check_tail_damage(disk, layout.before, f"{whose} in the last segment")
+        check_corrupt_tail(disk, layout.before, f"{owner} in the last segment")
     else:
-        check_hole(disk, layout.before, layout.end, f"{whose} in {layout.path.name}")
+        check_gap(disk, layout.before, layout.end, f"{owner} in {layout.path.name}")
 
 
 @pytest.mark.parametrize("synced", [0, len(RECORDS)])
-def test_a_tail_that_the_disk_does_not_give(synced: int) -> None:
-    """No crash leaves that behind; what can be read of it is kept."""
+def test_unreadable_tail_is_corruption(synced: int) -> None:
+    """A crash does not cause read errors, so this is never a torn write. The readable part is saved in a copy."""
     for offset in (0, LAYOUTS[-1].starts[-1] + 20):
         disk = damaged_log(synced)
         disk.file(SEGMENTS[-1]).unreadable = {offset}
-        check_tail_damage(disk, LAYOUTS[-1].before, f"byte {offset} can not be read, mark after {synced}")
+        check_corrupt_tail(disk, LAYOUTS[-1].before, f"byte {offset} is unreadable, marker after {synced}")
         assert len(disk.listdir(DIRECTORY / DISCARDED)) == 1
 
 
 @pytest.mark.parametrize("layout", LAYOUTS[:-1], ids=str)
-def test_a_segment_that_the_disk_does_not_give(layout: Layout) -> None:
+def test_unreadable_earlier_segment_is_a_gap(layout: Layout) -> None:
     disk = damaged_log(0)
     disk.file(layout.path).unreadable = {0}
-    hole = check_hole(disk, layout.before, layout.end, f"{layout.path.name} can not be read")
+    hole = check_gap(disk, layout.before, layout.end, f"{layout.path.name} is unreadable")
     assert "read error" in hole.reason
 
 
@@ -501,17 +517,17 @@ FOREIGN_CONTENTS = {
 
 @pytest.mark.parametrize("content", FOREIGN_CONTENTS)
 @pytest.mark.parametrize("layout", LAYOUTS, ids=str)
-def test_something_else_in_place_of_a_segment(layout: Layout, content: str) -> None:
+def test_segment_with_foreign_contents_is_treated_as_missing(layout: Layout, content: str) -> None:
     disk = damaged_log(0)
     disk.put(layout.path, FOREIGN_CONTENTS[content])
     what = f"{content} in place of {layout.path.name}"
     if layout is LAYOUTS[-1]:
-        check_tail_damage(disk, layout.before, what)
+        check_corrupt_tail(disk, layout.before, what)
     else:
-        check_hole(disk, layout.before, layout.end, what)
+        check_gap(disk, layout.before, layout.end, what)
 
 
-def test_the_message_names_file_offset_and_entries() -> None:
+def test_corruption_error_names_the_file_offset_and_entries() -> None:
     disk = damaged_log()
     layout = LAYOUTS[1]
     offset = layout.starts[1]

@@ -1,6 +1,9 @@
-"""Power fails at every call of a script, in every model; whatever was acknowledged is there, and the node starts.
+"""Simulates a power failure before each disk operation of a write-ahead log (WAL) workload, under every crash model.
 
-The same for an fsync that fails, at every call, and for every call that finds no room.
+After each crash the WAL must open and contain every acknowledged record, term and vote. The same guarantee is checked
+with each fsync failing in turn, and with each operation that needs disk space failing with ENOSPC.
+
+`run_workload` is the workload, `check_recovery` holds the checks, and memory_disk.py describes the crash models.
 """
 
 from __future__ import annotations
@@ -25,11 +28,11 @@ from tests.crash.memory_disk import MODELS, MemoryDisk, crashes
 
 OPTIONS = LogOptions(segment_bytes=400, reserve_bytes=5000)
 SYNCS = ("fsync", "fdatasync", "fsync_dir")
-NEED_ROOM = ("create", "pwrite", "rename", "mkdir")
+NEED_SPACE = ("create", "pwrite", "rename", "mkdir")
 
 
 class FullDisk(MemoryDisk):
-    """`moves_left`: after so many, `discarded` has no room for another segment."""
+    """A disk on which moving a segment into `discarded` fails with ENOSPC after `moves_left` moves."""
 
     moves_left = 1 << 30
 
@@ -54,9 +57,13 @@ def open_on(disk: MemoryDisk, seen: list[Record] | None = None) -> Recovered:
 
 
 @dataclass
-class Promises:
-    """What a start may find: at least `floor`, at most `ceiling` (both are prefixes of one log); one of `hard_states`;
-    one of `identities`, as (may vote, why it is set aside)."""
+class Expectations:
+    """Performs WAL operations and tracks which states recovery may find if the machine crashes now.
+
+    The recovered log must start with `floor`, the acknowledged records, and be a prefix of `ceiling`, which also
+    includes the records of an operation in progress. The hard state must be in `hard_states`. The node metadata, as
+    (may vote, reason for being a non-voter), must be in `identities`.
+    """
 
     disk: FullDisk
     floor: list[Record] = field(default_factory=list)
@@ -64,152 +71,156 @@ class Promises:
     hard_states: set[HardState] = field(default_factory=lambda: {HardState()})
     identities: set[tuple[bool, str]] = field(default_factory=lambda: {(False, "")})
     log: WriteAheadLog | None = None
-    is_patient: bool = False
-    """What finds no room is made again, once."""
+    retries_when_full: bool = False
+    """Whether an operation that fails for lack of disk space is retried once."""
 
     def open(self) -> WriteAheadLog:
         self.log = open_on(self.disk).log
         return self.log
 
-    def make(self, op: Callable[[], object]) -> None:
+    def attempt(self, op: Callable[[], object]) -> None:
         try:
             op()
         except NoSpaceError:
-            if not self.is_patient:
+            if not self.retries_when_full:
                 raise
             op()
 
     def append(self, log: WriteAheadLog, records: list[Record]) -> None:
         self.ceiling = self.floor + records
-        self.make(lambda: log.append(records))
+        self.attempt(lambda: log.append(records))
         self.floor = self.ceiling
 
     def cut(self, log: WriteAheadLog, after_seq: int) -> None:
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
-        self.make(lambda: log.cut(after_seq))
+        self.attempt(lambda: log.cut(after_seq))
         self.ceiling = self.floor
 
     def heal(self, log: WriteAheadLog, first: int, last: int) -> None:
-        """Records that are as good as ever: after a crash there must be no sign of it."""
+        """Repair records that are already intact. A crash during the rewrite must leave them unchanged."""
         records = self.floor[first:last]
         before = end_of(self.floor[first - 1])
-        self.make(lambda: log.heal(before, records[-1].last_seq, b"".join(raws(records))))
+        self.attempt(lambda: log.heal(before, records[-1].last_seq, b"".join(raws(records))))
 
     def hard_state(self, log: WriteAheadLog, term: int, vote: str | None) -> None:
         self.hard_states.add(HardState(term, vote))
-        self.make(lambda: log.save_hard_state(term, vote))
+        self.attempt(lambda: log.save_hard_state(term, vote))
         self.hard_states = {HardState(term, vote)}
 
     def identity(self, log: WriteAheadLog, identity: Identity) -> None:
         self.identities.add((identity.may_vote, identity.set_aside))
-        self.make(lambda: log.save_identity(identity))
+        self.attempt(lambda: log.save_identity(identity))
         self.identities = {(identity.may_vote, identity.set_aside)}
 
     def set_aside(self, log: WriteAheadLog, after_seq: int, reason: str) -> None:
         self.identities.add((False, reason))
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
-        self.make(lambda: log.set_aside(after_seq, reason))
+        self.attempt(lambda: log.set_aside(after_seq, reason))
         self.identities, self.ceiling = {(False, reason)}, self.floor
 
-    def keep_reserve(self, log: WriteAheadLog) -> None:
-        assert log.refill_reserve() or (self.is_patient and log.refill_reserve())
+    def refill_reserve(self, log: WriteAheadLog) -> None:
+        assert log.refill_reserve() or (self.retries_when_full and log.refill_reserve())
 
-    def append_in_vain(self, log: WriteAheadLog, records: list[Record], room: int) -> None:
-        """The disk takes only `room` bytes of them; then ballots need the reserve."""
+    def append_on_full_disk(self, log: WriteAheadLog, records: list[Record], room: int) -> None:
+        """Fail an append by leaving only `room` bytes free, then save the hard state by using the reserved space."""
         self.disk.room = self.disk.bytes_used + room
         self.ceiling = self.floor + records
         with suppress(NoSpaceError):
             log.append(records)
-            raise AssertionError(f"{records} should have found no room")
+            raise AssertionError(f"appending {records} should have failed on the full disk")
         self.ceiling = self.floor
-        self.make(log.release_reserve)
+        self.attempt(log.release_reserve)
         self.hard_state(log, log.hard_state.term + 1, "B")
         self.disk.room = None
-        self.keep_reserve(log)
+        self.refill_reserve(log)
 
-    def cut_in_vain(self, log: WriteAheadLog, after_seq: int, moves: int) -> None:
-        """Only so many segments can be moved away, then they have to be moved back."""
+    def truncate_on_full_disk(self, log: WriteAheadLog, after_seq: int, moves: int) -> None:
+        """Fail a truncation with ENOSPC after it has moved `moves` segments, so that it has to move them back."""
         self.disk.moves_left = moves
         floor = self.floor
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
         with suppress(NoSpaceError):
             log.cut(after_seq)
-            raise AssertionError("a cut should have found no room")
+            raise AssertionError("the truncation should have failed on the full disk")
         self.floor = floor
         self.disk.moves_left = 1 << 30
 
 
-def script(promises: Promises) -> None:
-    """Segment rolls, cuts within and across segments, ballots, the right to vote, idle moments, records and headers
-    that are written anew, a full disk, one restart, and in the end the right to vote is taken away."""
-    log = promises.open()
-    promises.keep_reserve(log)
-    promises.identity(log, replace(log.identity, may_vote=True))
-    promises.hard_state(log, 1, None)
+def run_workload(expect: Expectations) -> None:
+    """Exercise the WAL's write paths.
+
+    The workload includes appends, segment rollovers, truncations within and across segments, hard state changes, an
+    idle period, repairs of records and headers, a full disk, a restart, and changes between voter and non-voter.
+    """
+    log = expect.open()
+    expect.refill_reserve(log)
+    expect.identity(log, replace(log.identity, may_vote=True))
+    expect.hard_state(log, 1, None)
     first = chain(9)
     for record in first[:3]:
-        promises.append(log, [record])
+        expect.append(log, [record])
     log.idle()
-    promises.append(log, first[3:6])
-    promises.append(log, first[6:])
-    promises.heal(log, 2, 8)
-    promises.hard_state(log, 2, "B")
-    promises.cut(log, first[7].last_seq)
+    expect.append(log, first[3:6])
+    expect.append(log, first[6:])
+    expect.heal(log, 2, 8)
+    expect.hard_state(log, 2, "B")
+    expect.cut(log, first[7].last_seq)
     second = chain(6, term=2, after=first[7])
     for record in second:
-        promises.append(log, [record])
-    promises.append_in_vain(log, chain(3, term=2, after=second[-1]), room=150)
-    promises.append(log, chain(2, term=2, after=second[-1], value=bytes(100)))
-    promises.cut_in_vain(log, first[1].last_seq, moves=2)
-    promises.hard_state(log, 4, "A")
-    promises.cut(log, first[1].last_seq)
+        expect.append(log, [record])
+    expect.append_on_full_disk(log, chain(3, term=2, after=second[-1]), room=150)
+    expect.append(log, chain(2, term=2, after=second[-1], value=bytes(100)))
+    expect.truncate_on_full_disk(log, first[1].last_seq, moves=2)
+    expect.hard_state(log, 4, "A")
+    expect.cut(log, first[1].last_seq)
     log.close()
-    log = promises.open()
-    promises.hard_state(log, 5, None)
+    log = expect.open()
+    expect.hard_state(log, 5, None)
     third = chain(5, term=5, after=first[1], value=bytes(700))
-    promises.append(log, third[:1])
-    promises.append(log, third[1:3])
-    promises.append_in_vain(log, third[3:], room=10)
-    promises.append(log, third[3:])
-    promises.make(lambda: log.heal(end_of(third[2]), third[2].last_seq, b""))
-    promises.heal(log, 5, 7)
-    promises.set_aside(log, third[0].last_seq, "its records differ")
-    promises.append(log, chain(2, term=5, after=third[0]))
-    promises.identity(log, replace(log.identity, may_vote=True, set_aside=""))
+    expect.append(log, third[:1])
+    expect.append(log, third[1:3])
+    expect.append_on_full_disk(log, third[3:], room=10)
+    expect.append(log, third[3:])
+    expect.attempt(lambda: log.heal(end_of(third[2]), third[2].last_seq, b""))
+    expect.heal(log, 5, 7)
+    expect.set_aside(log, third[0].last_seq, "its records differ")
+    expect.append(log, chain(2, term=5, after=third[0]))
+    expect.identity(log, replace(log.identity, may_vote=True, set_aside=""))
     log.close()
 
 
-def run() -> tuple[FullDisk, Promises]:
+def run_without_faults() -> tuple[FullDisk, Expectations]:
     disk = FullDisk()
-    promises = Promises(disk)
-    script(promises)
-    return disk, promises
+    expect = Expectations(disk)
+    run_workload(expect)
+    return disk, expect
 
 
-def crashes_of_the_script(model: str) -> list[tuple[MemoryDisk, Promises]]:
-    """What is left when the power fails before each call of the script, or after it, and what is promised then."""
+def workload_crashes(model: str) -> list[tuple[MemoryDisk, Expectations]]:
+    """Return the crashed disk and the allowed states for a crash before each disk operation and after the last."""
     disk = FullDisk()
-    promises = Promises(disk)
-    found: list[tuple[MemoryDisk, Promises]] = []
+    expect = Expectations(disk)
+    found: list[tuple[MemoryDisk, Expectations]] = []
 
     def crash() -> None:
-        sets = {"hard_states": {*promises.hard_states}, "identities": {*promises.identities}}
-        found.append((disk.after_crash(model, len(disk.calls)), replace(promises, **sets)))
+        sets = {"hard_states": {*expect.hard_states}, "identities": {*expect.identities}}
+        found.append((disk.after_crash(model, len(disk.calls)), replace(expect, **sets)))
 
     disk.on_call = crash
-    script(promises)
+    run_workload(expect)
     crash()
     return found
 
 
-def check_start(disk: MemoryDisk, promises: Promises, what: str) -> None:
+def check_recovery(disk: MemoryDisk, expect: Expectations, what: str) -> None:
+    """Check that the WAL recovers to an allowed state, and that new appends survive another crash."""
     seen: list[Record] = []
     recovered = open_on(disk, seen)
     found = raws(seen)
-    assert found[: len(promises.floor)] == raws(promises.floor), what
-    assert found == raws(promises.ceiling)[: len(found)], what
-    assert recovered.hard_state in promises.hard_states, what
-    assert (recovered.identity.may_vote, recovered.identity.set_aside) in promises.identities, what
+    assert found[: len(expect.floor)] == raws(expect.floor), what
+    assert found == raws(expect.ceiling)[: len(found)], what
+    assert recovered.hard_state in expect.hard_states, what
+    assert (recovered.identity.may_vote, recovered.identity.set_aside) in expect.identities, what
     assert not [name for name in disk.contents() if name.endswith(".tmp")], what
     log = recovered.log
     expected = [(record.last_seq, record.checksum) for record in seen]
@@ -226,12 +237,12 @@ def check_start(disk: MemoryDisk, promises: Promises, what: str) -> None:
         assert raws(again) == found + raws(after), what
 
 
-CALLS = list(run()[0].calls)
+CALLS = list(run_without_faults()[0].calls)
 
 
-def test_the_script_does_what_it_says() -> None:
-    _, promises = run()
-    assert len(promises.floor) == 5
+def test_workload_covers_the_intended_operations() -> None:
+    _, expect = run_without_faults()
+    assert len(expect.floor) == 5
     renames = [what.split() for name, what in CALLS if name == "rename"]
     rolls = [new for old, new in renames if old == f"{new}.tmp" and new.endswith(".log")]
     assert len(rolls) >= 8
@@ -243,47 +254,49 @@ def test_the_script_does_what_it_says() -> None:
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_every_crash_state_recovers(model: str) -> None:
-    states = crashes_of_the_script(model)
-    for stop_at, (found, promises) in enumerate(states):
-        check_start(found, promises, f"stopped before call {stop_at}, model {model}")
+def test_acknowledged_writes_survive_power_loss_at_any_point(model: str) -> None:
+    states = workload_crashes(model)
+    for stop_at, (found, expect) in enumerate(states):
+        check_recovery(found, expect, f"crash before call {stop_at}, model {model}")
     assert len(states) * len(MODELS) >= 1900
 
 
 @pytest.mark.parametrize("model", ["kept", "torn_512"])
-def test_every_crash_of_the_recovery_recovers(model: str) -> None:
-    for stop_at, (found, promises) in [*enumerate(crashes_of_the_script(model))][::5]:
+def test_acknowledged_writes_survive_a_second_crash_during_recovery(model: str) -> None:
+    for stop_at, (found, expect) in [*enumerate(workload_crashes(model))][::5]:
         for again, what in crashes(found.copy(), open_on):
-            check_start(again, promises, f"stopped before call {stop_at}, model {model}; the recovery {what}")
+            check_recovery(again, expect, f"crash before call {stop_at}, model {model}; in recovery: {what}")
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
-def test_after_an_fsync_that_failed_nothing_is_acknowledged_and_the_next_start_is_a_good_one(number: int) -> None:
-    """Whichever it is, of which file or directory."""
-    tried = latched = 0
+def test_failed_fsync_is_fatal_and_the_next_start_recovers(number: int) -> None:
+    """Fail each fsync of the workload in turn, whether it is of a file or a directory."""
+    tried = stayed_failed = 0
     for n, (name, what) in enumerate(CALLS):
         if name not in SYNCS:
             continue
         disk = FullDisk()
-        promises = Promises(disk)
+        expect = Expectations(disk)
         disk.fail_at = {n: OSError(number, "Broken")}
         with pytest.raises(LogError, match="Broken") as failure:
-            script(promises)
+            run_workload(expect)
         where = f"{name} of {what}, call {n}"
         assert not isinstance(failure.value, NoSpaceError), where
-        if promises.log is not None and " failed " in repr(promises.log):  # not one that was being opened or closed
+        # The WAL is not in the failed state if the fsync failed while it was being opened or closed.
+        if expect.log is not None and " failed " in repr(expect.log):
             assert isinstance(failure.value, DiskError), where
-            check_latched(disk, promises.log, where)
-            latched += 1
+            check_stays_failed(disk, expect.log, where)
+            stayed_failed += 1
         left = {(found := disk.after_crash(model, n)).state(): (found, model) for model in MODELS}
-        for found, model in left.values():  # most models leave the same
-            check_start(found, promises, f"{where}, model {model}")
+        for found, model in left.values():  # Most models leave the same state, so each is checked once.
+            check_recovery(found, expect, f"{where}, model {model}")
         tried += 1
     assert tried >= 100
-    assert latched >= 80
+    assert stayed_failed >= 80
 
 
-def check_latched(disk: MemoryDisk, log: WriteAheadLog, where: str) -> None:
+def check_stays_failed(disk: MemoryDisk, log: WriteAheadLog, where: str) -> None:
+    """Check that a failed WAL rejects every further operation without touching the disk."""
     calls = list(disk.calls)
     disk.fail_at = {}
     for op in (
@@ -303,32 +316,32 @@ def check_latched(disk: MemoryDisk, log: WriteAheadLog, where: str) -> None:
 
 
 @pytest.mark.parametrize("part", [0.0, 0.6])
-def test_whatever_finds_no_room_can_be_made_again(part: float) -> None:
+def test_operation_that_fails_with_enospc_can_be_retried(part: float) -> None:
     tried = 0
     for n, (name, what) in enumerate(CALLS):
-        if name not in NEED_ROOM or n < OPENED:
+        if name not in NEED_SPACE or n < FIRST_CALL_AFTER_OPEN:
             continue
         disk = FullDisk()
-        promises = Promises(disk, is_patient=True)
+        expect = Expectations(disk, retries_when_full=True)
         disk.fail_at, disk.part_written = {n: OSError(errno.ENOSPC, "No room")}, part
-        if n in MOVED_BACK:
+        if n in ROLLBACK_CALLS:
             with pytest.raises(DiskError, match="neither be finished nor be taken back"):
-                script(promises)
+                run_workload(expect)
             continue
-        script(promises)
-        check_start(disk.after_crash("synced"), promises, f"no room for {name} of {what}, call {n}")
+        run_workload(expect)
+        check_recovery(disk.after_crash("synced"), expect, f"ENOSPC at {name} of {what}, call {n}")
         tried += 1
     assert tried >= 100
 
 
-MOVED_BACK = [n for n, (name, what) in enumerate(CALLS) if name == "rename" and ".tmp" not in what][2:4]
-"""The only calls of the script that must find room, for they take back what had been begun."""
-OPENED = next(n for n, (_, what) in enumerate(CALLS) if what == "reserve.tmp")
-"""The first call of the script that is not of the opening of a new directory."""
+ROLLBACK_CALLS = [n for n, (name, what) in enumerate(CALLS) if name == "rename" and ".tmp" not in what][2:4]
+"""The calls that roll back a failed truncation. ENOSPC is fatal only for these."""
+FIRST_CALL_AFTER_OPEN = next(n for n, (_, what) in enumerate(CALLS) if what == "reserve.tmp")
+"""The index of the workload's first call after the new data directory has been initialized."""
 
 
-def test_a_restart_that_changes_nothing_writes_nothing() -> None:
-    disk, _ = run()
+def test_clean_restart_writes_nothing() -> None:
+    disk, _ = run_without_faults()
     stopped = disk.copy()
     before = stopped.contents()
     open_on(stopped).log.close()
@@ -336,9 +349,9 @@ def test_a_restart_that_changes_nothing_writes_nothing() -> None:
     assert {name for name, _ in stopped.calls} <= {"fsync", "fsync_dir", "drop_cache"}
 
 
-def test_a_stopped_disk_is_synced_before_it_is_read() -> None:
-    """A failed fsync leaves pages in the cache that are not on the disk: they must be written or forgotten first."""
-    disk, _ = run()
+def test_recovery_syncs_files_and_drops_the_cache_before_reading() -> None:
+    """A failed fsync can leave cached pages that are not on disk. Recovery must flush or drop them before it reads."""
+    disk, _ = run_without_faults()
     stopped = disk.copy()
     calls_before_reading: list[tuple[str, str]] = []
     original = stopped.pread

@@ -1,4 +1,8 @@
-"""A process that appends is killed; everything that it reported durable is there."""
+"""Kills a real process with SIGKILL while it appends to and truncates a write-ahead log (WAL).
+
+The process prints the last seq and checksum each time that an operation is durable. Replaying the WAL must recover the
+log at least up to the last seq that it printed, with the same checksum.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ while True:
 
 
 @pytest.mark.parametrize("lines", [1, 37, 40, 120, 121])
-def test_what_was_reported_durable_survives_a_kill(tmp_path: Path, lines: int) -> None:
+def test_replay_recovers_every_durable_record_after_sigkill(tmp_path: Path, lines: int) -> None:
     data = tmp_path / "A"
     for _ in range(2):
         with subprocess.Popen(
@@ -57,7 +61,7 @@ def test_what_was_reported_durable_survives_a_kill(tmp_path: Path, lines: int) -
             reported = [child.stdout.readline() for _ in range(lines)]
             child.kill()
             reported += child.stdout.readlines()
-            # The last line may have been written in part only, if at all.
+            # The kill may have left the last line incomplete or empty.
             reported = [line for line in reported if line.endswith("\n")]
             assert child.wait() == -9
         checksums = {}
@@ -70,6 +74,6 @@ def test_what_was_reported_durable_survives_a_kill(tmp_path: Path, lines: int) -
         )
         seq, checksum = map(int, reported[-1].split())
         assert recovered.last_seq >= seq
-        # 0: it was about to cut after seq.
+        # A checksum of 0 means that the process was about to truncate the log after `seq`.
         assert checksum in (0, checksums[seq])
         recovered.log.close()

@@ -1,8 +1,10 @@
-"""Nodes killed before and after a call to the disk, or half way through a write, while clients write (P7).
+"""Kills real nodes before, during or after a chosen disk system call while clients write (fault matrix P7 and D1).
 
-Of five nodes the leader and others are killed at the same time, and are started again for the next calls.
-KVNODE_TEST_CRASH_ROUNDS sets how often each kind of call has its turn (the suite: once), KVNODE_TEST_SEED at which
-node, and at which of many such calls.
+The nodes must restart, converge and keep every acknowledged write, even if all of them lose their unsynced data. shim.c
+injects the crashes and documents the syntax of the rules below.
+
+KVNODE_TEST_CRASH_ROUNDS sets how many times each crash point is tested (default: 1). KVNODE_TEST_SEED determines which
+node crashes, and at which occurrence of the call.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from tests.faults.disks import (
 ROUNDS = int(os.environ.get("KVNODE_TEST_CRASH_ROUNDS", "1"))
 SEED = os.environ.get("KVNODE_TEST_SEED", "crashes")
 
-APPENDS = [
+APPEND_CRASHES = [
     "pwrite .log n={n} crash=before",
     "pwrite .log n={n} short=30 crash=after",
     "pwrite .log n={n} crash=after",
@@ -34,8 +36,8 @@ APPENDS = [
     "fdatasync .log n={n} crash=after",
     "pwrite mark n={n} crash=after",
 ]
-"""Of these the n-th call; n is drawn."""
-NEXT_SEGMENTS = [
+"""Crash points in an append. The node crashes at the n-th matching call, for a random n."""
+ROLLOVER_CRASHES = [
     "fdatasync mark crash=after",
     "open .log.tmp crash=after",
     "pwrite .log.tmp short=10 crash=after",
@@ -45,47 +47,50 @@ NEXT_SEGMENTS = [
     "fsync / crash=after",
     "open .log crash=after",
 ]
-HARD_STATES = [
+HARD_STATE_CRASHES = [
     "pwrite ballot short=50 crash=after",
     "fsync ballot crash=after",
     "rename ballot crash=before",
     "rename ballot crash=after",
     "fsync / crash=after",
 ]
-"""At a voter, when the leader has been killed."""
+"""Crash points in saving the term and vote. A follower reaches them in the election after the leader's crash."""
 
 
 @pytest.mark.long
-def test_killed_at_a_call(cluster_of_five: FaultyCluster) -> None:
+def test_acknowledged_writes_survive_a_crash_at_each_disk_call(cluster_of_five: FaultyCluster) -> None:
+    """Crash the leader and up to two followers of a five-node cluster at a time, then restart them (P7)."""
     cluster, rng = cluster_of_five, random.Random(SEED)
     with load(cluster, "key", **WRITERS) as writers:
         for _ in range(ROUNDS):
-            calls = APPENDS + NEXT_SEGMENTS
+            calls = APPEND_CRASHES + ROLLOVER_CRASHES
             rng.shuffle(calls)
             for number, pair in enumerate(zip(calls[::2], calls[1::2], strict=True)):
                 leader = wait_for_a_leader(cluster)
                 follower, voter, *_ = rng.sample([id for id in cluster.ids if id != leader], 4)
                 rules = dict(zip((leader, follower), pair, strict=True))
-                if number < len(HARD_STATES):
-                    rules[voter] = HARD_STATES[number]
+                if number < len(HARD_STATE_CRASHES):
+                    rules[voter] = HARD_STATE_CRASHES[number]
                 rules = {id: rule.format(n=rng.randrange(1, 40)) for id, rule in rules.items()}
                 end_and_return(cluster, writers, rules, KILLED, in_a_hurry=True)
         told = writers.stop()
     check_everywhere(cluster, told)
 
 
-def test_all_crash_and_lose_what_was_not_synced(cluster: FaultyCluster) -> None:
-    """As when the power fails: the leader at an append, the others right after it (D1)."""
+def test_acknowledged_writes_survive_power_loss_on_all_nodes(cluster: FaultyCluster) -> None:
+    """Simulate a power failure: the leader crashes during an append, and the others right after it (D1)."""
     rng = random.Random(SEED)
     for number in range(3 * ROUNDS):
         with load(cluster, f"round{number}:", pipeline=4) as writers:
             writers.wait_for(20)
             leader = wait_for_a_leader(cluster)
-            cluster.break_disk(leader, rng.choice(APPENDS[:5]).format(n=rng.randrange(1, 40)) + " lose")
+            cluster.break_disk(leader, rng.choice(APPEND_CRASHES[:5]).format(n=rng.randrange(1, 40)) + " lose")
             assert cluster.wait_for_exit(leader) == KILLED
             for id in cluster.running:
                 cluster.break_disk(id, "* * lose crash=before")
-                for _ in range(2):  # the first asks it to hand over, which takes a while when nobody is left
+                # Shutting down makes the disk call that triggers the crash. The second signal skips the leadership
+                # transfer, which is slow when no peer is left.
+                for _ in range(2):
                     cluster.send_signal(id, signal.SIGTERM)
             for id in cluster.ids:
                 assert cluster.wait_for_exit(id) == KILLED

@@ -1,4 +1,7 @@
-"""What shim.c leaves on a disk when the power fails: what was synced, and nothing that was written since."""
+"""Tests the simulated power failure in shim.c, on which the crash tests with real nodes rely.
+
+A crash with the `lose` option must keep all synced data and discard every write since the last sync.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +31,8 @@ SYNCED = b"xynced   synced"
 WRITTEN = b"xynOVAGAINynbeyond the end"
 
 
-def left(directory: Path, library: Path, rules: str, *arguments: str) -> bytes:
-    """What the file holds after the writer has ended by SIGKILL."""
+def contents_after_crash(directory: Path, library: Path, rules: str, *arguments: str) -> bytes:
+    """Run WRITER until `rules` kill it, and return the contents of its file."""
     root = directory / "root"
     root.mkdir()
     (directory / "rules").write_text(rules + "\n")
@@ -43,13 +46,13 @@ def left(directory: Path, library: Path, rules: str, *arguments: str) -> bytes:
     return (root / "file").read_bytes()
 
 
-def test_what_was_appended_and_what_was_written_over_since_the_last_sync_is_gone(tmp_path: Path, library: Path) -> None:
-    assert left(tmp_path, library, "mkdir * crash=before lose") == SYNCED
+def test_power_loss_discards_unsynced_appends_and_overwrites(tmp_path: Path, library: Path) -> None:
+    assert contents_after_crash(tmp_path, library, "mkdir * crash=before lose") == SYNCED
 
 
-def test_without_losing_all_that_was_written_is_there(tmp_path: Path, library: Path) -> None:
-    assert left(tmp_path, library, "mkdir * crash=before") == WRITTEN
+def test_crash_without_power_loss_keeps_unsynced_writes(tmp_path: Path, library: Path) -> None:
+    assert contents_after_crash(tmp_path, library, "mkdir * crash=before") == WRITTEN
 
 
-def test_what_was_synced_stays(tmp_path: Path, library: Path) -> None:
-    assert left(tmp_path, library, "mkdir * crash=before lose", "sync") == WRITTEN
+def test_power_loss_keeps_synced_writes(tmp_path: Path, library: Path) -> None:
+    assert contents_after_crash(tmp_path, library, "mkdir * crash=before lose", "sync") == WRITTEN
