@@ -1,4 +1,4 @@
-"""`python -m tests.fault_matrix`: the table of rows, as Markdown."""
+"""Prints the fault matrix as a Markdown table: `python -m tests.fault_matrix`."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""The fault matrix: the rows of network, processes, disks and clocks, and the tests that hold each.
+"""The fault matrix: network (N), process (P), disk (D) and clock (C) faults, with their expected results and tests.
 
-A row names its tests by pytest ID, relative to `tests/`. Tests in this directory have the row's number in their name.
-A row can also refer to tests of other suites. `python -m tests.fault_matrix` prints the table.
+Each row lists its tests by pytest ID, relative to `tests/`. A test in this directory has its rows' IDs in its name, and
+a row can also list tests from other suites. `python -m tests.fault_matrix` prints the table.
 
-What lasts long is scaled down by default; KVNODE_TEST_MATRIX=full runs it in full.
+The rows give the full durations and sizes, which KVNODE_TEST_MATRIX=full selects. By default they are scaled down.
 """
 
 from __future__ import annotations
@@ -12,186 +12,187 @@ from typing import NamedTuple
 
 
 class Row(NamedTuple):
-    """`open`: what of the row no test holds, and why."""
+    """One fault and its expected result. `not_covered` describes any part of the fault that no test covers."""
 
     id: str
     fault: str
     expected: str
     tests: tuple[str, ...]
-    open: str = ""
+    not_covered: str = ""
 
 
-NETWORK = "fault_matrix/test_network.py::test_"
-PROCESSES = "fault_matrix/test_processes.py::test_"
-FAILPOINTS = "fault_matrix/test_failpoints.py::test_"
-DISKS = "fault_matrix/test_disks.py::test_"
-DIRECTORIES = "fault_matrix/test_directories.py::test_"
-CLOCKS = "fault_matrix/test_clocks.py::test_"
+NETWORK = "fault_matrix/test_network.py::"
+PROCESSES = "fault_matrix/test_processes.py::"
+FAILPOINTS = "fault_matrix/test_failpoints.py::"
+DISKS = "fault_matrix/test_disks.py::"
+DIRECTORIES = "fault_matrix/test_directories.py::"
+CLOCKS = "fault_matrix/test_clocks.py::"
 ONE_FAULT = "fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault"
-STATES = "crash/test_wal_power_loss.py::test_"
-CUTS = "crash/test_truncation_and_bit_flips.py::test_"
-HEALING = "faults/test_corruption_repair.py::test_"
-FAILED = "faults/test_io_errors.py::test_"
-FULL = "faults/test_full_disks.py::test_"
-ORIGINS = "crash/test_checkpoint_crashes.py::test_"
+WAL_CRASHES = "crash/test_wal_power_loss.py::"
+BIT_FLIPS = "crash/test_truncation_and_bit_flips.py::"
+REPAIR = "faults/test_corruption_repair.py::"
+IO_ERRORS = "faults/test_io_errors.py::"
+FULL_DISKS = "faults/test_full_disks.py::"
+CHECKPOINT_CRASHES = "crash/test_checkpoint_crashes.py::"
 
 
 ROWS = (
     Row(
         "N1",
-        "the leader is isolated for 1 to 10 s",
-        "another one leads within two election timeouts; the old one steps down; its clients hear UNKNOWN, CLUSTERDOWN",
-        (NETWORK + "n01_leader_isolated",),
+        "The leader is isolated for 1 to 10 s",
+        "A new leader is usually elected within 2 election timeouts. "
+        "The old one steps down and returns UNKNOWN or CLUSTERDOWN",
+        (NETWORK + "test_n01_leader_isolated",),
     ),
     Row(
         "N2",
-        "a follower is isolated, again and again",
-        "the leader and the term are the same when it is back",
-        (NETWORK + "n02_follower_isolated_again_and_again",),
+        "A follower is isolated repeatedly",
+        "The leader and the term do not change when it rejoins",
+        (NETWORK + "test_n02_follower_isolated_again_and_again",),
     ),
     Row(
         "N3",
-        "the leader can send and not receive",
-        "it steps down by itself",
-        (NETWORK + "n03_leader_hears_nobody",),
+        "The leader can send but not receive",
+        "It steps down, and another node is elected",
+        (NETWORK + "test_n03_leader_hears_nobody",),
     ),
     Row(
         "N4",
-        "a follower can send and not receive",
-        "the term stays, and the leader",
-        (NETWORK + "n04_follower_hears_nobody",),
+        "A follower can send but not receive",
+        "The leader and the term do not change",
+        (NETWORK + "test_n04_follower_hears_nobody",),
     ),
     Row(
         "N5",
-        "two do not reach each other, all others reach both; three and five nodes",
-        "a leader that stays, after 5 s at most",
-        (NETWORK + "n05_partial_partition",),
+        "A partial partition of 3 or 5 nodes: some cannot reach each other, but one reaches all",
+        "A stable leader emerges within seconds",
+        (NETWORK + "test_n05_partial_partition",),
     ),
     Row(
         "N6",
-        "five nodes in groups of two, two and one",
-        "no OK, and all errors in time",
-        (NETWORK + "n06_no_majority",),
+        "Five nodes are partitioned into groups of 2, 2 and 1",
+        "Every read and write returns an error instead of hanging",
+        (NETWORK + "test_n06_no_majority",),
     ),
     Row(
         "N7",
-        "the leader's links, 100 ms on and off for 60 s",
-        "progress; the leader changes once in 5 s at most",
-        (NETWORK + "n07_flapping_links",),
+        "The leader's links go down and up every 100 ms for 60 s",
+        "Requests keep completing, and there is at most one election per 5 s on average",
+        (NETWORK + "test_n07_flapping_links",),
     ),
     Row(
         "N8",
-        "delays of up to 300 ± 300 ms",
-        "no stale read",
+        "Messages are delayed by up to 300 ± 300 ms",
+        "No read is stale",
         (ONE_FAULT,),
     ),
     Row(
         "N9",
-        "30 % are lost: packets, by the kernel; and whole messages",
-        "progress",
+        "30% of packets are dropped by the kernel, or whole messages are lost",
+        "Requests keep completing",
         ("fault_matrix/test_packet_loss.py::test_n09_lost_packets", ONE_FAULT),
     ),
     Row(
         "N10",
-        "messages repeated and reordered; those of old connections once more",
-        "nothing is applied twice",
+        "Messages are duplicated, reordered, or replayed from old connections",
+        "No write is applied twice",
         (ONE_FAULT,),
     ),
     Row(
         "N11",
-        "a black hole without a reset, 60 s",
-        "noticed by heartbeats; no descriptor is lost",
-        (NETWORK + "n11_black_hole",),
-        "A middlebox that acknowledges for ever what leads into nothing: only the kernel notices dead connections.",
+        "The leader's traffic is dropped for 60 s without a TCP reset",
+        "Missing heartbeats trigger a failover, and no file descriptor leaks",
+        (NETWORK + "test_n11_black_hole",),
+        "A middlebox that acknowledges data but never delivers it. Only the kernel detects dead connections.",
     ),
     Row(
         "N12",
-        "connections end in the middle of a message",
-        "the part of it is dropped",
-        (NETWORK + "n12_cut_in_the_middle_of_a_frame",),
+        "Connections close in the middle of a message",
+        "The partial message is discarded",
+        (NETWORK + "test_n12_cut_in_the_middle_of_a_frame",),
     ),
     Row(
         "N13",
-        "256 kbit/s to one follower",
-        "p99 of commits at most doubles; what waits for it is bounded",
-        (NETWORK + "n13_narrow_link_to_a_follower",),
+        "The link to one follower is limited to 256 kbit/s",
+        "The p99 latency at most doubles, and the leader's memory use stays bounded",
+        (NETWORK + "test_n13_narrow_link_to_a_follower",),
     ),
     Row(
         "N14",
-        "healed in the middle of an election; links that stop and go on one by one",
-        "all nodes converge",
-        (NETWORK + "n14_healed_in_the_middle_of_an_election", ONE_FAULT),
+        "A partition heals during an election, or links fail and recover one by one",
+        "All nodes converge",
+        (NETWORK + "test_n14_healed_in_the_middle_of_an_election", ONE_FAULT),
     ),
     Row(
         "P1",
-        "SIGKILL to the leader under load",
-        "writes go on within 2 s mostly, within 5 s always",
-        (PROCESSES + "p01_leader_killed", "cluster/test_failover.py::test_the_leader_is_killed"),
+        "The leader gets SIGKILL under load",
+        "Writes usually resume within 2 s, and always within 5 s",
+        (PROCESSES + "test_p01_leader_killed", "cluster/test_failover.py::test_the_leader_is_killed"),
     ),
     Row(
         "P2",
-        "SIGKILL to a follower",
-        "the rate of answers at most halves",
-        (PROCESSES + "p02_follower_killed",),
+        "A follower gets SIGKILL",
+        "Throughput at the other nodes drops by less than 50%",
+        (PROCESSES + "test_p02_follower_killed",),
     ),
     Row(
         "P3",
-        "SIGKILL to all at once, started again in any order, up to 2 s apart",
-        "nothing is lost; nothing empty or stale is read in the first second",
-        (ONE_FAULT, "cluster/test_crash_replay.py::test_all_are_killed_while_clients_write"),
+        "All nodes get SIGKILL at once and restart in any order, up to 2 s apart",
+        "No acknowledged write is lost, and no read is empty or stale, even right after the restart",
+        (ONE_FAULT, "cluster/test_crash_replay.py::test_acknowledged_writes_survive_killing_all_nodes"),
     ),
     Row(
         "P4",
-        "SIGKILL to a majority",
-        "nothing is lost, and nothing served meanwhile",
-        (PROCESSES + "p04_majority_killed",),
+        "A quorum of the nodes gets SIGKILL",
+        "No acknowledged write is lost, and the remaining node serves no reads or writes",
+        (PROCESSES + "test_p04_majority_killed",),
     ),
     Row(
         "P5",
-        "SIGSTOP to the leader for 0.2 to 30 s, reads waiting",
-        "no stale read",
-        (PROCESSES + "p05_paused_leader_answers_no_stale_read",),
+        "The leader is paused with SIGSTOP for 0.2 to 30 s while reads are pending",
+        "No read is stale",
+        (PROCESSES + "test_p05_paused_leader_answers_no_stale_read",),
     ),
     Row(
         "P6",
-        "SIGSTOP to a follower for 60 s",
-        "p99 at most doubles; it catches up",
-        (PROCESSES + "p06_paused_follower_holds_up_nobody",),
+        "A follower is paused with SIGSTOP for 60 s",
+        "The p99 latency at most doubles, and the follower catches up",
+        (PROCESSES + "test_p06_paused_follower_holds_up_nobody",),
     ),
     Row(
         "P7",
-        "SIGKILL before and after each deed that others hear of or that is on the disk then",
-        "nothing is lost, and a restart always works",
+        "A node gets SIGKILL before or after each kind of message, reply and disk operation",
+        "No acknowledged write is lost, and the node always restarts",
         (
-            FAILPOINTS + "p07_killed_at_each_failpoint",
-            FAILPOINTS + "p07_killed_while_it_cuts_what_lost_an_election",
-            "faults/test_crashes.py::test_killed_at_a_call",
-            ORIGINS + "what_a_checkpoint_covers_goes_segment_by_segment",
+            FAILPOINTS + "test_p07_killed_at_each_failpoint",
+            FAILPOINTS + "test_p07_killed_while_it_cuts_what_lost_an_election",
+            "faults/test_crashes.py::test_acknowledged_writes_survive_a_crash_at_each_disk_call",
+            CHECKPOINT_CRASHES + "test_crash_during_compaction_leaves_no_gap",
         ),
     ),
     Row(
         "P8",
-        "a node is killed again and again, while it reads its log or catches up",
-        "the others go on",
+        "A node is killed repeatedly while it replays its log or catches up",
+        "The other nodes keep serving",
         (ONE_FAULT,),
     ),
     Row(
         "P9",
-        "SIGKILL during recovery and catching up",
-        "the next start goes on",
+        "A node gets SIGKILL during recovery, repair, catch-up or a checkpoint transfer",
+        "The next start finishes the interrupted work",
         (
-            PROCESSES + "p09_killed_while_it_recovers_and_catches_up",
-            "cluster/test_crash_replay.py::test_killed_while_it_catches_up",
-            HEALING + "killed_while_it_heals",
-            HEALING + "killed_while_it_mends",
-            STATES + "every_crash_of_the_recovery_recovers",
-            ORIGINS + "a_checkpoint_that_comes_is_installed_or_fetched_on",
+            PROCESSES + "test_p09_killed_while_it_recovers_and_catches_up",
+            "cluster/test_crash_replay.py::test_node_killed_during_catch_up_recovers",
+            REPAIR + "test_killed_while_it_heals",
+            REPAIR + "test_killed_while_it_mends",
+            WAL_CRASHES + "test_acknowledged_writes_survive_a_second_crash_during_recovery",
+            CHECKPOINT_CRASHES + "test_checkpoint_transfer_completes_or_resumes_after_a_crash",
         ),
     ),
     Row(
         "P10",
-        "two processes on one directory",
-        "the second one refuses",
+        "Two processes use the same data directory",
+        "The second one refuses to start",
         (
             "cluster/test_startup_errors.py::test_a_second_process_on_a_directory",
             "cluster/test_startup_errors.py::test_the_same_command_twice",
@@ -199,56 +200,56 @@ ROWS = (
     ),
     Row(
         "P11",
-        "SIGTERM under load",
-        "what was read is answered, the log is durable, exit code 0 within 5 s",
+        "A node gets SIGTERM under load",
+        "It answers the requests that it has read, syncs its log and exits with code 0 within 5 s",
         (
-            PROCESSES + "p11_sigterm_under_load",
+            PROCESSES + "test_p11_sigterm_under_load",
             "cluster/test_failover.py::test_sigterm_under_load",
             "cluster/test_failover.py::test_sigterm_without_a_majority",
         ),
     ),
     Row(
         "P12",
-        "an unexpected exception, in any thread or callback",
-        "the process ends, with code 1",
-        (PROCESSES + "p12_unexpected_exception_ends_the_process",),
+        "A thread or callback raises an unexpected exception",
+        "The process exits with code 1",
+        (PROCESSES + "test_p12_unexpected_exception_ends_the_process",),
     ),
     Row(
         "P13",
-        "rolling restarts, 20 times, under load",
-        "no refusal and no unknown outcome at the nodes that are up",
-        (PROCESSES + "p13_rolling_restarts", "cluster/test_failover.py::test_rolling_restart_under_load"),
+        "20 rolling restarts under load",
+        "No request to a running node fails or has an unknown outcome",
+        (PROCESSES + "test_p13_rolling_restarts", "cluster/test_failover.py::test_rolling_restart_under_load"),
     ),
     Row(
         "D1",
-        "the power fails at one node, a majority, all: what was not synced is gone",
-        "no acknowledged write is lost",
-        (ONE_FAULT, "faults/test_crashes.py::test_all_crash_and_lose_what_was_not_synced"),
+        "One node, a quorum or all nodes lose power and their unsynced data",
+        "No acknowledged write is lost",
+        (ONE_FAULT, "faults/test_crashes.py::test_acknowledged_writes_survive_power_loss_on_all_nodes"),
     ),
     Row(
         "D2",
-        "a crash before every call of a script, in seven models of what the disk holds then",
-        "the log is a prefix that has all that was acknowledged; no start is refused",
+        "A crash before each disk operation of a workload, under 7 crash models",
+        "The node starts, and its log is a prefix that includes every acknowledged write",
         (
-            STATES + "every_crash_state_recovers",
-            STATES + "every_crash_of_the_recovery_recovers",
-            "crash/test_repair_crashes.py::test_healing_is_interrupted",
-            ORIGINS + "a_checkpoint_that_comes_is_installed_or_fetched_on",
+            WAL_CRASHES + "test_acknowledged_writes_survive_power_loss_at_any_point",
+            WAL_CRASHES + "test_acknowledged_writes_survive_a_second_crash_during_recovery",
+            "crash/test_repair_crashes.py::test_gap_repair_survives_a_crash_at_any_point",
+            CHECKPOINT_CRASHES + "test_checkpoint_transfer_completes_or_resumes_after_a_crash",
             "unit/log/test_log_checkpoint.py::test_after_a_crash_it_is_whole_or_not_there",
         ),
     ),
     Row(
         "D3",
-        "the last segment ends at every length",
-        "cut after the last whole record",
-        (CUTS + "the_last_segment_ends_at_every_length",),
+        "The last segment is truncated at every length",
+        "Recovery keeps the log up to the last complete record",
+        (BIT_FLIPS + "test_last_segment_truncated_at_any_length_keeps_complete_records",),
     ),
     Row(
         "D4",
-        "every byte, and every bit, of a log changed",
-        "all found, told apart: torn write, hole, damaged end; no wrong entry",
+        "Each byte of a log, and each bit of a record, is corrupted",
+        "The fault is classified as a torn write, a gap or a corrupt tail, and no corrupt entry is returned",
         (
-            CUTS + "every_byte_changed",
+            BIT_FLIPS + "test_corruption_of_any_byte_is_detected",
             "unit/log/test_log_record.py::test_every_bit_changed_and_every_length_is_bad",
             "unit/log/test_log_reader.py::"
             "test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_told",
@@ -256,97 +257,99 @@ ROWS = (
     ),
     Row(
         "D5",
-        "bytes changed in the log of a stopped node of a minority",
-        "healed from the others, which serve meanwhile; no acknowledged entry is cut",
-        (DISKS + "d05_flipped_bytes_at_a_minority", HEALING + "holes_are_filled_while_clients_write"),
+        "Bytes are corrupted in the log of one stopped node",
+        "It repairs its log from its peers, which keep serving. No acknowledged write is lost",
+        (DISKS + "test_d05_flipped_bytes_at_a_minority", REPAIR + "test_holes_are_filled_while_clients_write"),
     ),
     Row(
         "D6",
-        "other entries damaged at each node",
-        "they heal from each other",
-        (HEALING + "helix",),
+        "Different entries are corrupt on each node",
+        "The nodes repair each other",
+        (REPAIR + "test_helix",),
     ),
     Row(
         "D7",
-        "the same entry damaged at all nodes",
-        "all stop, and name it",
-        (HEALING + "lost_at_every_member",),
+        "The same entry is corrupt on all nodes",
+        "All nodes exit and report the lost entry",
+        (REPAIR + "test_lost_at_every_member",),
     ),
     Row(
         "D8",
-        "a record or a block in another one's place; a file as it was some time ago",
-        "found by seq and chain, and healed",
+        "A record or block is written to the wrong offset, or a segment is rolled back to an old copy",
+        "The seqs and the checksum chain reveal the corruption, and it is repaired",
         (
-            DISKS + "d08_misplaced_and_old_chunks",
-            CUTS + "a_valid_record_in_the_wrong_place_is_damage_even_above_the_mark",
+            DISKS + "test_d08_misplaced_and_old_chunks",
+            BIT_FLIPS + "test_misplaced_valid_record_is_corruption_even_above_the_marker",
         ),
     ),
     Row(
         "D9",
-        "the n-th fsync fails with EIO, at the leader and at a follower; n to 20, KVNODE_TEST_FSYNCS for more",
-        "exit code 3, nothing of that batch acknowledged; the others go on, the next start verifies the log",
+        "The n-th fsync fails with EIO on the leader or a follower, for each n up to KVNODE_TEST_FSYNCS",
+        "The node exits with code 3 without acknowledging that batch, and verifies its log when it restarts. "
+        "The others keep serving",
         (
-            FAILED + "the_nth_fsync_fails",
-            STATES + "after_an_fsync_that_failed_nothing_is_acknowledged_and_the_next_start_is_a_good_one",
+            IO_ERRORS + "test_the_nth_fsync_fails",
+            WAL_CRASHES + "test_failed_fsync_is_fatal_and_the_next_start_recovers",
         ),
     ),
     Row(
         "D10",
-        "an fsync of a directory, a new segment, a vote fails",
-        "the same",
-        (FAILED + "a_call_fails", FAILED + "a_call_fails_at_the_start"),
+        "The fsync of a directory, a new segment or the hard state fails",
+        "Same as D9",
+        (IO_ERRORS + "test_a_call_fails", IO_ERRORS + "test_a_call_fails_at_the_start"),
     ),
     Row(
         "D11",
-        "a write fails after 1 to all but one of its bytes; a write is short",
-        "no half record stays",
-        (DISKS + "d11_part_of_a_write_then_an_error", FAILED + "a_call_fails"),
+        "A write is short, or fails after storing only some of its bytes",
+        "No partial record remains in the log",
+        (DISKS + "test_d11_part_of_a_write_then_an_error", IO_ERRORS + "test_a_call_fails"),
     ),
     Row(
         "D12",
-        "ENOSPC at a follower, the leader, all; then there is room",
-        "no leader that cannot write; all goes on by itself, reads while a majority holds what is committed",
+        "The disk fills up on a follower, the leader or all nodes, and space is freed later",
+        "A full leader transfers leadership if it can. "
+        "Reads work while a quorum has all committed entries, and writes resume automatically",
         (
-            FULL + "one_is_full",
-            FULL + "all_are_full",
-            FULL + "what_the_reserve_does_not_hold",
-            FULL + "a_majority_is_full",
-            FULL + "no_room_half_way",
-            FULL + "no_room_at_an_fsync_is_final",
+            FULL_DISKS + "test_one_is_full",
+            FULL_DISKS + "test_all_are_full",
+            FULL_DISKS + "test_what_the_reserve_does_not_hold",
+            FULL_DISKS + "test_a_majority_is_full",
+            FULL_DISKS + "test_no_room_half_way",
+            FULL_DISKS + "test_no_room_at_an_fsync_is_final",
         ),
     ),
     Row(
         "D13",
-        "a read fails with EIO, at a start and while another one catches up",
-        "not taken for the end of the log",
-        (HEALING + "read_errors_at_start", HEALING + "read_errors_while_another_catches_up"),
+        "A read fails with EIO at startup, or while a peer is catching up",
+        "The error is not mistaken for the end of the log",
+        (REPAIR + "test_read_errors_at_start", REPAIR + "test_read_errors_while_another_catches_up"),
     ),
     Row(
         "D14",
-        "fsyncs of 50 ms, 1 s, 10 s, at the leader and at a follower",
-        "the leader makes way beyond an election timeout; a follower holds up nobody",
+        "Each fsync takes 50 ms, 1 s or 10 s on the leader or a follower",
+        "The leader is replaced if an fsync exceeds the election timeout. A slow follower does not delay the others",
         (
-            DISKS + "d14_slow_fsync_of_the_leader",
-            DISKS + "d14_slow_fsync_of_a_follower",
+            DISKS + "test_d14_slow_fsync_of_the_leader",
+            DISKS + "test_d14_slow_fsync_of_a_follower",
             "faults/test_slow_disks.py::test_the_leaders_fsync_takes_longer_than_an_election",
         ),
     ),
     Row(
         "D15",
-        "segments missing, renamed, empty, links, directories, pipes, unreadable; leftovers of a crash",
-        "healed, ignored, or refused with exit code 2 and a line",
+        "A segment is missing, renamed, empty, unreadable or not a regular file, or a crash left temporary files",
+        "The node repairs or ignores the problem, or exits with code 2 and a one-line error",
         (
-            DIRECTORIES + "d15_d16_strange_directories",
+            DIRECTORIES + "test_d15_d16_strange_directories",
             "unit/log/test_log_recovery.py::test_something_else_in_place_of_a_file_is_refused",
             "cluster/test_startup_errors.py::test_links_in_the_directory",
         ),
     ),
     Row(
         "D16",
-        "the log of another node, another cluster, another version",
-        "a directory is refused with exit code 2; one segment of another node is healed like a missing one",
+        "The log belongs to another node or cluster, or has another format version",
+        "The node exits with code 2. A single segment from another node is repaired like a missing one",
         (
-            DIRECTORIES + "d15_d16_strange_directories",
+            DIRECTORIES + "test_d15_d16_strange_directories",
             "cluster/test_startup_errors.py::test_the_id_of_another_member",
             "cluster/test_startup_errors.py::test_another_cluster",
             "cluster/test_startup_errors.py::test_another_set_of_members",
@@ -354,14 +357,14 @@ ROWS = (
     ),
     Row(
         "D17",
-        "one copy of the ballot is bad, the other, both",
-        "the other one is used; both: no vote",
-        (HEALING + "one_copy_of_the_ballot_is_enough", HEALING + "what_a_leader_has_to_mend"),
+        "One or both copies of the hard state in the `ballot` file are corrupt",
+        "The node uses the intact copy. If both are corrupt, it becomes a non-voter",
+        (REPAIR + "test_one_copy_of_the_ballot_is_enough", REPAIR + "test_what_a_leader_has_to_mend"),
     ),
     Row(
         "D18",
-        "a snapshot that is bad, cut, missing, newer than the log",
-        "an older one, or another member's",
+        "A checkpoint is corrupt, truncated, missing or newer than the log",
+        "The node recovers from an older checkpoint or from a peer",
         (
             "unit/log/test_log_origin.py::test_a_bad_checkpoint_is_passed_over",
             "unit/log/test_log_origin.py::test_a_log_that_ends_before_its_checkpoint_has_lost_something",
@@ -370,8 +373,8 @@ ROWS = (
     ),
     Row(
         "D19",
-        "the directory of one node is wiped",
-        "no vote until it is up to date; nothing is lost",
+        "One node's data directory is wiped",
+        "It is a non-voter until it has caught up, and no acknowledged write is lost",
         (
             "cluster/test_wiped_node.py::test_it_is_brought_up_to_date_and_votes",
             "unit/node/test_node_voter_admission.py::test_a_wiped_member_does_not_believe_a_leader_that_was_deposed",
@@ -381,68 +384,68 @@ ROWS = (
     ),
     Row(
         "D20",
-        "two of three are wiped",
-        "nobody leads; `kvnode restore` makes a new cluster of what is left",
+        "The data directories of 2 out of 3 nodes are wiped",
+        "No leader is elected. `kvnode restore` creates a new cluster from the remaining directory",
         (
-            DIRECTORIES + "d20_two_of_three_wiped",
+            DIRECTORIES + "test_d20_two_of_three_wiped",
             "unit/node/test_node_voter_admission.py::test_a_new_cluster_votes_when_all_members_have_said_that_they_are_empty",
         ),
     ),
     Row(
         "D21",
-        "a file system that becomes read-only; EROFS, EACCES, EMFILE",
-        "exit with a line; clients alone cannot take the descriptors away",
+        "The file system becomes read-only, or a call fails with EROFS, EACCES or EMFILE",
+        "The node exits and logs the cause. Client connections alone cannot exhaust its file descriptors",
         (
-            DISKS + "d21_the_file_system_becomes_read_only",
-            DISKS + "d21_too_many_clients_for_the_descriptors",
-            FAILED + "a_call_fails",
-            FAILED + "a_call_fails_at_the_start",
+            DISKS + "test_d21_the_file_system_becomes_read_only",
+            DISKS + "test_d21_too_many_clients_for_the_descriptors",
+            IO_ERRORS + "test_a_call_fails",
+            IO_ERRORS + "test_a_call_fails_at_the_start",
         ),
     ),
     Row(
         "D22",
-        "a sparse file of 10 GB, 100,000 segments at the start",
-        "memory is bounded, time grows with what is there",
-        (DIRECTORIES + "d22_endless_end", DIRECTORIES + "d22_very_many_segments"),
-        "Not a million segments: one makes a start 0.7 ms longer, and takes 1 kB.",
+        "A node starts with a 10 GB sparse segment, or with 100,000 segments",
+        "Startup takes longer, but memory use stays bounded",
+        (DIRECTORIES + "test_d22_endless_end", DIRECTORIES + "test_d22_very_many_segments"),
+        "1,000,000 segments. Each segment adds 0.7 ms to startup and uses 1 kB of memory.",
     ),
     Row(
         "C1",
-        "the wall clock of one node jumps by an hour, by ten years, every 100 ms",
-        "no election; log time never goes back; keys go when they are to",
-        (CLOCKS + "c01_wall_clock_jumps", CLOCKS + "c01_keys_go_when_they_are_to"),
+        "One node's wall clock jumps by 1 hour or 10 years every 100 ms",
+        "There is no election, cluster time ignores that clock, and keys expire on time",
+        (CLOCKS + "test_c01_wall_clock_jumps", CLOCKS + "test_c01_keys_go_when_they_are_to"),
     ),
     Row(
         "C2",
-        "each node's monotonic clock begins elsewhere",
-        "nothing is different",
-        (CLOCKS + "c02_monotonic_clocks_begin_elsewhere",),
+        "Each node's monotonic clock has a different origin",
+        "There is no effect",
+        (CLOCKS + "test_c02_monotonic_clocks_begin_elsewhere",),
     ),
     Row(
         "C3",
-        "the leader's wall clock is set back by an hour",
-        "log time goes on at the pace of time",
-        (CLOCKS + "c03_leaders_wall_clock_is_set_back",),
+        "The leader's wall clock is set back or forward by 1 hour",
+        "Cluster time keeps advancing with the monotonic clock",
+        (CLOCKS + "test_c03_leaders_wall_clock_is_set_back",),
     ),
     Row(
         "C4",
-        "the wall clock runs at twice the speed, and at half",
-        "no election; cluster time follows the clocks of a quorum",
-        (CLOCKS + "c04_wall_clock_of_another_rate",),
+        "The wall clocks of 2 out of 3 nodes run at half or double speed",
+        "There is no election, and cluster time follows the quorum's clocks",
+        (CLOCKS + "test_c04_wall_clock_of_another_rate",),
     ),
     Row(
         "C5",
-        "the leader is stopped for longer than a key has to live",
-        "log time has gone on without it",
-        (CLOCKS + "c05_stopped_leader",),
+        "The leader is paused until another node is elected",
+        "Cluster time keeps advancing, and does not jump when the old leader resumes",
+        (CLOCKS + "test_c05_stopped_leader",),
     ),
     Row(
         "C6",
-        "all wall clocks are two hours ahead for a moment, also under release 0.2.0 before an upgrade",
-        "cluster time returns, and a key set with EXAT lives until that time",
+        "All wall clocks are briefly 2 hours ahead, on this release or on 0.2.0 before an upgrade",
+        "From cluster version 2, cluster time moves back, and a key set with EXAT expires on time",
         (
-            CLOCKS + "c06_all_clocks_ahead_for_a_moment",
-            CLOCKS + "c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade",
+            CLOCKS + "test_c06_all_clocks_ahead_for_a_moment",
+            CLOCKS + "test_c06_time_left_ahead_by_release_0_2_0_recovers_after_the_upgrade",
         ),
     ),
 )

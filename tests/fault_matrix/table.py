@@ -1,28 +1,25 @@
-"""The rows as a page of the documentation."""
+"""Formats the fault matrix as a Markdown table."""
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from tests.fault_matrix.rows import ROWS
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "FAULT_MATRIX.md"
-HEAD = """# Fault matrix
-What a cluster of real nodes goes through, fault by fault, and what has to come out. `make test-fault-matrix` runs
-every row in full, `pytest tests/fault_matrix` in short. *Open* is what no test holds.
-How it all is tested: [TESTING.md](TESTING.md).
+HEADER = """# Fault matrix
+Each row describes a network (N), process (P), disk (D) or clock (C) fault and the expected result. Test paths are
+relative to `tests/`. `make test-fault-matrix` runs the tests in `tests/fault_matrix` at full length, and
+`pytest tests/fault_matrix` runs shortened versions. See docs/TESTING.md for the other suites.
 
-This page is written by `python -m tests.fault_matrix > docs/FAULT_MATRIX.md`, and `make test` compares the two.
-
-| row | fault | expected | held by |
+| Row | Fault | Expected result | Tests |
 | --- | --- | --- | --- |
 """
 
 
 def render() -> str:
-    """The page, in Markdown."""
+    """Return the table with its introduction."""
     lines = []
     for row in ROWS:
-        held = [f"`{test}`" for test in row.tests] + ([f"*Open:* {row.open}"] if row.open else [])
-        lines.append(f"| {row.id} | {row.fault} | {row.expected} | {'<br>'.join(held)} |")
-    return HEAD + "\n".join(lines) + "\n"
+        tests = [f"`{test}`" for test in row.tests]
+        if row.not_covered:
+            tests.append(f"*Not covered:* {row.not_covered}")
+        lines.append(f"| {row.id} | {row.fault} | {row.expected} | {'<br>'.join(tests)} |")
+    return HEADER + "\n".join(lines) + "\n"

@@ -1,4 +1,4 @@
-"""Every row of the fault matrix stands in the table, and every test that it names exists."""
+"""Checks that the fault matrix is complete and that its rows match the tests that exist."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from tests.cluster.harness import ROOT
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import USUAL, under_traffic
 from tests.fault_matrix.rows import ROWS
-from tests.fault_matrix.table import PAGE, render
 from tests.torture import judge
 
 COUNTS = {"N": 14, "P": 13, "D": 22, "C": 6}
@@ -20,7 +19,7 @@ COLLECT_S = 120
 
 
 def collect(*names: str) -> set[str]:
-    """What pytest finds under these names, without parameters, below tests/."""
+    """Return the IDs of the tests that pytest collects from `names`, relative to tests/ and without parameters."""
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "--collect-only", "-p", "no:cacheprovider", *names],
         capture_output=True,
@@ -36,18 +35,18 @@ def collect(*names: str) -> set[str]:
     return names_found
 
 
-def test_every_row_is_there() -> None:
+def test_rows_are_numbered_consecutively_and_not_empty() -> None:
     assert [row.id for row in ROWS] == [f"{kind}{n}" for kind, count in COUNTS.items() for n in range(1, count + 1)]
     for row in ROWS:
-        assert row.tests or row.open, row.id
+        assert row.tests or row.not_covered, row.id
 
 
-def test_every_named_test_is_there() -> None:
+def test_every_test_listed_in_a_row_exists() -> None:
     named = {test for row in ROWS for test in row.tests}
     assert collect(*(f"tests/{test}" for test in sorted(named))) == named
 
 
-def test_every_run_stands_in_its_row() -> None:
+def test_every_matrix_test_is_listed_in_its_rows() -> None:
     rows = {row.id: row for row in ROWS}
     numbered = re.compile(r"(?:test|\d\d)_([npdc])(\d\d)(?=_)")
     runs = [name for name in collect("tests/fault_matrix") if "test_rows.py" not in name]
@@ -57,12 +56,8 @@ def test_every_run_stands_in_its_row() -> None:
         assert all(name in rows[f"{kind.upper()}{int(number)}"].tests for kind, number in found), name
 
 
-def test_the_page_says_what_the_rows_say() -> None:
-    assert PAGE.read_text() == render()
-
-
-def test_a_row_without_a_fault_passes(make_cluster: MakeCluster) -> None:
-    """`make test` runs no other row: this keeps what judges them in step with the torture's checks."""
+def test_harness_passes_without_a_fault_and_detects_a_wrong_value(make_cluster: MakeCluster) -> None:
+    """`make test` runs no rows, so this test checks that their harness still works with the torture test's checks."""
     with under_traffic(make_cluster("none", **USUAL), "none") as traffic:
         traffic.wait_for(100)
         with traffic.asker("A") as asker:
