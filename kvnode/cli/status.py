@@ -16,22 +16,13 @@ from typing import Any
 
 import click
 
-from kvclient.status import details
+from kvclient.status import details, state_label
 from kvnode.cli.common import NoAnswer, Refusal, address_of, ask_info, cluster_option, config_option, styled, warn
 from kvnode.config import ConfigError, load_members, parse_members
 
 COLUMNS = ("term", "last_seq", "durable_seq", "commit_seq", "applied_seq")
 TEXTS = (0, 1, 2, 9)
 """The indexes of the table's text columns, which are left-aligned."""
-STATE_LABELS = {
-    "cut off": "no quorum",
-    "set aside": "repairing",
-    "no vote": "non-voter",
-    "strays": "diverged",
-    "damage": "corrupt",
-}
-"""The table's labels for values of the INFO field `state`. Other values, and all values in JSON, are shown as is."""
-
 Target = tuple[str, str]
 """A member's id ("" if unknown) and client address."""
 Status = dict[str, Any]
@@ -138,7 +129,7 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
             numbers.append("-" if member["lag"] is None else member["lag"])
         else:
             role, numbers = "-" if "node" in member else "no answer", [""] * (len(COLUMNS) + 1)
-        state = ", ".join(STATE_LABELS.get(name, name) for name in member.get("state", "-").split(", "))
+        state = state_label(member.get("state", "-"))
         rows.append([member["id"], member["address"], role, *map(str, numbers), state or "ok"])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [

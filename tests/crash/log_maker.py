@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.log.identity import cluster_id
@@ -79,8 +79,3 @@ def end_of(record: Record) -> RecordEnd:
 
 def raws(records: Sequence[Record]) -> list[bytes]:
     return [record.raw for record in records]
-
-
-def prefixes(records: Sequence[Record]) -> Iterator[list[bytes]]:
-    for count in range(len(records) + 1):
-        yield raws(records[:count])

@@ -282,10 +282,6 @@ class MemoryDisk:
     def room_left(self, path: Path) -> tuple[int, int]:
         return 1 << 60 if self.room is None else self.room - self.bytes_used, self.size_in_all
 
-    def room(self, path: Path) -> tuple[int, int]:
-        size = 1 << 60 if self.room_bytes is None else self.room_bytes
-        return size - self.bytes_used, size
-
     def _sync(self, name: str, fd: int) -> None:
         path, file = self._open[fd]
         try:

@@ -30,7 +30,7 @@ def _scenario(*names: str) -> tuple[str, ...]:
 
 def _crash(model: str) -> tuple[str, ...]:
     """Power fails at every call of a script, and leaves of the disk what the model says."""
-    return _in(CRASHES, f"test_every_crash_state_recovers[{model}]")
+    return _in(CRASHES, f"test_acknowledged_writes_survive_power_loss_at_any_point[{model}]")
 
 
 CRASHES = "crash/test_wal_power_loss"
@@ -100,12 +100,10 @@ TABLE = {
     "M20": Row(_crash("renames_first")),
     "M21": Row(_crash("kept")),
     "M22": Row(_in(RECORD, "test_every_bit_changed_and_every_length_is_bad")),
-    "M23": Row(_in("crash/test_truncation_and_bit_flips", "test_every_byte_changed")),
+    "M23": Row(_in("crash/test_truncation_and_bit_flips", "test_corruption_of_any_byte_is_detected")),
     "M24": Row(_crash("torn_512")),
-    "M25": Row(
-        _in(CRASHES, "test_after_an_fsync_that_failed_nothing_is_acknowledged_and_the_next_start_is_a_good_one")
-    ),
-    "M26": Row(_in(CRASHES, "test_a_stopped_disk_is_synced_before_it_is_read")),
+    "M25": Row(_in(CRASHES, "test_failed_fsync_is_fatal_and_the_next_start_recovers")),
+    "M26": Row(_in(CRASHES, "test_recovery_syncs_files_and_drops_the_cache_before_reading")),
     "M27": Row(_scenario("same_seq_other_term")),
     "M28": Row(_scenario("check_quorum")),
     "M29": Row(_in("unit/node/test_node_cluster_time", "test_time_decreases_only_once_the_cluster_reaches_version_2")),
@@ -116,7 +114,7 @@ TABLE = {
         _in(WAL, "test_what_does_not_continue_the_log_is_not_written")
         + _in(
             "crash/test_truncation_and_bit_flips",
-            "test_a_valid_record_in_the_wrong_place_is_damage_even_above_the_mark",
+            "test_misplaced_valid_record_is_corruption_even_above_the_marker",
         )
     ),
     "M34": Row(_scenario("corruption_is_not_conflict")),
@@ -153,11 +151,11 @@ TABLE = {
     "M63": Row(_in(LEADER_REPLIES, "test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_committed")),
     "M64": Row(_scenario("majority_of_all_members")),
     "M65": Row(_in("unit/log/test_log_repair", "test_the_last_record_must_be_what_the_log_goes_on_from")),
-    "M66": Row(_in("crash/test_repair_crashes", "test_the_right_to_vote_goes_before_anything_is_mended")),
+    "M66": Row(_in("crash/test_repair_crashes", "test_node_becomes_a_non_voter_before_recovery_changes_files")),
     "M67": Row(_in(RECOVERY, "test_a_bad_note_takes_the_right_to_vote")),
     "M68": Row(_crash("synced")),
     "M69": Row(_scenario("vote_once")),
-    "M70": Row(_in("crash/test_truncation_and_bit_flips", "test_a_torn_tail_is_kept_aside_and_reported")),
+    "M70": Row(_in("crash/test_truncation_and_bit_flips", "test_torn_tail_is_saved_in_a_copy_and_reported")),
     "M71": Row(_crash("synced")),
     "M72": Row(_in(DISK_FULL, "test_what_is_in_a_record_is_in_doubt_at_its_deadline")),
     "M73": Row(_in(COMPARING, "test_a_member_that_stands_aside_takes_part_in_nothing")),
@@ -243,7 +241,7 @@ TABLE = {
     ),
     "M113": Row(_in(LINKS, "test_long_messages_come_only_where_records_do"), unseen=GOOD_MEMBERS),
     "M114": Row(
-        _in("crash/test_truncation_and_bit_flips", "test_a_bad_place_with_a_segment_behind_it_is_no_torn_write"),
+        _in("crash/test_truncation_and_bit_flips", "test_corruption_before_a_later_segment_is_not_a_torn_write"),
         unseen=RARE_ROT,
     ),
     "M115": Row(
@@ -263,7 +261,7 @@ TABLE = {
         unseen="there the leader hardly ever lacks what a hole needs",
     ),
     "M119": Row(
-        _in(CHECKPOINT_CRASHES, "test_a_log_that_has_another_record_there_is_damaged"),
+        _in(CHECKPOINT_CRASHES, "test_log_that_conflicts_with_a_received_checkpoint_is_reported_and_kept"),
         unseen="there a member that is behind has nothing beyond that",
     ),
     "M120": Row(
@@ -276,7 +274,7 @@ TABLE = {
     ),
     "M122": Row(_in(ORIGIN, "test_a_bad_checkpoint_is_passed_over")),
     "M123": Row(_in(ORIGIN, "test_the_front_goes_with_what_checkpoints_cover")),
-    "M124": Row(_in(CHECKPOINT_CRASHES, "test_what_a_checkpoint_covers_goes_segment_by_segment")),
+    "M124": Row(_in(CHECKPOINT_CRASHES, "test_crash_during_compaction_leaves_no_gap")),
     "M125": Row(_in(ORIGIN, "test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it")),
     "M126": Row(_in(FOLDING, "test_any_steps_lead_to_the_same")),
     "M127": Row(_in(COPIES, "test_of_two_copies_the_later_term_counts"), unseen="nobody restores anything there"),
@@ -284,7 +282,7 @@ TABLE = {
         _in(COPIES, "test_a_segment_that_was_copied_before_it_was_full"), unseen="nobody restores anything there"
     ),
     "M129": Row(
-        _in("crash/test_restore_crashes", "test_a_crash_leaves_all_of_a_member_or_nothing"),
+        _in("crash/test_restore_crashes", "test_restore_is_atomic_across_a_crash"),
         unseen="nobody restores anything there",
     ),
     "M130": Row(_in(COMPARING, "test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not")),
@@ -324,19 +322,19 @@ TABLE = {
         _in(CHECKPOINTS, "test_one_that_a_start_has_passed_over_is_made_again"), unseen="it costs room or time, no data"
     ),
     "M154": Row(
-        _in(CHECKPOINT_CRASHES, "test_what_a_checkpoint_covers_goes_segment_by_segment"),
+        _in(CHECKPOINT_CRASHES, "test_crash_during_compaction_leaves_no_gap"),
         unseen="it costs room or time, no data",
     ),
     "M155": Row(
-        _in(CHECKPOINT_CRASHES, "test_a_checkpoint_that_comes_is_installed_or_fetched_on"),
+        _in(CHECKPOINT_CRASHES, "test_checkpoint_transfer_completes_or_resumes_after_a_crash"),
         unseen="it costs a vote for a while, no data",
     ),
     "M156": Row(
-        _in(CHECKPOINT_CRASHES, "test_a_checkpoint_that_comes_is_installed_or_fetched_on"),
+        _in(CHECKPOINT_CRASHES, "test_checkpoint_transfer_completes_or_resumes_after_a_crash"),
         unseen="there a member that is behind has nothing beyond that",
     ),
     "M157": Row(
-        _in(CHECKPOINT_CRASHES, "test_a_checkpoint_that_comes_is_installed_or_fetched_on"),
+        _in(CHECKPOINT_CRASHES, "test_checkpoint_transfer_completes_or_resumes_after_a_crash"),
         unseen="it costs a vote for a while, no data",
     ),
     "M158": Row(_in(ORIGIN, "test_a_log_that_ends_before_its_checkpoint_has_lost_something"), unseen=RARE_ROT),
