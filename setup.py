@@ -61,5 +61,5 @@ def extensions() -> list[Extension]:
 
 
 # pip runs this file three times. Skip the slow mypyc translation in the runs that only collect package metadata.
-is_asked_for_names_alone = not {"egg_info", "dist_info"}.isdisjoint(sys.argv)
-setup(ext_modules=[] if is_asked_for_names_alone else extensions())
+is_metadata_only = not {"egg_info", "dist_info"}.isdisjoint(sys.argv)
+setup(ext_modules=[] if is_metadata_only else extensions())

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Fault, Found, Reader
 
 RUN_BYTES = 16
@@ -59,7 +59,7 @@ def prove(logs: Sequence[Path], acknowledged: Mapping[str, Collection[int]]) -> 
 def note_writes(log: Path, bit: int, holders: Mapping[str, bytearray]) -> None:
     """Set `bit` in `holders` for each write in this log. Raises LostWrites if the log is corrupt."""
     by_name = {run.encode(): writes for run, writes in holders.items()}
-    for item in Reader(look_at(log)):
+    for item in Reader(list_log(log)):
         if isinstance(item, Fault) and not item.is_torn:
             raise LostWrites(f"a log is corrupt: {item}")
         if not isinstance(item, Found):

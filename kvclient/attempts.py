@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from kvclient.errors import ELSEWHERE_CODES, NotApplied, Unknown, from_reply
+from kvclient.errors import FAILOVER_CODES, NotApplied, Unknown, from_reply
 from kvclient.nodes import Node
 
 HEAD_START_S = 0.5
@@ -45,7 +45,7 @@ class Attempts:
         self._failures: list[str] = []
 
     def next_node(self, now: float, connecting: Collection[Node]) -> Node | None:
-        """Return the node to connect to now, or None if the caller should wait for up to `patience` seconds.
+        """Return the node to connect to now, or None if the caller should wait for up to `wait_s` seconds.
 
         `connecting` holds the nodes with a connection attempt in progress. Raises NotApplied if no node or no time is
         left, because none of the earlier attempts had any effect.
@@ -60,7 +60,7 @@ class Attempts:
         self._failures += [f"{node}: timed out" for node in connecting]
         raise NotApplied("no node accepted the command: " + "; ".join(self._failures))
 
-    def patience(self, now: float) -> float:
+    def wait_s(self, now: float) -> float:
         """Return how many seconds to wait for a connection before calling `next_node` again."""
         return max(0.0, (self._next_at if self._left else max(self._next_at, self._deadline)) - now)
 
@@ -82,6 +82,6 @@ class Attempts:
     def error_reply(self, node: Node, text: str) -> None:
         """Record an error reply. Raises the matching KVError unless another node should be tried."""
         error = from_reply(text)
-        if error.code not in ELSEWHERE_CODES and not (self._is_read and isinstance(error, Unknown)):
+        if error.code not in FAILOVER_CODES and not (self._is_read and isinstance(error, Unknown)):
             raise error
         self.not_applied(node, text)

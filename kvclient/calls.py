@@ -73,7 +73,7 @@ class Calls:
         """Send a command and return its reply, like `Link.ask`. Raises one of FAILURES."""
         raise NotImplementedError
 
-    async def _carry_out(self, request: Request[T], only: str | None, deadline: float | None = None) -> T:
+    async def _execute(self, request: Request[T], only: str | None, deadline: float | None = None) -> T:
         """Execute a request with failover. If `only` is given, send it to that address only."""
         deadline = deadline or monotonic() + self.timeouts.call_s
         nodes = self._nodes if only is None else parse_nodes(only)
@@ -90,7 +90,7 @@ class Calls:
                     if request.is_script and isinstance(problem, ErrorReply):
                         attempts.error_reply(node, problem)
                         continue
-                    self._move_on(node)
+                    self._rotate_past(node)
                     attempts.not_applied(node, problem)
                     continue
                 try:
@@ -98,13 +98,13 @@ class Calls:
                     reply = await self._ask(link, data, time_s, len(commands))
                 except FAILURES as failure:
                     link.close()
-                    self._move_on(node)
+                    self._rotate_past(node)
                     attempts.lost(node, reason_of(failure))
                     continue
                 except BaseException:  # Otherwise the next command would read this command's reply.
                     link.close()
                     raise
-                self.give_back(link)
+                self.release_link(link)
                 if isinstance(reply, ErrorReply):
                     attempts.error_reply(node, reply)
                     continue
@@ -113,7 +113,7 @@ class Calls:
                 return request.decode(_script_result(reply) if preamble and request.is_script else reply)
         finally:
             for link in connecting.values():
-                self.give_back(link, is_open=False)
+                self.release_link(link, is_open=False)
 
     async def _connect(self, attempts: Attempts, connecting: dict[Node, Link]) -> Link:
         """Return a connection to the first node that is ready. Unfinished attempts remain in `connecting`."""
@@ -125,7 +125,7 @@ class Calls:
                 if link.is_open():
                     return link
                 connecting[next_node] = link
-            await self._wait_for_one([link.open() for link in connecting.values()], attempts.patience(monotonic()))
+            await self._wait_for_one([link.open() for link in connecting.values()], attempts.wait_s(monotonic()))
             for node, link in list(connecting.items()):
                 if link.open().done():
                     del connecting[node]
@@ -133,7 +133,7 @@ class Calls:
                     if not problem:
                         return link
                     link.close()
-                    self._move_on(node)
+                    self._rotate_past(node)
                     attempts.not_applied(node, problem)
 
     async def _begin(self, link: Link, preamble: list[bytes], attempts: Attempts) -> str:
@@ -160,12 +160,12 @@ class Calls:
                 link.close()
         return problem
 
-    def _move_on(self, node: Node) -> None:
+    def _rotate_past(self, node: Node) -> None:
         """Make the next call start at another node, so that an unresponsive node does not delay every call."""
         if self._nodes[self._current] == node:
             self._current = (self._current + 1) % len(self._nodes)
 
-    def give_back(self, link: Link, *, is_open: bool = True) -> None:
+    def release_link(self, link: Link, *, is_open: bool = True) -> None:
         """Return a connection to the pool. Open connections are reused before those that are still connecting."""
         idle = self._idle.get(link.node)
         if idle is not None and len(idle) < LINKS_MAX:
@@ -184,7 +184,7 @@ class Calls:
 
     async def _status(self, node: Node) -> NodeStatus:
         try:
-            fields = await self._carry_out(requests.info("raft"), str(node))
+            fields = await self._execute(requests.info("raft"), str(node))
             return NodeStatus(str(node), fields, None)
         except KVError as error:
             return NodeStatus(str(node), None, error.text)
@@ -216,7 +216,7 @@ def _script_result(exec_reply: Any) -> Any:
     return exec_reply
 
 
-def described(method: F, request: Callable[..., Any]) -> F:
+def document_method(method: F, request: Callable[..., Any]) -> F:
     """Give a client method the name, signature and docstring of its function in requests.py, for `help`."""
     method.__name__, method.__doc__ = request.__name__, request.__doc__
     given = signature(request)

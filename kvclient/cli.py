@@ -19,7 +19,7 @@ from kvclient import requests
 from kvclient.options import COMMON_OPTIONS, Group, Options, pass_options, word
 from kvclient.output import Form, status_of
 from kvclient.requests import Request
-from kvclient.streams import end_if_unread
+from kvclient.streams import exit_if_output_closed
 
 
 def _version() -> str:
@@ -41,7 +41,7 @@ def main() -> None:
 argument = partial(click.argument, type=word)
 
 
-def carry_out(options: Options, request: Request[Any], show: Callable[[Any], object] | None = None) -> None:
+def send_and_print(options: Options, request: Request[Any], show: Callable[[Any], object] | None = None) -> None:
     """Send the request and print the reply. Exit if the reply calls for a nonzero exit code."""
     with options.client() as client:
         reply = client.command(*request.args)
@@ -56,7 +56,7 @@ def one_shot(name: str, request: Callable[..., Request[Any]], text: str, *parame
     def run(options: Options, /, keys: tuple[bytes, ...] = (), **given: Any) -> None:
         if given.get("value") == b"-":
             given["value"] = sys.stdin.buffer.read()
-        carry_out(options, request(*keys, **given))
+        send_and_print(options, request(*keys, **given))
 
     command: Any = pass_options(run)
     for parameter in reversed(parameters):
@@ -96,7 +96,7 @@ def shell(options: Options, ends_at_error: bool) -> None:
 @pass_options
 def raw(options: Options, command: bytes, args: tuple[bytes, ...]) -> None:
     """Send any command, for example: raw SET k v NX."""
-    carry_out(options, requests.command(command, *args))
+    send_and_print(options, requests.command(command, *args))
 
 
 # --- one key ---
@@ -115,7 +115,7 @@ def get(options: Options, key: bytes, no_newline: bool) -> None:
     def write(value: bytes | None) -> None:
         sys.stdout.buffer.write(value or b"")
 
-    carry_out(options, requests.get(key), write if no_newline else None)
+    send_and_print(options, requests.get(key), write if no_newline else None)
 
 
 def set_request(key: bytes, value: bytes, is_get: bool, **options: Any) -> Request[Any]:
@@ -205,7 +205,7 @@ def scan(options: Options, match: bytes | None, count: int) -> None:
     with options.client() as client:
         for key in client.scan(match, count):
             output.reply(key)
-            end_if_unread()
+            exit_if_output_closed()
 
 
 one_shot(
@@ -236,7 +236,7 @@ def info(options: Options, sections: tuple[bytes, ...]) -> None:
     def show(reply: bytes) -> None:
         output.reply(requests.parse_info(reply) if output.form is Form.JSON else reply)
 
-    carry_out(options, requests.info(*sections), show)
+    send_and_print(options, requests.info(*sections), show)
 
 
 @main.command()
@@ -248,12 +248,12 @@ def status(options: Options, writes: bool) -> None:
     Given a single node, the command discovers the others from it. The exit code is 1 unless one of the given nodes is
     the leader.
     """
-    from kvclient.status import leads, others, show
+    from kvclient.status import is_leader, others, show
 
     with options.client() as client:
         statuses = client.status()
         addresses = others(client, statuses)
-    is_good = any(leads(status, and_writes=writes) for status in statuses)
+    is_good = any(is_leader(status, and_writes=writes) for status in statuses)
     if addresses:
         with replace(options, nodes=(addresses,)).client() as client:
             statuses += client.status()

@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from kvclient import requests
-from kvclient.calls import LINKS_MAX, Calls, NodeStatus, described
+from kvclient.calls import LINKS_MAX, Calls, NodeStatus, document_method
 from kvclient.errors import NotApplied
 from kvclient.pipeline import Pipeline
 from kvclient.requests import Argument, Request
@@ -28,7 +28,7 @@ def _method(request: Callable[P, Request[T]]) -> Callable[Concatenate[KVClient, 
     def method(client: KVClient, /, *args: P.args, **options: P.kwargs) -> T:
         return client.execute(request(*args, **options))
 
-    return described(method, request)
+    return document_method(method, request)
 
 
 def _finish(call: Coroutine[Any, Any, T]) -> T:
@@ -60,7 +60,7 @@ class KVClient(Calls):
 
     def execute(self, request: Request[T], *, only: str | None = None) -> T:
         """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
-        return _finish(self._carry_out(request, only))
+        return _finish(self._execute(request, only))
 
     def close(self) -> None:
         """Close the idle connections. The client reconnects if it is used again."""
@@ -136,7 +136,7 @@ def _async_method(request: Callable[P, Request[T]]) -> Callable[Concatenate[Asyn
     async def method(client: AsyncKVClient, /, *args: P.args, **options: P.kwargs) -> T:
         return await client.execute(request(*args, **options))
 
-    return described(method, request)
+    return document_method(method, request)
 
 
 class AsyncKVClient(Calls):
@@ -151,7 +151,7 @@ class AsyncKVClient(Calls):
     def __init__(self, nodes: str | Sequence[str] | None = None, *, timeouts: Timeouts | None = None) -> None:
         super().__init__(nodes, timeouts=timeouts)
         self._pid = os.getpid()
-        self._turns = asyncio.Semaphore(LINKS_MAX)
+        self._slots = asyncio.Semaphore(LINKS_MAX)
 
     async def _wait_for_one(self, openings: list[Future[str]], timeout_s: float) -> None:
         waiting = list(map(asyncio.wrap_future, openings))
@@ -168,21 +168,21 @@ class AsyncKVClient(Calls):
         """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
         deadline = monotonic() + self.timeouts.call_s
         if self._pid != os.getpid():  # The parent's tasks will never release their slots in this process.
-            self._pid, self._turns = os.getpid(), asyncio.Semaphore(LINKS_MAX)
-        turns = self._turns
+            self._pid, self._slots = os.getpid(), asyncio.Semaphore(LINKS_MAX)
+        slots = self._slots
         try:
-            async with asyncio.timeout(self.timeouts.call_s if turns.locked() else None):
-                await turns.acquire()
+            async with asyncio.timeout(self.timeouts.call_s if slots.locked() else None):
+                await slots.acquire()
         except TimeoutError:
             raise NotApplied(f"timed out waiting for a connection: {LINKS_MAX} calls are in flight") from None
         try:
-            return await self._carry_out(request, only, deadline)
+            return await self._execute(request, only, deadline)
         finally:
-            turns.release()
+            slots.release()
 
     async def close(self) -> None:
         """Close the idle connections. The client can be used again, including from another event loop."""
-        self._turns = asyncio.Semaphore(LINKS_MAX)
+        self._slots = asyncio.Semaphore(LINKS_MAX)
         self._close_idle()
 
     async def __aenter__(self) -> Self:

@@ -12,37 +12,37 @@ from typing import Any
 from kvclient.client import KVClient
 from kvclient.errors import NotApplied, Unknown, from_ambiguous_reply, from_reply
 from kvclient.replies import ErrorReply, Status
-from kvclient.requests import ENDS_TRANSACTION, HOLDS, READS, SCRIPTS, Request
+from kvclient.requests import ENDS_TRANSACTION, PINS_CONNECTION, READS, SCRIPTS, Request
 from kvclient.wire import FAILURES, Link, pack, reason_of
 
 
 class Conversation:
-    """The transaction state of one shell session. `is_collecting` is true between MULTI and EXEC."""
+    """The transaction state of one shell session. `in_transaction` is true between MULTI and EXEC."""
 
     def __init__(self, client: KVClient) -> None:
         self._client = client
         self._link: Link | None = None
-        self._what_is_lost = ""
-        self.is_collecting = False
+        self._lost_message = ""
+        self.in_transaction = False
 
     def command(self, words: Sequence[bytes]) -> Any:
         """Execute a command and return its reply. Raises KVError."""
         name = words[0].upper()
-        ends = name in ENDS_TRANSACTION or (name == b"UNWATCH" and not self.is_collecting)
-        if self._what_is_lost:
+        ends = name in ENDS_TRANSACTION or (name == b"UNWATCH" and not self.in_transaction)
+        if self._lost_message:
             reply = self._refuse(name, ends=ends)
         elif self._link is not None:
             reply = self._ask(self._link, name, tuple(words), ends=ends)
         else:
             reply = self._client.execute(Request(tuple(words), lambda reply: reply))
-            if name in HOLDS:
+            if name in PINS_CONNECTION:
                 self._link = self._client.hold()
         if isinstance(reply, ErrorReply):
-            if name in SCRIPTS and not self.is_collecting:
+            if name in SCRIPTS and not self.in_transaction:
                 # The script was sent without a transaction of its own, because EXEC would have ended the WATCH.
                 raise from_ambiguous_reply(reply)
             raise from_reply(reply)
-        self.is_collecting |= name == b"MULTI"
+        self.in_transaction |= name == b"MULTI"
         return reply
 
     def _ask(self, link: Link, name: bytes, words: tuple[bytes, ...], *, ends: bool) -> Any:
@@ -54,7 +54,7 @@ class Conversation:
         except FAILURES as failure:
             reason = reason_of(failure)
             self._lose(link, reason)
-            if name == b"EXEC" or not (self.is_collecting or name in READS):
+            if name == b"EXEC" or not (self.in_transaction or name in READS):
                 if ends:
                     self._end()
                 raise Unknown(f"no reply from {link.node} ({reason}): the command may have been applied") from None
@@ -64,18 +64,18 @@ class Conversation:
             raise
         if ends:
             self._end()
-            self._client.give_back(link)
+            self._client.release_link(link)
         return reply
 
     def _lose(self, link: Link, reason: str) -> None:
         link.close()
-        what = "the transaction was not applied" if self.is_collecting else "WATCH no longer applies"
+        what = "the transaction was not applied" if self.in_transaction else "WATCH no longer applies"
         self._link = None
-        self._what_is_lost = f"lost the connection to {link.node} ({reason}), so {what}; send DISCARD to start over"
+        self._lost_message = f"lost the connection to {link.node} ({reason}), so {what}; send DISCARD to start over"
 
     def _refuse(self, name: bytes, *, ends: bool) -> Status:
         """Handle a command after the connection was lost. Only a command that abandons the transaction succeeds."""
-        text = self._what_is_lost
+        text = self._lost_message
         if ends:
             self._end()
         if ends and name != b"EXEC":
@@ -83,4 +83,4 @@ class Conversation:
         raise NotApplied(text)
 
     def _end(self) -> None:
-        self._link, self._what_is_lost, self.is_collecting = None, "", False
+        self._link, self._lost_message, self.in_transaction = None, "", False

@@ -45,7 +45,7 @@ class Unknown(KVError):
 
 
 _KINDS = {"LOADING": NotApplied, "CLUSTERDOWN": NotApplied, "MISCONF": NotApplied, "UNKNOWN": Unknown}
-ELSEWHERE_CODES = frozenset({"LOADING", "CLUSTERDOWN"})
+FAILOVER_CODES = frozenset({"LOADING", "CLUSTERDOWN"})
 """Errors worth retrying on another node, which may have finished loading or may be able to reach a quorum."""
 
 

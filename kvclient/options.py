@@ -41,7 +41,7 @@ class Options:
         """Return an Output in the chosen format. The default is pretty on a terminal and raw otherwise."""
         is_terminal = sys.stdout.isatty()
         form = self.form or (Form.PRETTY if is_terminal else Form.RAW)
-        return Output(form, has_colour=is_terminal and not os.environ.get("NO_COLOR"))
+        return Output(form, has_color=is_terminal and not os.environ.get("NO_COLOR"))
 
 
 def seconds(given: str) -> Timeouts:

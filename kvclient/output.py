@@ -29,9 +29,9 @@ class Form(Enum):
 class Output:
     """Writes replies and the shell's own messages to standard output."""
 
-    def __init__(self, form: Form, *, has_colour: bool) -> None:
+    def __init__(self, form: Form, *, has_color: bool) -> None:
         self.form = form
-        self._has_colour = has_colour
+        self._has_colour = has_color
 
     def reply(self, reply: Any) -> None:
         """Print a reply, which may be an error reply."""
@@ -67,10 +67,10 @@ def status_of(command: Sequence[bytes], reply: Any, *, tells_nothing: bool) -> i
     """Return the exit code for a reply. `tells_nothing` is the --exit-status flag."""
     if isinstance(reply, ErrorReply):
         return FAILED
-    return NOTHING if tells_nothing and found_or_did_nothing(command, reply) else DONE
+    return NOTHING if tells_nothing and is_miss(command, reply) else DONE
 
 
-def found_or_did_nothing(command: Sequence[bytes], reply: Any) -> bool:
+def is_miss(command: Sequence[bytes], reply: Any) -> bool:
     """Whether the command found none of its keys, or had no effect because a condition was not met."""
     name, options = command[0].upper(), {word.upper() for word in command[3:]}
     if name == b"SET" and b"GET" in options:

@@ -20,7 +20,7 @@ from prompt_toolkit.layout.processors import AfterInput
 from prompt_toolkit.styles import Style
 
 from kvclient.command_table import Table, choices, hint
-from kvclient.words import rows_of_commands, typed
+from kvclient.words import command_start_lines, typed
 
 
 def new_session(table: Table, prompt: Callable[[], str]) -> PromptSession[str]:
@@ -35,7 +35,7 @@ def new_session(table: Table, prompt: Callable[[], str]) -> PromptSession[str]:
         """Return the prompt for a later line of a paste, which shows whether the line starts inside a quote."""
         if wrapped:
             return ""
-        return ("> " if row in rows_of_commands(session.default_buffer.text) else "quote> ").rjust(width)
+        return ("> " if row in command_start_lines(session.default_buffer.text) else "quote> ").rjust(width)
 
     session: PromptSession[str] = PromptSession(
         lambda: [("class:prompt", prompt())],
@@ -76,7 +76,7 @@ def hint_after(table: Table, text: str) -> str:
     return f" {rest}" if rest and prefix else rest
 
 
-class KeptHistory(FileHistory):
+class BestEffortHistory(FileHistory):
     """A history file that ignores I/O errors, so that an unreadable file or a full disk does not stop the shell."""
 
     def load_history_strings(self) -> Iterable[str]:
@@ -99,7 +99,7 @@ def _history() -> History:
         path.touch(mode=0o600)
         if not path.is_file():  # Opening a FIFO would block.
             raise OSError(f"{path} is not a regular file")
-        return KeptHistory(str(path))
+        return BestEffortHistory(str(path))
     except (OSError, RuntimeError) as error:
         click.echo(f"command history will not be saved: {error}", err=True)
         return InMemoryHistory()

@@ -22,7 +22,7 @@ READS = frozenset(
     b"MEMORY GETRANGE SUBSTR LCS GETBIT BITCOUNT BITPOS BITFIELD_RO TTL PTTL EXPIRETIME PEXPIRETIME OBJECT DUMP "
     b"RANDOMKEY TOUCH HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN EVAL_RO EVALSHA_RO".split()
 )
-HOLDS = frozenset((b"MULTI", b"WATCH"))
+PINS_CONNECTION = frozenset((b"MULTI", b"WATCH"))
 """Commands after which the client must keep using the same connection."""
 ENDS_TRANSACTION = frozenset((b"EXEC", b"DISCARD", b"RESET"))
 SCRIPTS = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b"FCALL_RO"))
@@ -85,7 +85,7 @@ def command(*arguments: Argument) -> Request[Any]:
     if not arguments:
         raise TypeError("a command name is required")
     request = _request(_same, *arguments)
-    if request.args[0].upper() in HOLDS:
+    if request.args[0].upper() in PINS_CONNECTION:
         raise CommandError("ERR MULTI and WATCH need a dedicated connection; use `pipeline` or the shell")
     return request
 

@@ -24,7 +24,7 @@ from kvclient.render import printable
 from kvclient.replies import ErrorReply
 from kvclient.requests import READS
 from kvclient.script import read_lines
-from kvclient.streams import end_if_unread
+from kvclient.streams import exit_if_output_closed
 
 # Like redis-cli, the shell prints the elapsed time after a reply this slow, for example during a failover.
 SLOW_REPLY_S = 0.5
@@ -39,7 +39,7 @@ def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_erro
     for text, command, reply in _replies(Conversation(client)):
         output.reply(reply)
         sys.stdout.flush()
-        end_if_unread()
+        exit_if_output_closed()
         status = status_of(command, reply, tells_nothing=tells_nothing)
         if status == FAILED and ends_at_error:
             click.echo(f"stopped at the first failed command: {printable(text[:80])}", err=True)
@@ -101,10 +101,10 @@ class Shell:
         with suppress(EOFError):  # Ctrl-D, `exit` or `quit`
             while True:
                 with suppress(KeyboardInterrupt):
-                    self._carry_out(session.prompt())
+                    self._run_input(session.prompt())
 
     def _prompt(self) -> str:
-        mark = "(TX)" if self._conversation.is_collecting else ""
+        mark = "(TX)" if self._conversation.in_transaction else ""
         return f"{self._client.node if self._is_connected else 'not connected'}{mark}> "
 
     def _greet(self) -> None:
@@ -124,14 +124,14 @@ class Shell:
     def _load_table(self) -> None:
         self._table.update(command_table.parse(execute(Conversation(self._client), [b"COMMAND", b"DOCS"])))
 
-    def _carry_out(self, text: str) -> None:
+    def _run_input(self, text: str) -> None:
         """Run one or more typed or pasted lines. Raises KeyboardInterrupt on Ctrl-C, and EOFError to exit."""
         lines = words.lines(text)
         for number, line in enumerate(lines, 1):
             if len(lines) > 1:
                 self._output.note(f"> {line}")
             try:
-                self._one(line)
+                self._run_line(line)
             except words.SplitError as error:
                 self._output.error(str(error))
             except (KeyboardInterrupt, EOFError):
@@ -139,7 +139,7 @@ class Shell:
                     self._output.error(f"skipped the last {len(lines) - number} of the pasted lines")
                 raise
 
-    def _one(self, line: str) -> None:
+    def _run_line(self, line: str) -> None:
         command = words.split(line)
         if not command:
             return
@@ -150,14 +150,14 @@ class Shell:
             self._help([word.decode("utf-8", "replace") for word in command[1:]])
         elif name == "CLEAR":
             click.clear()
-        elif name in DELETE_ALL and not self._is_sure():
+        elif name in DELETE_ALL and not self._confirm_flush():
             self._output.note("nothing was deleted")
         else:
             self._send(command)
         for remark in words.look_alikes(line):
             self._output.note(remark)
 
-    def _is_sure(self) -> bool:
+    def _confirm_flush(self) -> bool:
         from prompt_toolkit import prompt
 
         try:

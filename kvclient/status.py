@@ -26,7 +26,7 @@ def state_label(state: str) -> str:
     return ", ".join(_STATE_LABELS.get(part, part) for part in state.split(", "))
 
 
-def leads(status: NodeStatus, *, and_writes: bool) -> bool:
+def is_leader(status: NodeStatus, *, and_writes: bool) -> bool:
     """Whether the node is the leader and, if `and_writes` is set, also accepts writes."""
     fields = status.fields or {}
     return fields.get("role") == "leader" and not (and_writes and fields.get("why_no_writes"))
@@ -65,7 +65,7 @@ def details(members: Sequence[Fields], main: Fields) -> list[str]:
     for fields in members:
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
-    return lines + amounts(main) + _restorable(main) + _clock_skew(members) + _versions(members)
+    return lines + usage_lines(main) + _restorable(main) + _clock_skew(members) + _versions(members)
 
 
 def _restorable(fields: Fields) -> list[str]:
@@ -98,7 +98,7 @@ def _versions(members: Sequence[Fields]) -> list[str]:
     return [f"Cluster version: {version}; kvnode releases: {', '.join(releases)}."]
 
 
-def amounts(fields: Fields) -> list[str]:
+def usage_lines(fields: Fields) -> list[str]:
     """Return the line with the key count, disk usage and memory usage, if the node reports them."""
     if "log_bytes" not in fields:
         return []

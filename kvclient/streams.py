@@ -4,7 +4,7 @@
     closed pipe (EPIPE)    Output is discarded, and the exit code is unaffected.
     other write errors     The command prints one line to standard error and exits with CANNOT_WRITE.
 
-A command with long output should call `end_if_unread` periodically.
+A command with long output should call `exit_if_output_closed` periodically.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def _text(descriptor: int, before: TextIO | None, prefix: str) -> TextIO:
     return io.TextIOWrapper(buffer, encoding, "backslashreplace", line_buffering=descriptor == 2 or buffer.isatty())
 
 
-def end_if_unread() -> None:
+def exit_if_output_closed() -> None:
     """Raise SystemExit if standard output can no longer be written, for example because its reader has exited."""
     buffer = getattr(sys.stdout, "buffer", None)
     if isinstance(buffer, _Buffer):

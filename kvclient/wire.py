@@ -89,7 +89,7 @@ class _Replies:
         self._next = reader.gets if count == 1 else reader.gets_plain
         self._left = count
 
-    def are_there(self) -> bool:
+    def is_complete(self) -> bool:
         while self._left:
             reply = self._next()
             if reply is INCOMPLETE:
@@ -169,7 +169,7 @@ class Link:
         self._socket.settimeout(timeout_s)
         self._socket.sendall(command)
         replies = _Replies(self._reader, count)
-        while not replies.are_there():
+        while not replies.is_complete():
             self._feed(self._socket.recv(RECEIVED_MAX))
         return replies.found
 
@@ -180,7 +180,7 @@ class Link:
         async with asyncio.timeout(timeout_s):
             await loop.sock_sendall(self._socket, command)
             replies = _Replies(self._reader, count)
-            while not replies.are_there():
+            while not replies.is_complete():
                 self._feed(await loop.sock_recv(self._socket, RECEIVED_MAX))
         return replies.found
 

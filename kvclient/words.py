@@ -97,7 +97,7 @@ def split(text: str) -> list[bytes]:
             raise SplitError('a comment must be on its own line; to pass # as an argument, write "#"')
         word = _WORD.match(text, at)
         if word is None:
-            raise SplitError(_what_is_broken(text, at))
+            raise SplitError(_describe_quote_error(text, at))
         for row in re.split(r"[\r\n]", word[0])[1:]:
             if _name(row) in COMMANDS:
                 raise SplitError(
@@ -116,7 +116,7 @@ def _unquoted(quoted: str) -> bytes:
     return _ESCAPE.sub(lambda found: bytes([int(found[1], 16)]) if found[1] else _ESCAPES.get(found[2], found[2]), data)
 
 
-def _what_is_broken(text: str, at: int) -> str:
+def _describe_quote_error(text: str, at: int) -> str:
     """Explain why the argument at offset `at` cannot be parsed."""
     quote = next(place for place in range(at, len(text)) if text[place] in "\"'")
     if re.compile(_QUOTED, re.DOTALL).match(text, quote):
@@ -133,7 +133,7 @@ def lines(text: str) -> list[str]:
 
 
 @lru_cache(maxsize=4)
-def rows_of_commands(text: str) -> frozenset[int]:
+def command_start_lines(text: str) -> frozenset[int]:
     """Return the zero-based numbers of the lines that start a command. The other lines start inside a quote."""
     return frozenset(accumulate((piece.count("\n") + 1 for piece in _COMMAND.findall(text)), initial=0))
 

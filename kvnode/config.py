@@ -40,14 +40,14 @@ from kvnode.members import (
 )
 from kvnode.parsing import COUNTS, KIB, MIB, SIZES, TIMES, clean, decode_file, parse_number
 
-__all__ = ["DEFAULT_CLUSTER", "KEYS", "KIB", "MIB", "PEER_PORT_OFFSET", "Config", "ConfigError", "Member", "load"]
+__all__ = ["DEFAULT_CLUSTER", "KIB", "MIB", "PEER_PORT_OFFSET", "SETTINGS", "Config", "ConfigError", "Member", "load"]
 __all__ += ["load_members", "parse_address", "parse_members", "without_ignored"]
 
 ENVIRONMENT_PREFIX = "KVNODE_"
 LOG_FORMATS = ("auto", "text", "logfmt")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
-NOT_TOML: dict[str, Iterable[str]] = {
+PASTE_ARTIFACTS: dict[str, Iterable[str]] = {
     'curly quotes instead of "': "“”„‘’",
     "a no-break space (U+00A0) instead of a normal space": "\u00a0",
     "a Markdown code fence (```)": ("```",),
@@ -67,7 +67,7 @@ _FOREIGN_VARIABLE = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT)(_.*)?|PORT(_\
 WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
 
 
-def _key(default: Any, summary: str, minimum: int | None = None, maximum: int | None = None) -> Any:
+def _setting(default: Any, summary: str, minimum: int | None = None, maximum: int | None = None) -> Any:
     """Declare a setting as a dataclass field with a description and inclusive bounds."""
     return field(default=default, metadata={"summary": summary, "minimum": minimum, "maximum": maximum})
 
@@ -83,58 +83,70 @@ class Config:
     data: Path
     members: tuple[Member, ...]
 
-    cluster_name: str = _key("", "name that distinguishes clusters with the same member ids; part of the cluster id")
-    cluster_version_max: int = _key(
+    cluster_name: str = _setting(
+        "", "name that distinguishes clusters with the same member ids; part of the cluster id"
+    )
+    cluster_version_max: int = _setting(
         versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
     )
-    listen: str = _key("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
-    log_level: str = _key("info", "server log level: " + ", ".join(LOG_LEVELS))
-    log_format: str = _key("auto", "server log format: text, logfmt, or auto (text on a terminal, otherwise logfmt)")
-    heartbeat_ms: int = _key(100, "interval between the leader's heartbeats", 5, 60_000)
-    election_timeout_ms: int = _key(500, "minimum time without a leader before an election starts", 10, 600_000)
-    election_timeout_max_ms: int = _key(1_000, "upper bound of the randomized election timeout", 11, 600_000)
-    trail_ms: int = _key(20, WITHOUT_EFFECT, 0, 1_000)
-    request_timeout_ms: int = _key(4_000, "time after which a pending command gets an error reply", 50, 600_000)
-    cpu_stay_ms: int = _key(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
-    huge_pages: int = _key(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
-    fsync_warn_ms: int = _key(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
-    key_bytes_max: int = _key(64 * KIB, "maximum size of a key", 1, 16 * MIB)
-    value_bytes_max: int = _key(16 * MIB, "maximum size of a value", 1, 64 * MIB)
-    request_bytes_max: int = _key(32 * MIB, "maximum size of a request", KIB, 64 * MIB)
-    batch_bytes_max: int = _key(1 * MIB, "size up to which writes are batched into one WAL record", KIB, 16 * MIB)
-    segment_bytes: int = _key(64 * MIB, "size at which a new WAL segment file is started", 4 * KIB, 4096 * MIB)
-    checkpoint_min_bytes: int = _key(64 * MIB, "minimum WAL growth between automatic checkpoints", 4 * KIB, 4096 * MIB)
-    retain_bytes: int = _key(
+    listen: str = _setting("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
+    log_level: str = _setting("info", "server log level: " + ", ".join(LOG_LEVELS))
+    log_format: str = _setting(
+        "auto", "server log format: text, logfmt, or auto (text on a terminal, otherwise logfmt)"
+    )
+    heartbeat_ms: int = _setting(100, "interval between the leader's heartbeats", 5, 60_000)
+    election_timeout_ms: int = _setting(500, "minimum time without a leader before an election starts", 10, 600_000)
+    election_timeout_max_ms: int = _setting(1_000, "upper bound of the randomized election timeout", 11, 600_000)
+    trail_ms: int = _setting(20, WITHOUT_EFFECT, 0, 1_000)
+    request_timeout_ms: int = _setting(4_000, "time after which a pending command gets an error reply", 50, 600_000)
+    cpu_stay_ms: int = _setting(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
+    huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
+    fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
+    key_bytes_max: int = _setting(64 * KIB, "maximum size of a key", 1, 16 * MIB)
+    value_bytes_max: int = _setting(16 * MIB, "maximum size of a value", 1, 64 * MIB)
+    request_bytes_max: int = _setting(32 * MIB, "maximum size of a request", KIB, 64 * MIB)
+    batch_bytes_max: int = _setting(1 * MIB, "size up to which writes are batched into one WAL record", KIB, 16 * MIB)
+    segment_bytes: int = _setting(64 * MIB, "size at which a new WAL segment file is started", 4 * KIB, 4096 * MIB)
+    checkpoint_min_bytes: int = _setting(
+        64 * MIB, "minimum WAL growth between automatic checkpoints", 4 * KIB, 4096 * MIB
+    )
+    retain_bytes: int = _setting(
         256 * MIB, "minimum restorable WAL kept before the newest checkpoint", 0, 1024 * 1024 * MIB
     )
-    scrub_bytes_per_second: int = _key(
+    scrub_bytes_per_second: int = _setting(
         4 * MIB, "read rate of the background check for corruption (scrub); 0 disables it", 0, 4096 * MIB
     )
-    scrub_pause_ms: int = _key(3_600_000, "pause between two scrub passes", 0, 30 * 86_400_000)
-    uncommitted_bytes_max: int = _key(64 * MIB, "limit on uncommitted WAL data; further writes wait", KIB, 4096 * MIB)
-    catch_up_window_bytes: int = _key(4 * MIB, "maximum unacknowledged data in flight to a follower", KIB, 1024 * MIB)
-    script_time_max_ms: int = _key(40, "time after which a Lua script is aborted and rolled back", 1, 10_000)
-    script_memory_bytes_max: int = _key(16 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB)
-    clients_max: int = _key(10_000, "maximum number of client connections", 1, 1_000_000)
-    output_bytes_max: int = _key(64 * MIB, "output buffer size at which a client is disconnected", KIB, 4096 * MIB)
-    unread_replies_bytes_max: int = _key(
+    scrub_pause_ms: int = _setting(3_600_000, "pause between two scrub passes", 0, 30 * 86_400_000)
+    uncommitted_bytes_max: int = _setting(
+        64 * MIB, "limit on uncommitted WAL data; further writes wait", KIB, 4096 * MIB
+    )
+    catch_up_window_bytes: int = _setting(
+        4 * MIB, "maximum unacknowledged data in flight to a follower", KIB, 1024 * MIB
+    )
+    script_time_max_ms: int = _setting(40, "time after which a Lua script is aborted and rolled back", 1, 10_000)
+    script_memory_bytes_max: int = _setting(
+        16 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB
+    )
+    clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
+    output_bytes_max: int = _setting(64 * MIB, "output buffer size at which a client is disconnected", KIB, 4096 * MIB)
+    unread_replies_bytes_max: int = _setting(
         512 * MIB,
         "limit on all output buffers together; above it, the client with the largest is disconnected",
         MIB,
         1024 * 1024 * MIB,
     )
-    arguments_max: int = _key(256 * 1024, "maximum number of arguments in a request", 16, 1024 * 1024)
-    pattern_bytes_max: int = _key(KIB, "maximum size of a pattern (KEYS, SCAN, CONFIG GET)", 1, 4 * KIB)
-    partial_requests_bytes_max: int = _key(
+    arguments_max: int = _setting(256 * 1024, "maximum number of arguments in a request", 16, 1024 * 1024)
+    pattern_bytes_max: int = _setting(KIB, "maximum size of a pattern (KEYS, SCAN, CONFIG GET)", 1, 4 * KIB)
+    partial_requests_bytes_max: int = _setting(
         256 * MIB,
         "limit on all partly received requests together; above it, the client with the largest is disconnected",
         MIB,
         1024 * 1024 * MIB,
     )
-    partial_request_ms: int = _key(
+    partial_request_ms: int = _setting(
         300_000, "time a client has to finish sending a request before it is disconnected", 100, 86_400_000
     )
-    handshakes_max: int = _key(64, "maximum number of peer connections with an unfinished handshake", 8, 10_000)
+    handshakes_max: int = _setting(64, "maximum number of peer connections with an unfinished handshake", 8, 10_000)
 
     cluster_name_as_given: str | None = field(default=None, compare=False)
     """The name with its surrounding quotes and whitespace, which earlier versions treated as part of it."""
@@ -160,10 +172,10 @@ class Config:
         return RECORD_BYTES_MAX
 
 
-KEYS: dict[str, Field[Any]] = {item.name: item for item in fields(Config) if item.metadata}
+SETTINGS: dict[str, Field[Any]] = {item.name: item for item in fields(Config) if item.metadata}
 """The settings that have a default, in the order of the manual. `metadata` holds summary, minimum and maximum."""
 
-_NAMES = ("id", "data", "cluster", *KEYS)
+_NAMES = ("id", "data", "cluster", *SETTINGS)
 
 
 def load(
@@ -189,7 +201,7 @@ def load(
     elif members and node_id not in {member.id for member in members}:
         sources.faults.append(f"{source}: {node_id!r} is not a member of the cluster ({ids})")
     data = sources.data(node_id)
-    values = {name: sources.value(name) for name in KEYS}
+    values = {name: sources.value(name) for name in SETTINGS}
     name_as_given = sources.given.get("cluster_name", (None, ""))[0]
     config = Config(node_id, data, members, **values, cluster_name_as_given=name_as_given)  # type: ignore[arg-type]
     if not sources.faults:  # An invalid value could otherwise be reported twice.
@@ -286,7 +298,9 @@ class _Sources:
             fault = f"cannot read the config file {file}: {error.strerror}"
         except tomllib.TOMLDecodeError as error:
             fault = f"the config file {file} is not valid TOML: {error}"
-            fault += "".join(f"; it contains {what}" for what, signs in NOT_TOML.items() if any(map(text.count, signs)))
+            fault += "".join(
+                f"; it contains {what}" for what, signs in PASTE_ARTIFACTS.items() if any(map(text.count, signs))
+            )
         except ValueError as error:
             fault = f"cannot read the config file {file}: {error}"
         self.faults.append(fault)
@@ -361,8 +375,8 @@ class _Sources:
         return members
 
     def value(self, name: str) -> Any:
-        """Return the value of a setting in `KEYS`, or its default if it is missing or invalid."""
-        key = KEYS[name]
+        """Return the value of a setting in `SETTINGS`, or its default if it is missing or invalid."""
+        key = SETTINGS[name]
         if name not in self.given:
             return key.default
         value, source = self.given[name]

@@ -85,7 +85,7 @@ class CommandError(Exception):
         return f"-{self.text}"
 
 
-class Undone(CommandError):
+class CommandAborted(CommandError):
     """An error that aborts a command partway. All of the command's effects are rolled back."""
 
 

@@ -20,7 +20,7 @@ from kvnode.log import hard_state as hard_states
 from kvnode.log import identity as identities
 from kvnode.log import mark as marks
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
-from kvnode.log.directory import LOCK, UNFINISHED, is_harmless, is_ours, lock
+from kvnode.log.directory import LOCK, UNFINISHED, is_ignored_file, is_kvnode_file, lock
 from kvnode.log.discard import DISCARDED, discarded
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, replace_durably
@@ -52,11 +52,11 @@ def found_member(files: Files, directory: Path, identity: Identity, write: Calla
     Files left by an interrupted restore are replaced. Raises LogError if the directory holds anything else. OSError and
     exceptions from `write` propagate after the partial output has been removed.
     """
-    refuse_filled(files, directory)
+    require_empty_directory(files, directory)
     make_directories(files, directory)
     lock_fd = lock(files, directory)
     try:
-        refuse_filled(files, directory)  # Another process may have written to it before the lock was taken.
+        require_empty_directory(files, directory)  # Another process may have written to it before the lock was taken.
         _clear(files, directory)
         replace_durably(files, directory / UNFINISHED, encode_identity(identity))
         state = write()
@@ -78,7 +78,7 @@ def found_member(files: Files, directory: Path, identity: Identity, write: Calla
     return state
 
 
-def refuse_filled(files: Files, directory: Path) -> None:
+def require_empty_directory(files: Files, directory: Path) -> None:
     """Raise LogError unless the directory is missing, empty, or left over from an interrupted restore."""
     kind = files.kind(directory)
     if kind is None:
@@ -88,12 +88,12 @@ def refuse_filled(files: Files, directory: Path) -> None:
     names = files.listdir(directory)
     was_begun = identities.NAME not in names and any(name.startswith(UNFINISHED) for name in names)
     for name in names:
-        if was_begun and (is_ours(name) or name.startswith(UNFINISHED)):
+        if was_begun and (is_kvnode_file(name) or name.startswith(UNFINISHED)):
             continue
         is_empty = (
             name in _PLACES and files.kind(directory / name) == "directory" and not files.listdir(directory / name)
         )
-        if not (is_empty or name == LOCK or is_harmless(name)):
+        if not (is_empty or name == LOCK or is_ignored_file(name)):
             raise LogError(
                 f"{directory} is not empty: it contains {name!r}. Nothing was changed. Use a new or empty directory, "
                 "or move the existing files away."
@@ -107,7 +107,7 @@ def _clear(files: Files, directory: Path) -> None:
             for name in files.listdir(directory / place):
                 files.unlink(directory / place / name)
             files.fsync_dir(directory / place)
-    names = [name for name in files.listdir(directory) if not (is_harmless(name) or name in (LOCK, *_PLACES))]
+    names = [name for name in files.listdir(directory) if not (is_ignored_file(name) or name in (LOCK, *_PLACES))]
     for name in sorted(names, key=lambda name: name.startswith(UNFINISHED)):
         files.unlink(directory / name)
         files.fsync_dir(directory)

@@ -24,7 +24,7 @@ from kvnode.store.effects import Entry
 Report = Callable[[int], None]
 
 
-def _nobody(count: int) -> None:
+def _ignore_progress(count: int) -> None:
     pass
 
 
@@ -35,7 +35,7 @@ class State:
     """
 
     def __init__(
-        self, files: Files, source: Source, place: Path, until_seq: int = SEQ_MAX, report: Report = _nobody
+        self, files: Files, source: Source, place: Path, until_seq: int = SEQ_MAX, report: Report = _ignore_progress
     ) -> None:
         """Replay the source's log. `report` is called with the size in bytes of each piece processed.
 
@@ -91,7 +91,7 @@ class Summary:
     log: tuple[int, int] | None
 
 
-def summarize(files: Files, path: Path, place: Path, report: Report = _nobody) -> Summary:
+def summarize(files: Files, path: Path, place: Path, report: Report = _ignore_progress) -> Summary:
     """Verify a backup by reading it from disk rather than the page cache, and return its summary.
 
     `place` and `report` are passed to State. Raises BadRecord, ForeignLogError or OSError.
@@ -108,7 +108,9 @@ def summarize(files: Files, path: Path, place: Path, report: Report = _nobody) -
     return Summary(path, source.cluster_id, source.end, source.end_ms, keys, size, digest, log)
 
 
-def write_backup(files: Files, path: Path, source: Source, *, with_log: bool, report: Report = _nobody) -> None:
+def write_backup(
+    files: Files, path: Path, source: Source, *, with_log: bool, report: Report = _ignore_progress
+) -> None:
     """Write and fsync a backup at `path`, which should be a temporary name. Raises the same errors as State."""
     state = None if with_log else State(files, source, path, report=report)
     fd = files.create(path)
@@ -128,8 +130,8 @@ def write_backup(files: Files, path: Path, source: Source, *, with_log: bool, re
         files.close(fd)
 
 
-def write_founding_state(
-    files: Files, directory: Path, cluster_id: str, source: Source, until_seq: int, report: Report = _nobody
+def write_initial_checkpoint(
+    files: Files, directory: Path, cluster_id: str, source: Source, until_seq: int, report: Report = _ignore_progress
 ) -> Summary:
     """Write the first checkpoint of a restored data directory, and verify it.
 

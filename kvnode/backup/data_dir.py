@@ -24,7 +24,7 @@ from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode
 from kvnode.log.repair.origin import Origin
 from kvnode.log.repair.runs import Link, Run, SegmentRuns
-from kvnode.log.repair.survey import Notes, Survey, judge, read_segments
+from kvnode.log.repair.survey import MetadataFiles, Survey, build_survey, read_segments
 from kvnode.log.segment import segment_name
 from kvnode.log.window import Window
 
@@ -71,7 +71,7 @@ def read_copy(
     The source starts at the newest checkpoint at or before `until_seq`. With `from_oldest`, it starts at the oldest
     point from which the log reaches the same end. Raises NoStateError if there is no starting point, or OSError.
     """
-    notes = Notes(files, directory)
+    notes = MetadataFiles(files, directory)
     whose = notes.whose(None, None)
     origins = list(_origins(files, directory, whose[0]))
     chosen = [each for each in origins if each.base.seq <= until_seq]
@@ -83,7 +83,7 @@ def read_copy(
     def look(origin: Origin) -> tuple[Survey, list[Run]]:
         segments = read_segments(files, directory, whose, origin, progress, known=known)
         known[:] = {segment.path: segment for segment in [*known, *segments]}.values()
-        found = judge(notes, origin, segments)
+        found = build_survey(notes, origin, segments)
         return found, _up_to_the_gap(found)
 
     origin = chosen[0]
@@ -109,8 +109,8 @@ def read_copy(
             records=lambda: _records(files, runs),
         ),
         _why(found, end),
-        max(end.seq, found.last_seq, found.picture.commit_seq, notes.mark.seq if notes.mark else 0),
-        min(end.seq, max(origin.base.seq, found.picture.commit_seq)),
+        max(end.seq, found.last_seq, found.layout.commit_seq, notes.mark.seq if notes.mark else 0),
+        min(end.seq, max(origin.base.seq, found.layout.commit_seq)),
         whose[1],
         notes.identity.members if notes.identity else (),
         notes.identity is not None and notes.identity.may_vote,
@@ -122,14 +122,14 @@ def _origins(files: Files, directory: Path, cluster_id: str) -> Iterator[Origin]
     """Yield the points from which the log can be replayed, newest first."""
     places = [(seq, suffix) for suffix in (WHOLE, RECEIVED) for seq in checkpoint_seqs(files, directory, suffix)]
     for seq, suffix in sorted(places, reverse=True):
-        found = _whole(files, checkpoint_path(directory, seq, suffix))
+        found = _read_if_intact(files, checkpoint_path(directory, seq, suffix))
         if found is not None and (found.cluster_id, found.end.seq) == (cluster_id, seq):
             yield Origin(found, found.end, ())
     if files.kind(directory / segment_name(1)) is not None:
         yield Origin(None, BEGINNING, ())
 
 
-def _whole(files: Files, path: Path) -> Checkpoint | None:
+def _read_if_intact(files: Files, path: Path) -> Checkpoint | None:
     try:
         return read_checkpoint(files, path)
     except BadRecord:
@@ -144,8 +144,8 @@ def _since(origins: Sequence[Origin]) -> str:
 
 def _up_to_the_gap(found: Survey) -> list[Run]:
     runs: list[Run] = []
-    end = found.picture.base
-    for run in found.picture.kept:
+    end = found.layout.base
+    for run in found.layout.kept:
         if run.link(end) is not Link.CONTINUES:
             break
         runs.append(run)

@@ -30,7 +30,7 @@ T = TypeVar("T")
 PATIENCE_S: Final = 10.0
 """How long to keep retrying when no member can answer a request."""
 PAUSE_S: Final = 0.2
-BEGINNINGS_MAX: Final = 5
+ATTEMPTS_MAX: Final = 5
 """Maximum number of attempts. A large checkpoint may be replaced by a newer one while it is being fetched."""
 NEWEST, OLDEST = 0, 1
 _WHY = {ENDS: "its log ends too early", DIFFERS: "its log has diverged", DAMAGED: "its log is corrupt"}
@@ -60,12 +60,12 @@ class Members:
                     return question(self._client)
                 except RecordsError as error:
                     problems.append(error)
-                    self.pass_over()
+                    self.skip_member()
             if time.monotonic() >= patience_ends or all(isinstance(problem, Refused) for problem in problems):
                 raise RecordsError("; ".join(map(str, problems)))
             time.sleep(PAUSE_S)
 
-    def pass_over(self) -> Address:
+    def skip_member(self) -> Address:
         """Switch to the next member, and return the address of the previous one."""
         self.close()
         self._addresses.rotate(-1)
@@ -96,7 +96,7 @@ def fetch_backup(
     `from_oldest` includes as much of the retained log as possible. `has_all` means that the node's log starts at seq 1.
     `report` is called with (bytes done, total bytes known so far). Raises RecordsError or OSError.
     """
-    places: list[int | None] = [NEWEST] * BEGINNINGS_MAX
+    places: list[int | None] = [NEWEST] * ATTEMPTS_MAX
     if from_oldest:
         # If the first choice is deleted meanwhile, the next oldest keeps more of the log than the newest.
         places[:1] = [None if has_all else restorable_seq or OLDEST, OLDEST]
@@ -106,7 +106,7 @@ def fetch_backup(
         try:
             end = BEGINNING if place is None else _fetch_state(members, writer, place, report)
             if end == BEGINNING:
-                writer.write_state(nothing(members.cluster_id))
+                writer.write_state(empty_source(members.cluster_id))
             _fetch_log(members, writer, end, target, report, is_committed=is_committed)
         except _GoneError as gone:
             reason = str(gone) or reason
@@ -115,7 +115,7 @@ def fetch_backup(
     raise RecordsError(reason)
 
 
-def nothing(cluster_id: str) -> Source:
+def empty_source(cluster_id: str) -> Source:
     """Return a source for the empty state before the first entry."""
     about = BEGINNING, 0, BEGINNING, 0, 0
     return Source(Path(), cluster_id, *about, has_log=False, blocks=lambda: iter(()), records=lambda: iter(()))
@@ -138,7 +138,7 @@ def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Calla
     try:
         return writer.end_state().end
     except BadRecord as bad:
-        raise _GoneError(f"the checkpoint from {members.pass_over()} is corrupt: {bad}") from None
+        raise _GoneError(f"the checkpoint from {members.skip_member()} is corrupt: {bad}") from None
 
 
 def _fetch_log(

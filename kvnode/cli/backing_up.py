@@ -16,10 +16,10 @@ from kvnode.backup.build import Summary, summarize, write_backup
 from kvnode.backup.data_dir import read_copy
 from kvnode.backup.download import Members, fetch_backup
 from kvnode.backup.file import BackupWriter, read_backup
-from kvnode.cli.backup_file import path_of, refuse_bad_target, told, unfinished
+from kvnode.cli.backup_file import describe_backup, path_of, refuse_bad_target, staging_directory
 from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, warn
 from kvnode.cli.progress import Bar
-from kvnode.cli.surroundings import refuse_no_directory
+from kvnode.cli.surroundings import require_data_directory
 from kvnode.config import parse_address, parse_members
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
@@ -29,7 +29,7 @@ from kvnode.log.record import BadRecord
 from kvnode.members import Address, Member
 from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, RecordsError
 
-ANSWER_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 NICENESS = 10
 TRIES = 3
 """The number of attempts if a running node deletes files or changes its term during a read."""
@@ -42,12 +42,12 @@ def back_up(source: str, file: str, *, with_log: bool) -> None:
     target = path_of(file)
     refuse_bad_target(target)
     directory = path_of(source)
-    node = None if directory.exists() else _ask(source)
+    node = None if directory.exists() else _choose_node(source)
     with suppress(OSError):  # Give priority to any nodes on this machine.
         os.nice(NICENESS)
     target = target.resolve()
     try:
-        with unfinished(target) as place:
+        with staging_directory(target) as place:
             made = place / "backup"
             if node is None:
                 _read(directory, made, with_log=with_log)
@@ -65,7 +65,7 @@ def back_up(source: str, file: str, *, with_log: bool) -> None:
         raise Failure(f"backup failed: {error}") from None
     except OSError as error:
         raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
-    click.echo(told(summary, path_of(file)))
+    click.echo(describe_backup(summary, path_of(file)))
     if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
         warn(
             f"the backup can be restored only from seq {summary.log[0] - 1}, although {source} reported seq "
@@ -90,7 +90,7 @@ def _keep_newer_backup(target: Path, made: Summary) -> None:
 
 
 def _read(directory: Path, made: Path, *, with_log: bool) -> None:
-    refuse_no_directory(directory)
+    require_data_directory(directory)
     for tries_left in reversed(range(TRIES)):
         try:
             with Bar("reading", 0) as report:
@@ -125,7 +125,7 @@ class Node:
     restorable_seq: int
 
 
-def _ask(text: str) -> Node:
+def _choose_node(text: str) -> Node:
     """Choose the node to back up: the one at address `text`, or another member if only that one is up to date."""
     try:
         address = parse_address(text)
@@ -184,7 +184,7 @@ def _find_serving_member(
     for member in members:
         name = member.client_address
         with suppress(NoAnswer, KVError):
-            if member.id == asked["node"] or not ask_info(name, "server raft", ANSWER_S).get("leader"):
+            if member.id == asked["node"] or not ask_info(name, "server raft", REQUEST_TIMEOUT_S).get("leader"):
                 continue
             fields, warning = _info_after_read(name)
             found = fields["node"], fields.get("members"), _ask_cluster_name(name)
@@ -199,10 +199,10 @@ def _info_after_read(name: str) -> tuple[dict[str, str | int], str]:
     A leader confirms reads only after it has committed in its term. So if the term and the process are the same before
     and after the read, the last applied record has that term, and no write acknowledged earlier comes after it.
     """
-    fields = ask_info(name, "server raft", ANSWER_S)
+    fields = ask_info(name, "server raft", REQUEST_TIMEOUT_S)
     for _ in range(TRIES):
         warning = _read_once(name)
-        before, fields = fields, ask_info(name, "server persistence raft", ANSWER_S)
+        before, fields = fields, ask_info(name, "server persistence raft", REQUEST_TIMEOUT_S)
         if warning or all(before.get(field) == fields.get(field) for field in ("node", "process_id", "term")):
             return fields, warning
     raise NoAnswer("the leader or the node at this address keeps changing; try again")
@@ -213,7 +213,7 @@ def _read_once(name: str) -> str:
 
     Return "" on success, or a warning if the read fails, for example because there is no leader.
     """
-    with KVClient(name, timeouts=Timeouts(ANSWER_S, ANSWER_S, ANSWER_S)) as client:
+    with KVClient(name, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
         try:
             client.dbsize()
         except KVError as error:
@@ -223,7 +223,7 @@ def _read_once(name: str) -> str:
 
 
 def _ask_cluster_name(address: str) -> str:
-    with KVClient(address, timeouts=Timeouts(ANSWER_S, ANSWER_S, ANSWER_S)) as client:
+    with KVClient(address, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
         reply = client.execute(command("CONFIG", "GET", "cluster_name"))
     name = reply.get(b"cluster_name", b"") if isinstance(reply, dict) else b"".join(reply[1:])
     return str(name, "utf-8", "surrogateescape")

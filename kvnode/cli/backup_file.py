@@ -78,7 +78,7 @@ def refuse_bad_target(path: Path) -> None:
 
 
 @contextmanager
-def unfinished(path: Path) -> Iterator[Path]:
+def staging_directory(path: Path) -> Iterator[Path]:
     """Yield a locked staging directory next to `path`, and remove it afterwards.
 
     Files left there by a killed process are removed first. Raises Refusal, LockedError or OSError.
@@ -101,7 +101,7 @@ def unfinished(path: Path) -> Iterator[Path]:
         REAL.unlock(lock_fd)
 
 
-def told(summary: Summary, path: Path) -> str:
+def describe_backup(summary: Summary, path: Path) -> str:
     """Describe a backup that was just written."""
     log = summary.log
     since = f", with the log from seq {log[0]:,}" if log else ""

@@ -14,9 +14,9 @@ from kvclient.status import size
 from kvnode.cli.common import INTERRUPTED, Failure, NoAnswer, ask_info, cluster_option, config_option
 from kvnode.cli.status import ask_members, node_option
 
-ANSWER_S = 5.0
-LOOK_S = 0.2
-PATIENCE_S = 30.0
+REQUEST_TIMEOUT_S = 5.0
+POLL_S = 0.2
+START_TIMEOUT_S = 30.0
 """How long to wait for a member to start its checkpoint."""
 
 
@@ -37,7 +37,7 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
       2    invalid usage or configuration
       130  interrupted by Ctrl-C
     """
-    statuses, _ = ask_members(cluster, file, nodes, ANSWER_S)
+    statuses, _ = ask_members(cluster, file, nodes, REQUEST_TIMEOUT_S)
     alive = {member["id"]: member["address"] for member in statuses if member["alive"]}
     silent = [member for member in statuses if not member["alive"]]
     for member in silent:
@@ -46,7 +46,9 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
         raise Failure("no member is available")
     seq = max(member["last_seq"] for member in statuses if member["alive"])
     try:
-        _ask_for_one(max(statuses, key=lambda member: (member["alive"], member.get("role") == "leader"))["address"])
+        _request_checkpoint(
+            max(statuses, key=lambda member: (member["alive"], member.get("role") == "leader"))["address"]
+        )
         made = {id: _wait_for(id, address, seq) for id, address in alive.items()}
         while len({fields["checkpoint_seq"] for fields in made.values()}) > 1:  # A newer checkpoint has begun.
             seq = max(int(fields["checkpoint_seq"]) for fields in made.values())
@@ -63,8 +65,8 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
     sys.exit(1 if silent else 0)
 
 
-def _ask_for_one(address: str) -> None:
-    with KVClient(address, timeouts=Timeouts(ANSWER_S, ANSWER_S, ANSWER_S)) as client:
+def _request_checkpoint(address: str) -> None:
+    with KVClient(address, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
         try:
             client.execute(command("BGSAVE"))
         except KVError as error:
@@ -76,7 +78,7 @@ def _wait_for(id: str, address: str, seq: int) -> dict[str, str | int]:
     at_work_s = time.monotonic()
     while True:
         try:
-            fields = ask_info(address, "raft persistence", ANSWER_S)
+            fields = ask_info(address, "raft persistence", REQUEST_TIMEOUT_S)
         except NoAnswer as error:
             raise Failure(f"{id} at {address}: {error}") from None
         if "checkpoint_seq" not in fields:
@@ -87,6 +89,6 @@ def _wait_for(id: str, address: str, seq: int) -> dict[str, str | int]:
             raise Failure(f"{id} failed to write the checkpoint and will retry; see its server log")
         if int(fields["checkpoint_in_progress"]):
             at_work_s = time.monotonic()
-        elif time.monotonic() - at_work_s > PATIENCE_S:
-            raise Failure(f"{id} did not start a checkpoint within {PATIENCE_S:.0f} s; check `kvnode status`")
-        time.sleep(LOOK_S)
+        elif time.monotonic() - at_work_s > START_TIMEOUT_S:
+            raise Failure(f"{id} did not start a checkpoint within {START_TIMEOUT_S:.0f} s; check `kvnode status`")
+        time.sleep(POLL_S)

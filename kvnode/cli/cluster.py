@@ -25,7 +25,7 @@ from typing import TextIO
 
 import click
 
-from kvclient.streams import end_if_unread
+from kvclient.streams import exit_if_output_closed
 from kvnode.cli.common import (
     INTERRUPTED,
     NoAnswer,
@@ -40,9 +40,9 @@ from kvnode.cli.common import (
 from kvnode.config import LOG_LEVELS, Member, load, load_members, without_ignored
 
 POLL_SECONDS = 0.05
-PATIENCE_SECONDS = 5.0
+REPORT_INTERVAL_SECONDS = 5.0
 STOP_SECONDS_MAX = 10.0
-COLOURS = ("cyan", "magenta", "yellow", "green", "blue")
+COLORS = ("cyan", "magenta", "yellow", "green", "blue")
 
 
 class Node:
@@ -81,15 +81,15 @@ class Node:
         """Wait until the remaining output of the exited process has been copied."""
         self._reader.join(timeout=1.0)
 
-    def how_it_ended(self) -> str:
+    def exit_status(self) -> str:
         """Describe how the process exited. It must have exited already."""
         code = self.process.returncode
         return f"exited with code {code}" if code >= 0 else f"was killed by {signal.Signals(-code).name}"
 
-    def last_words(self) -> str:
+    def last_output(self) -> str:
         """Return the last line of output, or the exit status if there was no output."""
         self.finish_output()
-        return self._last_line.removeprefix("kvnode: ") or self.how_it_ended()
+        return self._last_line.removeprefix("kvnode: ") or self.exit_status()
 
 
 @click.command(short_help="Run all members of a local cluster in one terminal.")
@@ -129,7 +129,7 @@ def cluster(
         arguments += ["--log-format", "text"]
     nodes: list[Node] = []
     try:
-        for member, colour in zip(members, cycle(COLOURS), strict=False):
+        for member, colour in zip(members, cycle(COLORS), strict=False):
             output = (data / f"{member.id}.out").open("a", encoding="utf-8") if shell else None
             prefix = "" if shell else styled(f"{member.id} │ ", fg=colour)
             nodes.append(Node(member, ["--id", member.id, "--data", str(data / member.id), *arguments], prefix, output))
@@ -167,13 +167,13 @@ def stop_all(nodes: Sequence[Node]) -> None:
 
 def wait_until_ready(nodes: Sequence[Node]) -> str:
     """Wait until all nodes respond and one is the leader, and return its id. Raises Refusal if a node exits first."""
-    started = told = time.monotonic()
+    started = last_report_s = time.monotonic()
     while True:
         leader = ""
         reasons = []
         for node in nodes:
             if node.process.poll() is not None:
-                raise Refusal(f"{node.id} did not start: {node.last_words()}")
+                raise Refusal(f"{node.id} did not start: {node.last_output()}")
             try:
                 # A local node responds or refuses at once. The long timeout allows for slow DNS resolution.
                 fields = ask_info(node.member.client_address, "server raft", 10.0)
@@ -185,9 +185,9 @@ def wait_until_ready(nodes: Sequence[Node]) -> str:
                 reasons.append(f"{node.id}: {error}")
         if leader and not reasons:
             return leader
-        if time.monotonic() - told > PATIENCE_SECONDS:
-            told = time.monotonic()
-            say(f"not ready after {told - started:.0f} s: {', '.join(reasons) or 'there is no leader'}")
+        if time.monotonic() - last_report_s > REPORT_INTERVAL_SECONDS:
+            last_report_s = time.monotonic()
+            say(f"not ready after {last_report_s - started:.0f} s: {', '.join(reasons) or 'there is no leader'}")
         time.sleep(POLL_SECONDS)
 
 
@@ -210,11 +210,11 @@ def _watch(nodes: Sequence[Node]) -> int:
     """Report each node that exits, until none is left or Ctrl-C is pressed. Return the exit code."""
     running = list(nodes)
     while running:
-        end_if_unread()
+        exit_if_output_closed()
         for node in [node for node in running if node.process.poll() is not None]:
             running.remove(node)
             node.finish_output()
-            say(f"{node.id} {node.how_it_ended()}")
+            say(f"{node.id} {node.exit_status()}")
         try:
             time.sleep(POLL_SECONDS)
         except KeyboardInterrupt:

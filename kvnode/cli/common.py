@@ -16,7 +16,7 @@ import click
 from click.decorators import FC
 
 from kvclient import KVClient, KVError, Timeouts
-from kvnode.config import DEFAULT_CLUSTER, KEYS, MIB, WITHOUT_EFFECT, parse_address
+from kvnode.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT, parse_address
 from kvnode.members import Address
 
 INTERRUPTED = 130
@@ -109,9 +109,9 @@ cluster_option = click.option(
 )
 
 
-def key_options(command: FC) -> FC:
+def setting_options(command: FC) -> FC:
     """Add an option for each setting that has a default. Values stay strings, because `load` validates them."""
-    for name, key in reversed(KEYS.items()):
+    for name, key in reversed(SETTINGS.items()):
         summary = key.metadata["summary"]
         text = f"{summary[0].upper()}{summary[1:]}."
         if key.default != "":

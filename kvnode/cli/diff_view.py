@@ -12,13 +12,13 @@ from kvnode.cli import entries
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import describe, heading, record_object, row, terminal_width, write
 from kvnode.log.viewing.compare import Comparison, compare
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found
 
 
 def show_diff(one: Path, other: Path, *, as_json: bool) -> bool:
     """Print the comparison and return whether the logs diverge. A log that is a prefix of the other does not."""
-    logs = look_at(one), look_at(other)
+    logs = list_log(one), list_log(other)
     size = sum(log.size for log in logs)
     with Bar("reading", size) as bar:
         comparison = compare(*logs, bar.add)
@@ -46,7 +46,7 @@ def diff_lines(comparison: Comparison) -> Iterator[str]:
         "b is a prefix": f"{other} ends there and is a prefix of {one}, which continues with:",
         "parted": f"the logs diverge at seq {first_seq}:",
     }
-    yield f"{_so_far(comparison)}; {how[comparison.result]}"
+    yield f"{_common_prefix(comparison)}; {how[comparison.result]}"
     for number, (name, found) in enumerate(sides):
         if number == 0:
             yield f"{'':{width}}  {heading(record_object(found))}"
@@ -83,7 +83,7 @@ def diff_object(comparison: Comparison) -> dict[str, Any]:
     }
 
 
-def _so_far(comparison: Comparison) -> str:
+def _common_prefix(comparison: Comparison) -> str:
     if comparison.equal_seq is None:
         return "the first difference is in entries that only one log still retains"
     if comparison.equal_seq == 0:

@@ -137,7 +137,7 @@ def inspect_log(
     from kvnode.cli.state_view import show_state
     from kvnode.cli.views import count, show, show_segments
     from kvnode.log.errors import LogError
-    from kvnode.log.viewing.listing import look_at
+    from kvnode.log.viewing.listing import list_log
     from kvnode.log.viewing.reader import find_last_seq
 
     try:
@@ -146,7 +146,7 @@ def inspect_log(
         if state_at is not None:
             show_state(data[0], state_at, key, as_json=as_json)
             return
-        log = look_at(data[0])
+        log = list_log(data[0])
         if follow and log.backup:
             raise Refusal(f"--follow needs a data directory, but {log.path} is a backup or a checkpoint")
         if last is not None:
@@ -155,7 +155,7 @@ def inspect_log(
         if segments:
             damaged = show_segments(log, choice, as_json=as_json)
         else:
-            damaged = show(log, choice, by_record=records, goes_on=follow, as_json=as_json)
+            damaged = show(log, choice, by_record=records, is_following=follow, as_json=as_json)
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:

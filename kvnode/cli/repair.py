@@ -10,23 +10,23 @@ import click
 
 from kvnode.cli.common import Failure, NoAnswer, Refusal, address_of, ask_info
 from kvnode.cli.progress import Bar
-from kvnode.cli.surroundings import find_holder, refuse_no_directory
+from kvnode.cli.surroundings import find_holder, require_data_directory
 from kvnode.cli.views import count
 from kvnode.config import PEER_PORT_OFFSET
-from kvnode.log.directory import LOCK, owners, read_identity, refuse_strange_kinds, segment_paths
+from kvnode.log.directory import LOCK, check_file_types, owners, read_identity, segment_paths
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import Identity
 from kvnode.log.record import BadRecord
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.members import Address
-from kvnode.runtime.offline_repair import NotGivenError, Repair, Source
+from kvnode.runtime.offline_repair import RecordsUnavailableError, Repair, Source
 from kvnode.runtime.records_client import ClientPort, RecordsError
 
 INFO_S = 2.0
 
 
-def heal(data: Path, members: Sequence[str]) -> None:
+def repair_log(data: Path, members: Sequence[str]) -> None:
     """Repair as many gaps as possible and print the result.
 
     Raises Refusal if the repair cannot start, or Failure after a disk error.
@@ -34,9 +34,9 @@ def heal(data: Path, members: Sequence[str]) -> None:
     addresses = [address_of("--from", text) for text in members]
     with ExitStack() as stack:
         try:
-            refuse_no_directory(data)
-            refuse_strange_kinds(REAL, data)
-            whose = _whose(data)
+            require_data_directory(data)
+            check_file_types(REAL, data)
+            whose = _read_owner(data)
             if (holder := find_holder(data / LOCK)) is not None:  # `DamagedLog.open` takes the lock later.
                 raise Refusal(
                     f"{data} is in use by process {holder}: node {whose.node_id} is running. A node repairs its log "
@@ -68,15 +68,15 @@ def heal(data: Path, members: Sequence[str]) -> None:
             work = Repair(log, sources, report)
             try:
                 work.run()
-            except NotGivenError as error:
+            except RecordsUnavailableError as error:
                 report.hide()
                 click.echo(f"kvnode: {error}", err=True)
             except LogError as error:
                 raise Failure(str(error)) from None
-        _say_healed(work, len(holes))
+        _print_result(work, len(holes))
 
 
-def _whose(data: Path) -> Identity:
+def _read_owner(data: Path) -> Identity:
     """Return the node metadata. If `identity` is unreadable, use the segment headers. Raises Refusal or LogError."""
     try:
         return read_identity(REAL, data)
@@ -118,7 +118,7 @@ def _peer_port(address: Address) -> int:
         return address.port + PEER_PORT_OFFSET
 
 
-def _say_healed(work: Repair, holes: int) -> None:
+def _print_result(work: Repair, holes: int) -> None:
     if not holes:
         return
     given = [f"{count(number, 'entry', 'entries')} from {member}" for member, number in work.given.items()]

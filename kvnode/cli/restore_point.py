@@ -19,7 +19,7 @@ from kvnode.log.checkpoint import RECEIVED, WHOLE, checkpoint_path, checkpoint_s
 from kvnode.log.directory import segment_paths
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Reader
 
 ENTRY_WIDTH = 160
@@ -60,7 +60,7 @@ def seq_at(path: Path, time_ms: int, until_seq: int) -> int:
 
 def _describe_start(path: Path) -> str:
     for seq, _, time_ms in _timestamps(path):
-        backup = look_at(path).backup if path.is_file() else None
+        backup = list_log(path).backup if path.is_file() else None
         hint = "; `kvnode backup --with-log` includes the retained log" if backup and not backup.has_log else ""
         return f"it starts with seq {seq} at {entries.moment(time_ms)}{hint}"
     return "it has no readable entry"
@@ -78,7 +78,7 @@ def _timestamps(path: Path) -> Iterator[Timestamp]:
         if not segment_paths(REAL, path):
             yield from checkpoints
             return
-    log = look_at(path)
+    log = list_log(path)
     if log.backup and (seq := log.backup.state.end.seq):
         checkpoints.append((seq, seq, log.backup.state.time_ms))
     with Bar(f"searching {path}", log.size) as bar:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import click
 
-from kvnode.backup.bootstrap import found_member, refuse_filled
-from kvnode.backup.build import Summary, write_founding_state
+from kvnode.backup.bootstrap import found_member, require_empty_directory
+from kvnode.backup.build import Summary, write_initial_checkpoint
 from kvnode.backup.data_dir import Copy, NoStateError, read_copy
 from kvnode.backup.file import read_backup
 from kvnode.backup.source import Source, contradicts, latest
@@ -19,7 +19,7 @@ from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar
 from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_at
-from kvnode.cli.surroundings import refuse_no_directory
+from kvnode.cli.surroundings import require_data_directory
 from kvnode.cli.views import count
 from kvnode.config import Config
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
@@ -43,7 +43,7 @@ def restore_member(
     if not config.cluster_name:
         raise Refusal("--cluster-name is missing: the new cluster needs a different name from the old one")
     try:
-        refuse_filled(REAL, config.data)
+        require_empty_directory(REAL, config.data)
         read = _read_all([path_of(text) for text in texts], until_seq, time_ms)
         found = [each for each, _ in read]
         best = _best(found, identity.cluster_id)
@@ -57,14 +57,14 @@ def restore_member(
         raise Refusal(f"cannot read {error.filename or texts[0]}: {error.strerror or error}") from None
     copies = [each for each in found if isinstance(each, Copy)]
     for copy in copies:
-        click.echo(_about(copy))
+        click.echo(_describe_copy(copy))
     try:
-        with _nothing_stays(config.data), Bar("restoring", best.size) as report:
+        with _remove_on_failure(config.data), Bar("restoring", best.size) as report:
             summary = found_member(
                 REAL,
                 config.data,
                 identity,
-                lambda: write_founding_state(REAL, config.data, identity.cluster_id, best, seq, report.add),
+                lambda: write_initial_checkpoint(REAL, config.data, identity.cluster_id, best, seq, report.add),
             )
     except LogError as error:
         raise Refusal(str(error)) from None
@@ -73,18 +73,18 @@ def restore_member(
     except OSError as error:
         where = error.filename or config.data
         raise Failure(f"nothing was restored: {where}: {error.strerror or error}") from None
-    click.echo("\n".join(_told(config, best, summary)))
+    click.echo("\n".join(_summary_lines(config, best, summary)))
     if seq != SEQ_MAX:
         report_restore_point(best, time_ms, left_out)
         # The other members get the seq, because a time may be read differently on another machine.
         again = [*again, "--until-seq", str(seq)]
     if copies:
-        click.echo("\n".join(_unknown(copies, best, summary)))
-    click.echo("\n".join(_next(config, again)))
+        click.echo("\n".join(_possible_losses(copies, best, summary)))
+    click.echo("\n".join(_next_steps(config, again)))
 
 
 @contextmanager
-def _nothing_stays(directory: Path) -> Iterator[None]:
+def _remove_on_failure(directory: Path) -> Iterator[None]:
     """Remove `directory` if the block created it and then failed, unless another process has locked it.
 
     `found_member` has already deleted the files that it wrote.
@@ -126,7 +126,7 @@ def _read(path: Path, until_seq: int, time_ms: int | None) -> tuple[Source | Cop
     """Return the source and the seq at which to stop. Raises Refusal, LogError, BadRecord, OSError."""
     found: Source | Copy | None = None
     if path.is_dir():
-        refuse_no_directory(path)
+        require_data_directory(path)
     else:
         found = _read_file(path)
     seq = until_seq if time_ms is None else seq_at(path, time_ms, until_seq)
@@ -189,19 +189,19 @@ def _commit_seq(found: Source | Copy) -> int:
 # Output
 
 
-def _about(copy: Copy) -> str:
+def _describe_copy(copy: Copy) -> str:
     source = copy.source
     why = f", followed by a gap: {copy.why}" if copy.why else ""
     return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq:,} ({time_text(source.end_ms)}){why}"
 
 
-def _told(config: Config, source: Source, summary: Summary) -> Iterator[str]:
+def _summary_lines(config: Config, source: Source, summary: Summary) -> Iterator[str]:
     yield f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}"
     yield f"{count(summary.keys, 'key')} from {source.path} at seq {summary.end.seq:,}, {time_text(summary.time_ms)}"
     yield f"digest {summary.digest}"
 
 
-def _unknown(copies: Sequence[Copy], source: Source, summary: Summary) -> Iterator[str]:
+def _possible_losses(copies: Sequence[Copy], source: Source, summary: Summary) -> Iterator[str]:
     """Yield warnings about the writes that a restore from copied directories may lack."""
     seq = source.end.seq
     yield ""
@@ -226,7 +226,7 @@ def _unknown(copies: Sequence[Copy], source: Source, summary: Summary) -> Iterat
     yield f"- writes committed after seq {agreed_seq:,}: {'; '.join(reasons)}"
 
 
-def _next(config: Config, again: Sequence[str]) -> Iterator[str]:
+def _next_steps(config: Config, again: Sequence[str]) -> Iterator[str]:
     name, members = shlex.quote(config.cluster_name), config.member_ids
     yield ""
     if len(members) > 1:

@@ -12,7 +12,7 @@ from typing import NoReturn
 
 import click
 
-from kvnode.cli.common import cluster_option, config_option, key_options, warn
+from kvnode.cli.common import cluster_option, config_option, setting_options, warn
 from kvnode.config import Config, load
 
 
@@ -21,7 +21,7 @@ from kvnode.config import Config, load
 @click.option("--data", metavar="DIR", help="Data directory, created if it does not exist. [default: data/ID]")
 @cluster_option
 @config_option
-@key_options
+@setting_options
 def start(file: Path | None, **options: str | None) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
 
@@ -51,7 +51,7 @@ def _serve(config: Config) -> NoReturn:
     gc.disable()
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", module="google_crc32c")  # `serve` logs a more helpful warning.
-        from kvnode.runtime.exit_codes import limit_of_machine
+        from kvnode.runtime.exit_codes import resource_limit_advice
         from kvnode.runtime.opening import StartError
         from kvnode.runtime.operator_log import close_log
         from kvnode.runtime.serve import serve
@@ -63,7 +63,7 @@ def _serve(config: Config) -> NoReturn:
         code = error.exit_code
         click.echo(f"kvnode: {error}", err=True)
     except (MemoryError, OSError, RuntimeError) as error:  # The server log is not set up yet.
-        advice = limit_of_machine(error)
+        advice = resource_limit_advice(error)
         if not advice:
             raise
         code = 1

@@ -16,7 +16,7 @@ from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
-from kvnode.log.viewing.listing import Listing, look_at
+from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.store.effects import Entry
 from kvnode.store.folding import Changes, fold
@@ -24,7 +24,7 @@ from kvnode.store.folding import Changes, fold
 
 def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> None:
     """Print one line per key, in byte order. Raises LogError if the state cannot be rebuilt."""
-    log = look_at(data)
+    log = list_log(data)
     if not (log.is_directory or log.backup):
         raise LogError(f"{data} is a single log file; --state-at needs a data directory or a backup.")
     found, width = 0, terminal_width()

@@ -13,13 +13,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.log.directory import LOCK, has_remains, is_harmless, is_ours, is_strange, owners
+from kvnode.log.directory import LOCK, contains_data, is_ignored_file, is_kvnode_file, is_unexpected_file, owners
 from kvnode.log.discard import DISCARDED
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, read_file
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.reserve import NAME as RESERVE
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 
 LOCKS = Path("/proc/locks")
 TEMPORARY = ".tmp"
@@ -27,7 +27,7 @@ SNIFFED_BYTES = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class DirectoryInfo:
     """Facts about a data directory apart from the contents of its log."""
 
     holder: int | None
@@ -42,23 +42,23 @@ class Surroundings:
     """Whether initialization was interrupted before anything was written."""
 
 
-def look_around(directory: Path) -> Surroundings:
+def inspect_directory(directory: Path) -> DirectoryInfo:
     """Inspect the directory. Raises OSError."""
     names = REAL.listdir(directory)
     holder = find_holder(directory / LOCK)
     sizes = [status.st_size for _, status in _statuses((directory / DISCARDED).glob("*"))]
-    return Surroundings(
+    return DirectoryInfo(
         holder=holder,
         remarks=tuple(_remarks(directory, names, is_open=holder is not None)),
         discarded=(len(sizes), sum(sizes)),
         owners=tuple(sorted(set(owners(REAL, directory)))),
-        is_new=IDENTITY not in names and not has_remains(REAL, directory, names),
+        is_new=IDENTITY not in names and not contains_data(REAL, directory, names),
     )
 
 
 def _remarks(directory: Path, names: list[str], *, is_open: bool) -> Iterator[str]:
-    yield from (f"unexpected file {name!r}" for name in names if is_strange(name))
-    ours = [directory / name for name in names if is_ours(name) and name != DISCARDED]
+    yield from (f"unexpected file {name!r}" for name in names if is_unexpected_file(name))
+    ours = [directory / name for name in names if is_kvnode_file(name) and name != DISCARDED]
     found = dict(_statuses(path for path in ours if path.suffix != TEMPORARY))
     user = directory.stat().st_uid
     if owned := [path.name for path, status in found.items() if status.st_uid != user]:
@@ -90,14 +90,14 @@ def find_holder(lock: Path) -> int | None:
     return None
 
 
-def refuse_no_directory(path: Path) -> None:
+def require_data_directory(path: Path) -> None:
     """Raise LogError unless `path` is a data directory, even a corrupt one. May also raise OSError."""
-    names = [name for name in REAL.listdir(path) if not is_harmless(name)] if path.is_dir() else []
+    names = [name for name in REAL.listdir(path) if not is_ignored_file(name)] if path.is_dir() else []
     if path.name == DISCARDED and (path.parent / IDENTITY).exists():
         raise LogError(f"{path} only holds records that were removed from a log. The data directory is {path.parent}.")
-    if IDENTITY in names or (names and all(map(is_ours, names))):
+    if IDENTITY in names or (names and all(map(is_kvnode_file, names))):
         return
-    log = look_at(path)  # This raises a descriptive LogError for anything that is not a log.
+    log = list_log(path)  # This raises a descriptive LogError for anything that is not a log.
     if log.backup:
         raise LogError(f"{path} is a backup or a checkpoint, not a data directory.")
     if not log.is_directory:

@@ -63,10 +63,10 @@ def repair(data: Path, members: tuple[str, ...]) -> None:
       2    invalid usage, the node is running, or no member is reachable
       130  interrupted by Ctrl-C
     """
-    from kvnode.cli.repair import heal
+    from kvnode.cli.repair import repair_log
 
     try:
-        heal(data, members)
+        repair_log(data, members)
         verdict = verify_directory(data)
     except KeyboardInterrupt:
         click.echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)
@@ -77,12 +77,12 @@ def repair(data: Path, members: tuple[str, ...]) -> None:
 def verify_directory(data: Path) -> dict[str, Any]:
     """Verify a directory with a progress bar and return the JSON report. Raises Refusal if it cannot be read."""
     from kvnode.cli.progress import Bar
-    from kvnode.cli.surroundings import refuse_no_directory
+    from kvnode.cli.surroundings import require_data_directory
     from kvnode.cli.verify_report import examine
     from kvnode.log.errors import LogError
 
     try:
-        refuse_no_directory(data)
+        require_data_directory(data)
         with Bar("verifying", 0) as report:
             return examine(data, report.of)
     except LogError as error:

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.cli.common import styled
-from kvnode.cli.surroundings import Surroundings, look_around, named
+from kvnode.cli.surroundings import DirectoryInfo, inspect_directory, named
 from kvnode.cli.views import count
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries
 from kvnode.log.damage import FAILURE, WARNING, Damage
-from kvnode.log.directory import refuse_strange_kinds
+from kvnode.log.directory import check_file_types
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.history import segments_before
@@ -30,7 +30,7 @@ from kvnode.log.repair.survey import survey as survey_log
 from kvnode.log.segment import first_seq_of
 
 OK = "OK"
-COLOURS = {OK: "green", WARNING: "yellow", FAILURE: "red"}
+COLORS = {OK: "green", WARNING: "yellow", FAILURE: "red"}
 """The color of each status, ordered from best to worst."""
 
 Place = dict[str, Any]
@@ -51,8 +51,8 @@ def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> d
     while True:
         state = _state(data)
         try:
-            refuse_strange_kinds(REAL, data)  # Opening a FIFO would block forever.
-            around = look_around(data)
+            check_file_types(REAL, data)  # Opening a FIFO would block forever.
+            around = inspect_directory(data)
             found = survey_log(data, progress=progress)
         except (LogError, FileNotFoundError) as error:
             # A running node may have deleted a file after the directory was listed.
@@ -61,7 +61,7 @@ def examine(data: Path, progress: Callable[[int, int], None] | None = None) -> d
             raise
         failures = [finding for finding in found.findings if finding.severity == FAILURE]
         if failures in ([], before) or _state(data) == state:
-            return judge(found, around)
+            return build_report(found, around)
         before = failures
 
 
@@ -75,7 +75,7 @@ def _state(directory: Path) -> set[tuple[str, int, int, int]]:
     return state
 
 
-def judge(survey: Survey, around: Surroundings) -> dict[str, Any]:
+def build_report(survey: Survey, around: DirectoryInfo) -> dict[str, Any]:
     """Build the JSON report."""
     identity, mark, hard_state = survey.identity, survey.mark, survey.hard_state
     checks = [_check(survey, around, *judged) for judged in _judge_all(survey, around)]
@@ -83,7 +83,7 @@ def judge(survey: Survey, around: Surroundings) -> dict[str, Any]:
     subject = "`kvnode start`" if around.holder is None else "The node is running. The next `kvnode start`"
     return {
         "directory": str(survey.directory),
-        "status": max((check["status"] for check in checks), key=list(COLOURS).index),
+        "status": max((check["status"] for check in checks), key=list(COLORS).index),
         "node": identity and identity.node_id,
         "cluster_id": identity and identity.cluster_id,
         "members": identity and list(identity.members),
@@ -96,7 +96,7 @@ def judge(survey: Survey, around: Surroundings) -> dict[str, Any]:
         "last_seq": survey.last_seq,
         "last_term": survey.end.term,
         "last_checksum": f"{survey.end.checksum:08x}",
-        "commit_seq": survey.picture.commit_seq,
+        "commit_seq": survey.layout.commit_seq,
         "checks": checks,
         "start": {"outcome": outcome, "text": f"{subject} would {text}."},
     }
@@ -107,7 +107,7 @@ def lines(verdict: dict[str, Any], *, only_bad: bool = False) -> Iterator[str]:
     shown = [check for check in verdict["checks"] if check["status"] != OK or not only_bad]
     for check in shown:
         status = check["status"]
-        yield f"{styled(f'{status:<8}', fg=COLOURS[status])} {check['check']:<10} {check['summary']}"
+        yield f"{styled(f'{status:<8}', fg=COLORS[status])} {check['check']:<10} {check['summary']}"
         if status != OK:
             yield from (f"{'':10}{place}" for place in _places(Path(verdict["directory"]), check))
     if shown:
@@ -133,9 +133,9 @@ Judged = Iterator[tuple[str, str, str]]
 """A sequence of (check, status, summary)."""
 
 
-def _judge_all(survey: Survey, around: Surroundings) -> Judged:
+def _judge_all(survey: Survey, around: DirectoryInfo) -> Judged:
     yield from _judge_identity(survey, around)
-    yield from _judge_notes(survey)
+    yield from _judge_metadata(survey)
     yield "lock", OK, "not locked" if around.holder is None else f"locked by process {around.holder}"
     yield "files", WARNING if around.remarks else OK, named(list(around.remarks), "; ") or "no unexpected files"
     yield from _judge_log(survey)
@@ -146,7 +146,7 @@ def _judge_all(survey: Survey, around: Surroundings) -> Judged:
     yield "discarded", OK, what if files else "empty"
 
 
-def _check(survey: Survey, around: Surroundings, name: str, status: str, summary: str) -> dict[str, Any]:
+def _check(survey: Survey, around: DirectoryInfo, name: str, status: str, summary: str) -> dict[str, Any]:
     """Build the JSON object for one check."""
     findings = [finding for finding in survey.findings if finding.check == name]
     if name == "tail" and survey.tail is not None:
@@ -161,7 +161,7 @@ def _check(survey: Survey, around: Surroundings, name: str, status: str, summary
     return {"check": name, "status": status, "summary": summary, "findings": places, "ranges": ranges}
 
 
-def _judge_identity(survey: Survey, around: Surroundings) -> Judged:
+def _judge_identity(survey: Survey, around: DirectoryInfo) -> Judged:
     identity = survey.identity
     if identity is None:
         owners = named(sorted({node_id for _, node_id in around.owners}))
@@ -178,7 +178,7 @@ def _judge_identity(survey: Survey, around: Surroundings) -> Judged:
         yield "vote", WARNING, "non-voter until the cluster is bootstrapped or it has caught up with a leader"
 
 
-def _judge_notes(survey: Survey) -> Judged:
+def _judge_metadata(survey: Survey) -> Judged:
     ballot, mark, worst = survey.hard_state, survey.mark, _worst(survey)
     if "ballot" in worst:
         yield "ballot", worst["ballot"].severity, worst["ballot"].reason
@@ -200,7 +200,7 @@ def _worst(survey: Survey) -> dict[str, Damage]:
 
 
 def _judge_log(survey: Survey) -> Judged:
-    segments, kept = survey.segments, survey.picture.kept
+    segments, kept = survey.segments, survey.layout.kept
     bad = Counter(finding.check for finding in survey.findings)
     bad["records"] = sum(place["status"] in ("damaged", "missing") for place in _ranges(survey))
     where = {check: count(number, "error") for check, number in bad.items() if number}
@@ -275,9 +275,9 @@ def _ranges(survey: Survey) -> Iterator[Place]:
     """Yield the readable ranges, then the corrupt, missing and torn ones, in log order."""
     # A corrupt header that affects no entries is reported only by the `segments` check.
     breaks = [
-        gap for gap in survey.picture.breaks if gap.hole.check != "segments" or gap.hole.first_seq <= gap.hole.last_seq
+        gap for gap in survey.layout.breaks if gap.hole.check != "segments" or gap.hole.first_seq <= gap.hole.last_seq
     ]
-    first_seqs = [survey.picture.base.seq + 1, *(gap.right.first_seq for gap in breaks)]
+    first_seqs = [survey.layout.base.seq + 1, *(gap.right.first_seq for gap in breaks)]
     last_seqs = [*(gap.hole.before.seq for gap in breaks), survey.last_seq]
     for first_seq, last_seq in zip(first_seqs, last_seqs, strict=True):
         if first_seq <= last_seq:
@@ -319,17 +319,17 @@ def _torn_bytes(survey: Survey) -> int:
 
 # What a start would do
 
-_THINGS = {"identity": "its identity file", "ballot": "its ballot file", "mark": "its mark file"}
+_METADATA_FILES = {"identity": "its identity file", "ballot": "its ballot file", "mark": "its mark file"}
 
 
-def _start(survey: Survey, around: Surroundings) -> tuple[Outcome, str]:
+def _start(survey: Survey, around: DirectoryInfo) -> tuple[Outcome, str]:
     if around.is_new:
         return Outcome.STARTS, "initialize this directory again, because nothing was ever written to it"
     if (why_foreign := _why_foreign(survey, around)) is not None:
         return Outcome.REFUSES, f"refuse this directory: {why_foreign}"
     outcome = survey.outcome(len(survey.identity.members) if survey.identity else 0)
     forgotten = [each.check for each in survey.forgotten if each is not survey.tail_damage]
-    things = [thing for check, thing in _THINGS.items() if check in forgotten]
+    things = [thing for check, thing in _METADATA_FILES.items() if check in forgotten]
     things += ["the end of its log"] if survey.tail_damage else []
     until = " as a non-voter until it has caught up with a leader, because it lost " + " and ".join(things)
     if outcome is Outcome.CUTS and around.holder is not None:  # The torn tail is a write in progress.
@@ -339,7 +339,7 @@ def _start(survey: Survey, around: Surroundings) -> tuple[Outcome, str]:
     size = count(_torn_bytes(survey), "byte")
     texts = {
         Outcome.REFUSES: "refuse this directory: there is no other member to repair it from. See `kvnode restore`",
-        Outcome.HEALS: f"enter repair mode, {_heal(survey)}, and then start this node{until if things else ''}",
+        Outcome.HEALS: f"enter repair mode, {_describe_repair(survey)}, then start this node{until if things else ''}",
         Outcome.REJOINS: f"start this node{until}",
         Outcome.CUTS: f"truncate a torn tail of {size}, keep a copy in discarded/, and start this node",
         Outcome.STARTS: "start this node",
@@ -347,7 +347,7 @@ def _start(survey: Survey, around: Surroundings) -> tuple[Outcome, str]:
     return outcome, texts[outcome]
 
 
-def _why_foreign(survey: Survey, around: Surroundings) -> str | None:
+def _why_foreign(survey: Survey, around: DirectoryInfo) -> str | None:
     """Return why the directory cannot be attributed to a single node, or None if it can."""
     identity = survey.identity
     owners = ", ".join(sorted({node_id for _, node_id in around.owners}))
@@ -361,7 +361,7 @@ def _why_foreign(survey: Survey, around: Surroundings) -> str | None:
     return f"it belongs to node {identity.node_id}, but its log belongs to another node or cluster ({owners})"
 
 
-def _heal(survey: Survey) -> str:
+def _describe_repair(survey: Survey) -> str:
     missing = [hole for hole in survey.holes if hole.first_seq <= hole.last_seq]
     if not missing:
         return "rewrite the corrupt parts of the log (no entries are missing)"

@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from kvclient.streams import end_if_unread
+from kvclient.streams import exit_if_output_closed
 from kvnode.cli import entries
 from kvnode.cli.filters import Choice
 from kvnode.cli.key_view import key_line, key_object
@@ -23,18 +23,18 @@ from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, find_key, ke
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
-from kvnode.log.viewing.listing import Listing, SegmentFile, look_at
+from kvnode.log.viewing.listing import Listing, SegmentFile, list_log
 from kvnode.log.viewing.reader import Fault, Found, Item, Reader, Replaced, follow
 
 POLL_SECONDS = 0.1
 
 
-def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_on: bool) -> int:
+def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, is_following: bool) -> int:
     """Print the matching entries, or the records that contain them, and return the number of corrupt ranges.
 
-    If `goes_on` is set, keep printing new entries until Ctrl-C.
+    If `is_following` is set, keep printing new entries until Ctrl-C.
     """
-    if goes_on and log.mark is None:
+    if is_following and log.mark is None:
         raise LogError(f"cannot follow {log.path}: there is no mark file to show which entries are durable.")
     reader = Reader(log, choice.from_seq, choice.to_seq)
     view = View(choice, by_record=by_record, as_json=as_json, width=None if as_json else terminal_width())
@@ -45,14 +45,14 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_o
         def report(count: int) -> None:
             """Flush the output, so that matches appear during a long search, and advance the bar."""
             sys.stdout.flush()
-            end_if_unread()
+            exit_if_output_closed()
             bar.add(count)
 
         def wait() -> None:
             report(0)
             time.sleep(POLL_SECONDS)
 
-        items = follow(reader, wait, choice.to_seq) if goes_on else reader.read(report)
+        items = follow(reader, wait, choice.to_seq) if is_following else reader.read(report)
         if not as_json:
             write([f"# {describe(log)}", *([] if by_record else [entries.HEADING])])
         if choice.key is not None and not by_record:
@@ -69,7 +69,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, goes_o
                         bar.hide()
                         click.echo(f"kvnode: {fault_text(item)}", err=True)
         except KeyboardInterrupt:
-            if not goes_on:
+            if not is_following:
                 raise
             if is_terminal:
                 write([""])  # End the line on which the terminal echoed ^C.
@@ -164,7 +164,7 @@ def show_segments(log: Listing, choice: Choice, *, as_json: bool) -> int:
     with Bar("reading", reader.bytes_to_read) as bar:
         for item in reader.read(bar.add):
             if isinstance(item, Replaced) or item.path not in rows:  # The log changed, so start over.
-                return show_segments(look_at(log.path), choice, as_json=as_json)
+                return show_segments(list_log(log.path), choice, as_json=as_json)
             if isinstance(item, Fault):
                 faults.append(item)
                 rows[item.path]["faults"].append(fault_object(item))

@@ -37,9 +37,9 @@ import msgpack
 
 from kvnode import versions
 from kvnode.log.errors import ForeignLogError
-from kvnode.log.files import CHUNK_BYTES, Files, file_size, make_directories, read_piece, replacing, settle_file
+from kvnode.log.files import CHUNK_BYTES, Files, file_size, make_directories, read_piece, replacing, sync_and_evict
 from kvnode.log.mark import RecordEnd
-from kvnode.log.record import HEADER_BYTES, PAYLOAD_BYTES_MAX, BadRecord, damage_of, frame, unframe
+from kvnode.log.record import HEADER_BYTES, PAYLOAD_BYTES_MAX, BadRecord, frame, read_error_to_bad_record, unframe
 from kvnode.packing import Packing
 
 DIRECTORY: Final = "checkpoints"
@@ -279,7 +279,7 @@ def read_part(files: Files, directory: Path, seq: int, offset: int, bytes_max: i
 
 def verify_checkpoint(files: Files, path: Path, rest: Callable[[], None]) -> None:
     """Check the bytes on the disk against the digest, without decoding the entries. Raises BadRecord or OSError."""
-    settle_file(files, path)
+    sync_and_evict(files, path)
     fd = files.open_read(path)
     try:
         size, offset, digest = files.size(fd), 0, blake2b(digest_size=DIGEST_BYTES)
@@ -316,7 +316,7 @@ def _read_frame(files: Files, fd: int, offset: int) -> tuple[tuple[Any, ...], by
         head = files.pread(fd, HEADER_BYTES, offset)
         data = head + files.pread(fd, min(int.from_bytes(head[7:]), PAYLOAD_BYTES_MAX), offset + HEADER_BYTES)
     except OSError as error:
-        raise BadRecord(damage_of(error).reason, offset) from error
+        raise BadRecord(read_error_to_bad_record(error).reason, offset) from error
     try:
         items = msgpack.unpackb(unframe(data)[1], use_list=False)
     except BadRecord as bad:

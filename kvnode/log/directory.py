@@ -15,12 +15,12 @@ from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.damage import FAILURE, Damage
 from kvnode.log.discard import DISCARDED
 from kvnode.log.errors import DamageError, DiskError, ForeignLogError, LockedError, LogError
-from kvnode.log.files import Files, make_directories, read_file, settle_file
+from kvnode.log.files import Files, make_directories, read_file, sync_and_evict
 from kvnode.log.hard_state import HardState, decode_hard_state
 from kvnode.log.identity import Identity, decode_identity, refuse_foreign
 from kvnode.log.mark import RecordEnd, decode_mark
-from kvnode.log.metadata import NOTE_BYTES_MAX, NewerNote
-from kvnode.log.record import READ_ERRORS, BadRecord, SegmentHeader, damage_of
+from kvnode.log.metadata import METADATA_BYTES_MAX, NewerMetadataFormat
+from kvnode.log.record import READ_ERRORS, BadRecord, SegmentHeader, read_error_to_bad_record
 from kvnode.log.segment import first_seq_of, read_header, refuse_newer, written_size
 
 UNFINISHED = "restore.unfinished"
@@ -39,27 +39,27 @@ _NOT_SETTLED = (LOCK, DISCARDED, CHECKPOINTS)
 T = TypeVar("T")
 
 
-def is_ours(name: str) -> bool:
+def is_kvnode_file(name: str) -> bool:
     """Whether kvnode creates files with this name in a data directory."""
     plain = name.removesuffix(".tmp")
     return plain in _KINDS or first_seq_of(plain) is not None
 
 
-def is_harmless(name: str) -> bool:
+def is_ignored_file(name: str) -> bool:
     """Whether this name can appear in any directory and should be ignored."""
     return name.startswith(".") or name == "lost+found"
 
 
-def is_strange(name: str) -> bool:
+def is_unexpected_file(name: str) -> bool:
     """Whether this name is unexpected in a data directory."""
-    return not (is_ours(name) or is_harmless(name))
+    return not (is_kvnode_file(name) or is_ignored_file(name))
 
 
-def refuse_strange_kinds(files: Files, directory: Path) -> None:
+def check_file_types(files: Files, directory: Path) -> None:
     """Raise LogError if one of kvnode's files has the wrong type, such as a symbolic link or a pipe."""
     for name in files.listdir(directory):
         wanted = _KINDS.get(name, "file")
-        if not is_ours(name) or (kind := files.kind(directory / name)) in (wanted, None):
+        if not is_kvnode_file(name) or (kind := files.kind(directory / name)) in (wanted, None):
             continue
         if kind == "link":
             raise LogError(
@@ -93,7 +93,7 @@ def locking(files: Files, directory: Path, wanted: Identity, *, may_be_new: bool
         if kind not in ("directory", "link") and (kind is not None or not may_be_new):
             raise LogError(f"{directory} is not a directory.")
         if kind is not None:
-            refuse_strange_kinds(files, directory)
+            check_file_types(files, directory)
             if identify(files, directory, wanted) is None and not may_be_new:
                 raise LogError(f"{directory} is not a kvnode data directory: it contains no data.")
         make_directories(files, directory)
@@ -109,17 +109,17 @@ def locking(files: Files, directory: Path, wanted: Identity, *, may_be_new: bool
         raise failure(f"Cannot use the data directory: {what}.") from error
 
 
-def settle(files: Files, directory: Path) -> None:
+def sync_and_evict_directory(files: Files, directory: Path) -> None:
     """Fsync the data files and evict them from the page cache, so that later reads return what is on disk.
 
     After a failed fsync, the cache may hold pages that are marked clean but were never written.
     """
-    found = [directory / name for name in files.listdir(directory) if name not in _NOT_SETTLED and is_ours(name)]
+    found = [directory / name for name in files.listdir(directory) if name not in _NOT_SETTLED and is_kvnode_file(name)]
     if files.kind(directory / CHECKPOINTS) is not None:
         found += [directory / CHECKPOINTS / name for name in files.listdir(directory / CHECKPOINTS)]
     for path in found:
         if path.suffix != ".tmp":
-            settle_file(files, path)
+            sync_and_evict(files, path)
     for place in dict.fromkeys((directory, *(path.parent for path in found))):
         files.fsync_dir(place)
 
@@ -130,7 +130,7 @@ def remove_temporary(files: Files, directory: Path) -> None:
         if files.kind(place) is None:
             continue
         for name in files.listdir(place):
-            if name.endswith(".tmp") and (is_ours(name) or place.name == CHECKPOINTS):
+            if name.endswith(".tmp") and (is_kvnode_file(name) or place.name == CHECKPOINTS):
                 files.unlink(place / name)
 
 
@@ -141,27 +141,27 @@ def segment_paths(files: Files, directory: Path) -> list[tuple[int, Path]]:
 
 def read_identity(files: Files, directory: Path) -> Identity:
     """Read the node metadata. Raises BadRecord if it is corrupt or missing, ForeignLogError if its format is newer."""
-    return _read_note(files, directory / identities.NAME, decode_identity)
+    return _read_metadata(files, directory / identities.NAME, decode_identity)
 
 
 def read_hard_state(files: Files, directory: Path) -> tuple[HardState, bool]:
     """Return the hard state and whether both of its copies are valid. Raises the same errors as `read_identity`."""
-    return _read_note(files, directory / hard_states.NAME, decode_hard_state)
+    return _read_metadata(files, directory / hard_states.NAME, decode_hard_state)
 
 
 def read_mark(files: Files, directory: Path) -> RecordEnd:
     """Read the durable marker. Raises the same errors as `read_identity`."""
-    return _read_note(files, directory / marks.NAME, decode_mark)
+    return _read_metadata(files, directory / marks.NAME, decode_mark)
 
 
-def _read_note(files: Files, path: Path, decode: Callable[[bytes], T]) -> T:
+def _read_metadata(files: Files, path: Path, decode: Callable[[bytes], T]) -> T:
     try:
-        return decode(read_file(files, path, NOTE_BYTES_MAX))
+        return decode(read_file(files, path, METADATA_BYTES_MAX))
     except FileNotFoundError:
         raise BadRecord("the file is missing") from None
     except OSError as error:
-        raise damage_of(error) from error
-    except NewerNote as newer:
+        raise read_error_to_bad_record(error) from error
+    except NewerMetadataFormat as newer:
         raise ForeignLogError(
             f"{path}: {newer.reason}. Nothing was changed. Use the release of kvnode that wrote it, or a newer one."
         ) from None
@@ -186,13 +186,13 @@ def identify(files: Files, directory: Path, wanted: Identity) -> Identity | None
             raise ForeignLogError(
                 f"{directory} contains {UNFINISHED}, so `kvnode restore` was interrupted. Run it again."
             )
-        strangers = [name for name in names if is_strange(name)]
+        strangers = [name for name in names if is_unexpected_file(name)]
         if strangers:
             raise ForeignLogError(
                 f"{directory} is not a kvnode data directory: it contains {strangers[0]!r} and no identity file. "
                 "Nothing was changed. Use an empty or new directory."
             )
-        if not has_remains(files, directory, names):
+        if not contains_data(files, directory, names):
             return None
         reason = "the identity file is missing although the directory contains data"
     found_owners = sorted(set(owners(files, directory)))
@@ -205,7 +205,7 @@ def identify(files: Files, directory: Path, wanted: Identity) -> Identity | None
     return wanted
 
 
-def has_remains(files: Files, directory: Path, names: Iterable[str]) -> bool:
+def contains_data(files: Files, directory: Path, names: Iterable[str]) -> bool:
     """Whether the directory holds any data beyond the initial files that an interrupted creation can leave."""
     if any(place in names and files.listdir(directory / place) for place in (DISCARDED, CHECKPOINTS)):
         return True
@@ -245,7 +245,7 @@ def _maybe_header(files: Files, path: Path) -> SegmentHeader | None:
     except BadRecord:
         return None
     except OSError as error:
-        damage_of(error)
+        read_error_to_bad_record(error)
         return None
     finally:
         files.close(fd)

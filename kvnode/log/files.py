@@ -41,7 +41,7 @@ class Files(Protocol):
     def mkdir(self, path: Path) -> None: ...
     def listdir(self, path: Path) -> list[str]: ...
     def kind(self, path: Path) -> str | None: ...
-    def room_left(self, path: Path) -> tuple[int, int]: ...
+    def disk_space(self, path: Path) -> tuple[int, int]: ...
 
 
 class RealFiles:
@@ -155,7 +155,7 @@ class RealFiles:
             return "directory"
         return "link" if stat.S_ISLNK(mode) else "other"
 
-    def room_left(self, path: Path) -> tuple[int, int]:
+    def disk_space(self, path: Path) -> tuple[int, int]:
         """Return the available and the total size of the file system, in bytes."""
         state = os.statvfs(path)
         return state.f_bavail * state.f_frsize, state.f_blocks * state.f_frsize
@@ -176,7 +176,7 @@ def file_size(files: Files, path: Path) -> int:
         files.close(fd)
 
 
-def settle_file(files: Files, path: Path) -> None:
+def sync_and_evict(files: Files, path: Path) -> None:
     """Fsync a file and evict it from the page cache, so that the next reads come from the disk."""
     fd = files.open_read(path)
     try:

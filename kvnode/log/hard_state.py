@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kvnode.log.metadata import NewerNote, decode_note, encode_note
+from kvnode.log.metadata import NewerMetadataFormat, decode_metadata, encode_metadata
 from kvnode.log.record import BadRecord
 
 KIND = "kvnode ballot"
@@ -31,7 +31,7 @@ class HardState:
 
 def encode_hard_state(hard_state: HardState) -> bytes:
     """Return the contents of the `ballot` file."""
-    note = encode_note(KIND, [hard_state.term, hard_state.vote])
+    note = encode_metadata(KIND, [hard_state.term, hard_state.vote])
     return note.ljust(COPY_OFFSET, b"\0") + note
 
 
@@ -41,7 +41,7 @@ def decode_hard_state(data: bytes) -> tuple[HardState, bool]:
     for copy in (data[:COPY_OFFSET], data[COPY_OFFSET:]):
         try:
             copies.append(_decode_copy(copy))
-        except NewerNote:
+        except NewerMetadataFormat:
             raise
         except BadRecord as bad:
             reason = bad.reason
@@ -53,7 +53,7 @@ def decode_hard_state(data: bytes) -> tuple[HardState, bool]:
 
 
 def _decode_copy(data: bytes) -> HardState:
-    term, vote = decode_note(data, KIND, (int, object))[:2]
+    term, vote = decode_metadata(data, KIND, (int, object))[:2]
     if term < 0 or not (vote is None or type(vote) is str):
         raise BadRecord("a hard state field is out of range")
     return HardState(term, vote)

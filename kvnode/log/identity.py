@@ -20,7 +20,7 @@ import msgpack
 
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.mark import RecordEnd
-from kvnode.log.metadata import decode_note, encode_note
+from kvnode.log.metadata import decode_metadata, encode_metadata
 from kvnode.log.record import BadRecord
 
 KIND = "kvnode identity"
@@ -58,12 +58,12 @@ def cluster_id(members: Iterable[str], name: str = "") -> str:
 
 def encode_identity(identity: Identity) -> bytes:
     fields = [identity.cluster_id, identity.node_id, list(identity.members), identity.may_vote, identity.set_aside]
-    return encode_note(KIND, [*fields, identity.origin] if identity.origin else fields)
+    return encode_metadata(KIND, [*fields, identity.origin] if identity.origin else fields)
 
 
 def decode_identity(data: bytes) -> Identity:
     """Decode the contents of the `identity` file. Raises BadRecord."""
-    fields = decode_note(data, KIND, (str, str, list, bool))
+    fields = decode_metadata(data, KIND, (str, str, list, bool))
     cluster, node, members, may_vote = fields[:4]
     set_aside, origin = [*fields, "", ""][4:6]
     if not all(type(text) is str for text in (*members, set_aside, origin)):

@@ -20,7 +20,7 @@ from kvnode.log.checkpoint import (
     end_of_frames,
     read_checkpoint,
 )
-from kvnode.log.files import Files, make_directories, settle_file
+from kvnode.log.files import Files, make_directories, sync_and_evict
 from kvnode.log.record import BadRecord
 
 PART: Final = ".part"
@@ -61,7 +61,7 @@ def save_piece(files: Files, directory: Path, seq: int, offset: int, data: bytes
 def receive(files: Files, directory: Path, cluster_id: str, seq: int) -> None:
     """Verify a fully transferred checkpoint and durably rename it. If it is invalid, delete it and raise BadRecord."""
     path = checkpoint_path(directory, seq, PART)
-    settle_file(files, path)
+    sync_and_evict(files, path)
     try:
         found = read_checkpoint(files, path)
         if (found.cluster_id, found.end.seq) != (cluster_id, seq):

@@ -27,7 +27,7 @@ from kvnode.log.files import Files, replace_durably
 from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity
 from kvnode.log.mark import RecordEnd
-from kvnode.log.record import SEQ_MAX, BadRecord, damage_of, encode_header
+from kvnode.log.record import SEQ_MAX, BadRecord, encode_header, read_error_to_bad_record
 from kvnode.log.repair.mend import save_mark
 from kvnode.log.repair.runs import read_runs
 from kvnode.log.segment import header_after, read_header, segment_name
@@ -50,14 +50,14 @@ def install_received(files: Files, directory: Path, wanted: Identity) -> str | N
         files.unlink(path)
         return f"{path} is corrupt ({bad.reason}) and will be fetched again."
     whose = wanted.cluster_id, wanted.node_id
-    if not _goes_on_after(files, directory, found.end) and _may_go(files, directory, whose, found.end):
+    if not _log_continues_from(files, directory, found.end) and _can_delete_log(files, directory, whose, found.end):
         _drop_log(files, directory, wanted, found.end)
     files.rename(path, checkpoint_path(directory, found.end.seq))
     files.fsync_dir(directory / DIRECTORY)
     return f"Installed a checkpoint received from another node. The log continues after seq {found.end.seq}."
 
 
-def _goes_on_after(files: Files, directory: Path, end: RecordEnd) -> bool:
+def _log_continues_from(files: Files, directory: Path, end: RecordEnd) -> bool:
     """Whether a local segment starts right after `end` and continues its checksum chain."""
     path = directory / segment_name(end.seq + 1)
     if files.kind(path) is None:
@@ -69,13 +69,13 @@ def _goes_on_after(files: Files, directory: Path, end: RecordEnd) -> bool:
     except BadRecord:
         return False
     except OSError as error:
-        damage_of(error)
+        read_error_to_bad_record(error)
         return False
     finally:
         files.close(fd)
 
 
-def _may_go(files: Files, directory: Path, whose: tuple[str, str], end: RecordEnd) -> bool:
+def _can_delete_log(files: Files, directory: Path, whose: tuple[str, str], end: RecordEnd) -> bool:
     """Whether the log can be deleted: it ends at or before `end`, or has a record of a different term at that seq."""
     segments = segment_paths(files, directory)
     goes_further = any(first_seq > end.seq for first_seq, _ in segments)

@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode.log.metadata import decode_note, encode_note
+from kvnode.log.metadata import decode_metadata, encode_metadata
 from kvnode.log.record import BadRecord
 
 KIND: Final = "kvnode mark"
@@ -43,12 +43,12 @@ BEGINNING: Final = RecordEnd()
 
 def encode_mark(mark: RecordEnd) -> bytes:
     """Return the contents of the `mark` file, which always has the same size."""
-    return encode_note(KIND, [mark.seq, mark.term, mark.checksum]).ljust(MARK_BYTES, b"\0")
+    return encode_metadata(KIND, [mark.seq, mark.term, mark.checksum]).ljust(MARK_BYTES, b"\0")
 
 
 def decode_mark(data: bytes) -> RecordEnd:
     """Decode the contents of the `mark` file. Raises BadRecord."""
-    seq, term, checksum = decode_note(data, KIND, (int, int, int))[:3]
+    seq, term, checksum = decode_metadata(data, KIND, (int, int, int))[:3]
     if min(seq, term, checksum) < 0:
         raise BadRecord("a durable marker field is out of range")
     return RecordEnd(seq, term, checksum)

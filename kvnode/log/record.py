@@ -89,7 +89,7 @@ class BadRecord(Exception):
         self.may_be_torn = may_be_torn
 
 
-def damage_of(error: OSError) -> BadRecord:
+def read_error_to_bad_record(error: OSError) -> BadRecord:
     """Convert a disk read error to BadRecord. Re-raise any error that does not indicate corruption."""
     if error.errno not in READ_ERRORS:
         raise error

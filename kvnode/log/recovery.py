@@ -54,7 +54,7 @@ from kvnode.log.directory import (
     locking,
     owners,
     remove_temporary,
-    settle,
+    sync_and_evict_directory,
 )
 from kvnode.log.discard import Cut, discarded
 from kvnode.log.errors import DamageError, LogError
@@ -65,20 +65,20 @@ from kvnode.log.installing import install_received
 from kvnode.log.mark import BEGINNING, RecordEnd, encode_mark
 from kvnode.log.record import Record, encode_header
 from kvnode.log.repair.layout import resolve
-from kvnode.log.repair.mend import cut_off, save_mark, take_right_away
+from kvnode.log.repair.mend import revoke_vote, save_mark, truncate_log
 from kvnode.log.repair.origin import BeginState, find_origin
-from kvnode.log.repair.survey import Notes, Outcome, Survey, judge, read_segments
+from kvnode.log.repair.survey import MetadataFiles, Outcome, Survey, build_survey, read_segments
 from kvnode.log.reserve import Reserve
 from kvnode.log.retention import RestorePoint, restore_points
 from kvnode.log.segment import Segment, header_after, segment_name
 from kvnode.log.wal import LogOptions, WriteAheadLog
 
 NO_ROOM: Final = {errno.ENOSPC, errno.EDQUOT}
-HEALING: Final = (
+REPAIR_ADVICE: Final = (
     "Nothing was changed. When started, the node stays in repair mode until it has fetched these entries from the "
     "other nodes. To fetch them while it is stopped, run `kvnode repair`."
 )
-ALONE: Final = (
+SINGLE_NODE_ADVICE: Final = (
     "Nothing was changed. This is a single-node cluster, so there is no other node to repair from. Run "
     "`kvnode restore` to create a new data directory from a backup or from the readable part of this one."
 )
@@ -177,19 +177,19 @@ class _Opening:
         is_new = identify(files, directory, wanted) is None
         if is_new:
             self._create()
-        settle(files, directory)
+        sync_and_evict_directory(files, directory)
         if (installed := install_received(files, directory, wanted)) is not None:
             self.findings.append(installed)
-        notes = Notes(files, directory)
+        notes = MetadataFiles(files, directory)
         whose = wanted.cluster_id, wanted.node_id
         origin = find_origin(files, directory, whose, begin_state)
         segments = read_segments(files, directory, whose, origin, progress, on_record=on_record)
-        found = judge(notes, origin, segments)
-        self._look_again(found)
+        found = build_survey(notes, origin, segments)
+        self._confirm_corruption(found)
         self._refuse(found)
-        identity, hard_state, cut = self._mend_in_what_room_there_is(found, notes)
+        identity, hard_state, cut = self._apply_fixes_using_reserve(found, notes)
         self.findings += [f"{damage} Skipped this corrupt checkpoint." for damage in origin.findings]
-        end, runs, checkpoint = found.end, found.picture.kept, origin.checkpoint
+        end, runs, checkpoint = found.end, found.layout.kept, origin.checkpoint
         covered_seq = 0 if checkpoint is None else checkpoint.end.seq
         tables = [run.as_segment() for run in runs]
         if not tables:
@@ -203,7 +203,7 @@ class _Opening:
                 hard_state,
                 end,
                 tables,
-                base=found.picture.base,
+                base=found.layout.base,
                 files=files,
                 options=options,
                 lock_fd=lock_fd,
@@ -212,21 +212,21 @@ class _Opening:
             hard_state=hard_state,
             is_new=is_new,
             is_empty=end.seq == 0 and hard_state.term == 0 and not identity.set_aside,
-            commit_seq=max(found.picture.commit_seq, covered_seq),
+            commit_seq=max(found.layout.commit_seq, covered_seq),
             time_ms=next(
                 (run.time_ms for run in reversed(runs) if run.time_ms), 0 if checkpoint is None else checkpoint.time_ms
             ),
             last_seq=end.seq,
             last_term=end.term,
             last_checksum=end.checksum,
-            base=found.picture.base,
+            base=found.layout.base,
             checkpoint=checkpoint,
             last_seqs=_joined("Q", [run.last_seqs for run in runs]),
             checksums=_joined("I", [run.checksums for run in runs]),
             sizes=array("I", [size for run in runs for size in run.sizes()]),
             terms=[row for run in runs for row in run.terms],
             cut=cut,
-            entries=end.seq - found.picture.base.seq,
+            entries=end.seq - found.layout.base.seq,
             bytes=sum(run.end - run.start for run in runs),
             findings=self.findings,
             is_damaged=bool(found.forgotten),
@@ -242,7 +242,7 @@ class _Opening:
         replace_durably(files, directory / segment_name(1), encode_header(header_after(BEGINNING, wanted)))
         replace_durably(files, directory / identities.NAME, encode_identity(wanted))
 
-    def _look_again(self, found: Survey) -> None:
+    def _confirm_corruption(self, found: Survey) -> None:
         """Reread the corrupt segments and raise LogError if the result differs.
 
         This prevents a transient read error from causing data to be discarded.
@@ -262,20 +262,20 @@ class _Opening:
 
     def _refuse(self, found: Survey) -> None:
         """Raise LogError if the directory has a problem that cannot be fixed locally."""
-        if not found.picture.kept:
-            self._refuse_strange_log()
+        if not found.layout.kept:
+            self._refuse_foreign_log()
         members = len(self.wanted.members)
         match found.outcome(members):
             case Outcome.HEALS:
                 holes = tuple(found.holes)
-                raise DamageError(holes[0], more=len(holes) - 1, holes=holes, advice=HEALING)
+                raise DamageError(holes[0], more=len(holes) - 1, holes=holes, advice=REPAIR_ADVICE)
             case Outcome.REFUSES if found.holes:
-                raise DamageError(found.holes[0], more=len(found.holes) - 1, advice=ALONE)
+                raise DamageError(found.holes[0], more=len(found.holes) - 1, advice=SINGLE_NODE_ADVICE)
             case Outcome.REFUSES:
                 first = next(each for each in found.forgotten if each.check != hard_states.NAME)
-                raise DamageError(first, advice=ALONE)
+                raise DamageError(first, advice=SINGLE_NODE_ADVICE)
 
-    def _refuse_strange_log(self) -> None:
+    def _refuse_foreign_log(self) -> None:
         """Raise ForeignLogError if every readable segment header belongs to another node.
 
         One foreign segment among this node's own is corruption, but a wholly foreign log is an operator's mistake.
@@ -288,7 +288,7 @@ class _Opening:
 
     # Local fixes
 
-    def _mend_in_what_room_there_is(self, found: Survey, notes: Notes) -> tuple[Identity, HardState, Cut | None]:
+    def _apply_fixes_using_reserve(self, found: Survey, notes: MetadataFiles) -> tuple[Identity, HardState, Cut | None]:
         """Apply the fixes. If the disk is full, which may be why the node last exited, free the reserve and retry."""
         earlier = len(self.findings)
         try:
@@ -299,12 +299,12 @@ class _Opening:
         del self.findings[earlier:]  # The retry reports its findings again.
         return self._mend(found, notes)
 
-    def _mend(self, found: Survey, notes: Notes) -> tuple[Identity, HardState, Cut | None]:
+    def _mend(self, found: Survey, notes: MetadataFiles) -> tuple[Identity, HardState, Cut | None]:
         """Apply the fixes after everything has been read. The directory can be reopened after a crash at any step."""
         files, directory = self.files, self.directory
         discarded(files, directory)
         remove_temporary(files, directory)
-        identity = self._take_right_away(found)
+        identity = self._demote_if_data_lost(found)
         hard_state = self._mend_hard_state(found, notes)
         cut = self._cut(found, identity)
         if found.end != found.mark:
@@ -312,17 +312,17 @@ class _Opening:
             save_mark(files, directory, found.end)
         return identity, hard_state, cut
 
-    def _take_right_away(self, found: Survey) -> Identity:
+    def _demote_if_data_lost(self, found: Survey) -> Identity:
         identity, forgotten = found.identity or self.wanted, found.forgotten
         self.findings += [str(finding) for finding in forgotten]
         if not forgotten or len(self.wanted.members) == 1:
             return identity
         reason = "; ".join(f"{finding.path.name}: {finding.reason}" for finding in forgotten)
-        identity = take_right_away(self.files, self.directory, identity, reason)
+        identity = revoke_vote(self.files, self.directory, identity, reason)
         self.findings.append("This node is a non-voter until a leader has brought it up to date.")
         return identity
 
-    def _mend_hard_state(self, found: Survey, notes: Notes) -> HardState:
+    def _mend_hard_state(self, found: Survey, notes: MetadataFiles) -> HardState:
         path = self.directory / hard_states.NAME
         bad = {finding.check for finding in found.forgotten}
         hard_state = found.hard_state
@@ -341,8 +341,8 @@ class _Opening:
         """Truncate the log after its last valid record, if anything invalid or missing follows it."""
         if found.tail is None:
             return None
-        last = found.picture.kept[-1] if found.picture.kept else None
-        cut = cut_off(
+        last = found.layout.kept[-1] if found.layout.kept else None
+        cut = truncate_log(
             self.files,
             self.directory,
             identity,

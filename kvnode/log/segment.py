@@ -95,7 +95,7 @@ class Segment:
         position = max(bisect_right(self.ends, start + bytes_max) - 1, bisect_right(self.ends, start))
         return start, self.ends[position] - start, self.last_seqs[position]
 
-    def forget_after(self, seq: int) -> tuple[array[int], array[int]]:
+    def truncate_index_after(self, seq: int) -> tuple[array[int], array[int]]:
         """Remove the records after `seq` from the index and return their rows. The file is not changed."""
         kept = bisect_right(self.last_seqs, seq)
         forgotten = self.last_seqs[kept:], self.ends[kept:]

@@ -88,7 +88,7 @@ UNLIMITED: Final = Space(1 << 60, 0, 0, 0, 0, 0, 0)
 
 def measure_space(files: Files, directory: Path, segments: Iterable[tuple[int, int]]) -> Space:
     """Measure the disk usage of a data directory. `segments` has the first seq and the size of each log segment."""
-    free, total = files.room_left(directory)
+    free, total = files.disk_space(directory)
     if not total:
         return UNLIMITED
     seq = max(checkpoint_seqs(files, directory), default=0)

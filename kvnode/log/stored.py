@@ -135,13 +135,13 @@ class StoredLog:
             return segment_to_follow(self._segments, seq)
 
     @contextmanager
-    def _forgetting(self, kept: Segment, after_seq: int) -> Iterator[list[Segment]]:
+    def _hiding_truncated_records(self, kept: Segment, after_seq: int) -> Iterator[list[Segment]]:
         """Hide the records after `after_seq` from readers and yield the removed segments. Undo this on NoSpaceError."""
         with self._guard:
             position = self._segments.index(kept)
             removed = self._segments[position + 1 :]
             del self._segments[position + 1 :]
-            last_seqs, ends = kept.forget_after(after_seq)
+            last_seqs, ends = kept.truncate_index_after(after_seq)
             self._generation += 1
         try:
             yield removed
@@ -181,7 +181,7 @@ class StoredLog:
             self.base = before
         return run
 
-    def _forget_front(self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int, given_seq: int) -> None:
+    def _apply_retention(self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int, given_seq: int) -> None:
         """Delete what retention.py does not keep. The checkpoint at `given_seq` (0 for none) and its log are kept too.
 
         Safety: data is deleted only if a checkpoint that has just been `verified` covers it. An unverified file could

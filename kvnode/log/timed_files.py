@@ -42,7 +42,7 @@ class Counters:
     slow_fsyncs: deque[tuple[str, int]] = field(default_factory=lambda: deque(maxlen=SLOW_FSYNCS_MAX))
 
 
-class WatchedFiles:
+class TimedFiles:
     """Wraps `files` and records its fsyncs in `counters`. An fsync that takes longer than `warn_ms` counts as slow."""
 
     def __init__(
@@ -60,7 +60,7 @@ class WatchedFiles:
         try:
             fd = self._files.create(path)
         except OSError as error:
-            _refuse_for_room(error, path)
+            _raise_if_disk_full(error, path)
             raise
         self._paths[fd] = path
         return fd
@@ -69,21 +69,21 @@ class WatchedFiles:
         try:
             self._files.pwrite(fd, data, offset)
         except OSError as error:
-            _refuse_for_room(error, self._paths[fd])
+            _raise_if_disk_full(error, self._paths[fd])
             raise
 
     def rename(self, source: Path, target: Path) -> None:
         try:
             self._files.rename(source, target)
         except OSError as error:
-            _refuse_for_room(error, target)
+            _raise_if_disk_full(error, target)
             raise
 
     def mkdir(self, path: Path) -> None:
         try:
             self._files.mkdir(path)
         except OSError as error:
-            _refuse_for_room(error, path)
+            _raise_if_disk_full(error, path)
             raise
 
     # Timed calls
@@ -158,11 +158,11 @@ class WatchedFiles:
     def kind(self, path: Path) -> str | None:
         return self._files.kind(path)
 
-    def room_left(self, path: Path) -> tuple[int, int]:
-        return self._files.room_left(path)
+    def disk_space(self, path: Path) -> tuple[int, int]:
+        return self._files.disk_space(path)
 
 
-def _refuse_for_room(error: OSError, path: Path) -> None:
+def _raise_if_disk_full(error: OSError, path: Path) -> None:
     """Raise NoSpaceError if `error` reports a full disk, an exhausted quota or a file size limit."""
     advice = ADVICE.get(error.errno or 0)
     if advice is not None:

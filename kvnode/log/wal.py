@@ -48,14 +48,14 @@ from kvnode.log.record import (
     encode_header,
     why_not_next,
 )
-from kvnode.log.repair.draft import write_anew
+from kvnode.log.repair.draft import rewrite_with_patch
 from kvnode.log.repair.scrub import place_header, place_records
 from kvnode.log.reserve import Reserve
 from kvnode.log.segment import Segment, header_after, segment_name
 from kvnode.log.stored import StoredLog
-from kvnode.log.timed_files import Counters, WatchedFiles
+from kvnode.log.timed_files import Counters, TimedFiles
 
-LAID_OUT_RECORDS_MIN: Final = 16
+PREALLOCATED_WRITES_MIN: Final = 16
 """Space is preallocated only if it fits this many writes of the current size, because the current write waits for it.
 """
 
@@ -68,14 +68,14 @@ class LogOptions:
     - `record_bytes_max`: the largest record that may be written.
     - `reserve_bytes`: the size of the `reserve` file, or 0 for none.
     - `fsync_warn_ms`: an fsync that takes longer than this is reported as slow.
-    - `lay_out_bytes`: how much space is preallocated at a time, or 0 for none.
+    - `preallocate_bytes`: how much space is preallocated at a time, or 0 for none.
     """
 
     segment_bytes: int = 64 * 1024 * 1024
     record_bytes_max: int = HEADER_BYTES + PAYLOAD_BYTES_MAX
     reserve_bytes: int = 1024 * 1024
     fsync_warn_ms: int = 1_000
-    lay_out_bytes: int = 1024 * 1024
+    preallocate_bytes: int = 1024 * 1024
 
 
 class WriteAheadLog(StoredLog):
@@ -97,7 +97,7 @@ class WriteAheadLog(StoredLog):
     ) -> None:
         """`mark` is the end of the log and must match the `mark` file. See `StoredLog` for `segments` and `base`."""
         self.counters = Counters()
-        files = WatchedFiles(files, self.counters, options.fsync_warn_ms, clock)
+        files = TimedFiles(files, self.counters, options.fsync_warn_ms, clock)
         super().__init__(directory, identity, files, segments, base)
         self.hard_state = hard_state
         self._options = options
@@ -109,7 +109,7 @@ class WriteAheadLog(StoredLog):
         self.operations = Operations(directory)
         self._fd = files.open_write(segments[-1].path)
         # The end of the preallocated space. From the last record up to this offset, the file holds durable zeros.
-        self._laid_out_to = files.size(self._fd)
+        self._preallocated_to = files.size(self._fd)
         self._mark_fd = files.open_write(directory / "mark")
 
     def __repr__(self) -> str:
@@ -145,8 +145,8 @@ class WriteAheadLog(StoredLog):
             except NoSpaceError:
                 self._trim(start)
                 raise
-            if end > self._laid_out_to:
-                self._lay_out(end, len(data))
+            if end > self._preallocated_to:
+                self._preallocate(end, len(data))
             self.files.fdatasync(self._fd)
             self._publish(segment, records)
             last = records[-1]
@@ -154,7 +154,7 @@ class WriteAheadLog(StoredLog):
             try:
                 self._write_mark(mark)
             except NoSpaceError:
-                self._owe_mark(mark)  # The records are durable even without the marker.
+                self._defer_mark_write(mark)  # The records are durable even without the marker.
         self.counters.appends += 1
         self.counters.records += len(records)
         self.counters.bytes_written += len(data)
@@ -177,10 +177,10 @@ class WriteAheadLog(StoredLog):
             try:
                 self._write_mark(end_of_kept)
                 self._sync_mark()
-                with self._forgetting(kept, after_seq) as removed:
+                with self._hiding_truncated_records(kept, after_seq) as removed:
                     moved, moved_size = move_segments(self.files, [segment.path for segment in removed])
             except NoSpaceError:
-                self._owe_mark(end)
+                self._defer_mark_write(end)
                 for copy in copies:
                     self.files.unlink(copy)
                 raise
@@ -200,9 +200,9 @@ class WriteAheadLog(StoredLog):
                 if seq > after_seq:
                     self.files.unlink(checkpoint_path(self.directory, seq))
                     self.files.fsync_dir(self.directory / CHECKPOINTS)
-        return self.cut(after_seq, reason) if after_seq >= self.base.seq else self._begin_anew(reason)
+        return self.cut(after_seq, reason) if after_seq >= self.base.seq else self._discard_whole_log(reason)
 
-    def _begin_anew(self, reason: str) -> Cut:
+    def _discard_whole_log(self, reason: str) -> Cut:
         """Discard the whole log, because it diverged before its first record.
 
         If a crash interrupts this, the next startup treats the remains as corruption and repairs them.
@@ -232,9 +232,10 @@ class WriteAheadLog(StoredLog):
     def compact(
         self, verified: Sequence[int], retain_bytes: int, bytes_to_free: int = 0, given_seq: int = 0
     ) -> RecordEnd:
-        """Delete the segments and checkpoints that are no longer needed (`_forget_front`), and return the new base."""
+        """Delete the segments and checkpoints that are no longer needed (`_apply_retention`), and return the new
+        base."""
         with self.operations("compact the log"):
-            self._forget_front(verified, retain_bytes, bytes_to_free, given_seq)
+            self._apply_retention(verified, retain_bytes, bytes_to_free, given_seq)
         return self.base
 
     def heal(self, before: RecordEnd, to_seq: int, data: bytes) -> None:
@@ -250,7 +251,7 @@ class WriteAheadLog(StoredLog):
                 else:
                     patches = place_records(self._segments, before.seq, to_seq, data)
             for segment, offset, part in patches:
-                write_anew(self.files, segment.path, segment.end, offset, part)
+                rewrite_with_patch(self.files, segment.path, segment.end, offset, part)
                 if segment is self._segments[-1]:
                     self._reopen(segment)
                 with self._guard:
@@ -305,7 +306,7 @@ class WriteAheadLog(StoredLog):
             if self.operations.failure is None:
                 with suppress(NoSpaceError):  # A marker that lags on disk is safe.
                     self.idle()
-                if self._laid_out_to > self._segments[-1].end:
+                if self._preallocated_to > self._segments[-1].end:
                     with self.operations("truncate preallocated space"):
                         self._trim(self._segments[-1].end)
         finally:
@@ -336,35 +337,35 @@ class WriteAheadLog(StoredLog):
                 segment.last_seqs.append(record.last_seq)
                 segment.ends.append(end)
 
-    def _lay_out(self, end: int, size: int) -> None:
+    def _preallocate(self, end: int, size: int) -> None:
         """Preallocate space by writing zeros at `end`, after an append of `size` bytes.
 
         The append's fsync makes the zeros durable too. Large appends skip this, because writing their space twice costs
         more than it saves.
         """
-        self._laid_out_to = end
-        zeros = min(self._options.lay_out_bytes, self._options.segment_bytes - end)
-        if zeros < size * LAID_OUT_RECORDS_MIN:
+        self._preallocated_to = end
+        zeros = min(self._options.preallocate_bytes, self._options.segment_bytes - end)
+        if zeros < size * PREALLOCATED_WRITES_MIN:
             return
         try:
             self.files.pwrite(self._fd, bytes(zeros), end)
         except NoSpaceError:
             self.files.truncate(self._fd, end)  # Preallocation is optional.
         else:
-            self._laid_out_to = end + zeros
+            self._preallocated_to = end + zeros
 
     def _trim(self, end: int) -> None:
         """Durably truncate the last segment's file at offset `end`."""
         self.files.truncate(self._fd, end)
         self.files.fsync(self._fd)
-        self._laid_out_to = end
+        self._preallocated_to = end
 
     def _roll(self) -> None:
         """Seal the last segment and start the next one.
 
         The marker is fsynced first, so it covers the whole old segment by the time the new one exists.
         """
-        if self._laid_out_to > self._segments[-1].end:
+        if self._preallocated_to > self._segments[-1].end:
             self._trim(self._segments[-1].end)
         self._sync_mark()
         first_seq = self.last_seq + 1
@@ -380,7 +381,7 @@ class WriteAheadLog(StoredLog):
         fd = self.files.open_write(segment.path)
         self.files.close(self._fd)
         self._fd = fd
-        self._laid_out_to = self.files.size(fd)
+        self._preallocated_to = self.files.size(fd)
 
     def _write_mark(self, mark: RecordEnd) -> None:
         self.files.pwrite(self._mark_fd, encode_mark(mark), 0)
@@ -388,7 +389,7 @@ class WriteAheadLog(StoredLog):
         self._mark_is_written = True
         self._mark_is_synced = False
 
-    def _owe_mark(self, mark: RecordEnd) -> None:
+    def _defer_mark_write(self, mark: RecordEnd) -> None:
         """Update the marker in memory only, and write it before its next fsync. A marker that lags on disk is safe."""
         self._mark = mark
         self._mark_is_written = self._mark_is_synced = False

@@ -135,7 +135,7 @@ class Window:
                     return bad_at + size, record
         return self.find(bad_at + 1, low_seq, high_seq)
 
-    def has_old_sector(self, start: int, end: int) -> bool:
+    def has_unwritten_sector(self, start: int, end: int) -> bool:
         """Whether the range [start, end) contains a sector that was never written and still holds zeros.
 
         Only sectors that end within the range count. The bytes of the first sector before `start` are ignored.

@@ -30,7 +30,7 @@ ARRAYS_MAX: Final = 256 * 1024
 """Maximum number of arrays in one body. Each command is an array, and followers forward commands in batches.
 """
 
-WHOLE_SIZES: Final = bytes(
+FIXED_SIZES: Final = bytes(
     [1] * 0x80  # positive fixint
     + [0] * 0x20  # fixmap, fixarray
     + list(range(1, 0x21))  # fixstr
@@ -130,7 +130,7 @@ def _refuse_too_many(body: bytes) -> None:
         head = body[at]
         if head == 0xC4:  # Most values are short binaries.
             at += 2 + body[at + 1]
-        elif whole_size := WHOLE_SIZES[head]:
+        elif whole_size := FIXED_SIZES[head]:
             at += whole_size
         elif head & 0xF0 == 0x90 or head in (0xDC, 0xDD):
             count, at = read_array_head(body, at)

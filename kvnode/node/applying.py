@@ -138,13 +138,13 @@ class Applier:
         return effects[:count]
 
 
-PUT_OFF_MS_MAX: Final = 2.0
-PUT_OFF_ENTRIES_MIN: Final = 32
+DEFER_MS_MAX: Final = 2.0
+DEFER_ENTRIES_MIN: Final = 32
 """Batches below this size are never deferred, because applying them is cheaper than an extra turn. Applying a large
 batch immediately would delay the follower's next disk write, which lowers throughput."""
 
 
-class LateApplier:
+class DeferredApplier:
     """Defers applying large batches until replies have been sent and pending records have been written to disk.
 
     Clients cannot see stale data as a result. Linearizable reads wait for the entries, and local reads apply them
@@ -154,35 +154,35 @@ class LateApplier:
         self.applier = applier
         self._turn = turn
         self._raft = raft
-        self._put_off_ms = inf  # when applying was first deferred, or inf
+        self._deferred_since_ms = inf  # when applying was first deferred, or inf
 
     def apply(self) -> None:
         """Apply committed records now."""
-        self._put_off_ms = inf
+        self._deferred_since_ms = inf
         if self.applier.apply(self._raft.commit_seq):
             self._turn.outputs.wants_turn = True
 
     def apply_now_or_soon(self, *, is_waited_for: bool) -> None:
         """Apply committed records, or defer that if possible. `is_waited_for` means that a read needs them now."""
-        if is_waited_for or not self._is_put_off():
+        if is_waited_for or not self._should_defer():
             self.apply()
 
-    def _is_put_off(self) -> bool:
+    def _should_defer(self) -> bool:
         """Whether to defer, because applying would delay pending I/O. A leader has almost nothing to apply."""
         turn, raft, applied_seq = self._turn, self._raft, self.applier.applied_seq
-        if raft.commit_seq - applied_seq < PUT_OFF_ENTRIES_MIN or raft.leading is not None:
+        if raft.commit_seq - applied_seq < DEFER_ENTRIES_MIN or raft.leading is not None:
             return False
-        since_ms = min(self._put_off_ms, turn.now_ms)
-        if turn.now_ms >= since_ms + PUT_OFF_MS_MAX:
+        since_ms = min(self._deferred_since_ms, turn.now_ms)
+        if turn.now_ms >= since_ms + DEFER_MS_MAX:
             return False
         if raft.durable_seq >= raft.index.last_seq:
             outputs = turn.outputs
             if not (outputs.disk or outputs.client_writes or outputs.link_writes):
                 return False
             outputs.wants_turn = True  # Apply once these outputs have been sent.
-        self._put_off_ms = since_ms
+        self._deferred_since_ms = since_ms
         return True
 
     def deadline_ms(self) -> float:
         """Return the time by which deferred records must be applied."""
-        return self._put_off_ms + PUT_OFF_MS_MAX
+        return self._deferred_since_ms + DEFER_MS_MAX

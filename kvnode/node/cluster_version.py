@@ -87,7 +87,7 @@ class ClusterVersion:
             self._warn_if_not_held()  # The entry may have been logged before this node restarted.
         if version >= versions.SUPPORTED:
             return
-        can_propose = leader is not None and leader.has_committed and not leader.is_handing_over
+        can_propose = leader is not None and leader.has_committed and not leader.is_transferring
         target = min(self._advertised().values()) if can_propose else 0
         if target != self._target:
             self._target, self._target_since_ms = target, now_ms

@@ -29,10 +29,10 @@ from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.raft.leader import Leader
 
-ROOM_STEADY_MS: Final = 500.0
+FREE_SPACE_STABLE_MS: Final = 500.0
 """How long free space must last before the disk stops counting as full. Without this delay, a disk that fills up
 repeatedly would change the node's reported state and move leadership each time."""
-HAND_OVER_PAUSE_MS: Final = 5000.0
+TRANSFER_RETRY_MS: Final = 5000.0
 """How long to refuse writes after a failed leadership transfer before retrying it. Writes wait during a transfer."""
 
 # Server log events: the disk has filled up (FULL), or has free space again (ROOM).
@@ -51,10 +51,10 @@ class DiskHealth:
         self.raft = raft
         self.bytes_needed = 0
         """How much more disk space this node needs, or 0 if it needs none or the amount is unknown."""
-        self._takes_back = False
+        self._needs_rollback = False
         self._full_since_ms = turn.now_ms
-        self._room_since_ms = inf  # when space became free, until `ROOM_STEADY_MS` has passed
-        self._at_work_since_ms: float | None = None
+        self._room_since_ms = inf  # when space became free, until `FREE_SPACE_STABLE_MS` has passed
+        self._pending_since_ms: float | None = None
         self.changed_ms = turn.now_ms  # when the term or the leader last changed
         self._refusal: str | None = None
         self._successor: str | None = None
@@ -77,21 +77,21 @@ class DiskHealth:
 
     def given(self) -> None:
         """Start the stall timer if records are waiting to be written."""
-        if self._at_work_since_ms is None and self.raft.durable_seq < self.raft.index.last_seq:
-            self._at_work_since_ms = self.turn.now_ms
+        if self._pending_since_ms is None and self.raft.durable_seq < self.raft.index.last_seq:
+            self._pending_since_ms = self.turn.now_ms
 
     def finished(self) -> None:
         """Reset the stall timer after a disk operation has completed."""
         is_done = self.raft.durable_seq == self.raft.index.last_seq
-        self._at_work_since_ms = None if is_done else self.turn.now_ms
+        self._pending_since_ms = None if is_done else self.turn.now_ms
 
     @property
     def stalled_ms(self) -> float:
         """How long an append has been pending without any disk progress. This is 0 while the disk is full."""
         raft = self.raft
-        if self._at_work_since_ms is None or not raft.has_disk_space or raft.durable_seq == raft.index.last_seq:
+        if self._pending_since_ms is None or not raft.has_disk_space or raft.durable_seq == raft.index.last_seq:
             return 0.0
-        return self.turn.now_ms - self._at_work_since_ms
+        return self.turn.now_ms - self._pending_since_ms
 
     @property
     def uncommitted_ms(self) -> float:
@@ -103,7 +103,7 @@ class DiskHealth:
     @property
     def refusal(self) -> str | None:
         """The error reply for writes if this leader is read-only, or None. During a transfer, writes wait instead."""
-        return None if self.raft.leading is None or self.raft.leading.is_handing_over else self._refusal
+        return None if self.raft.leading is None or self.raft.leading.is_transferring else self._refusal
 
     def on_change(self) -> None:
         """Reset the leader's state after a change of term or leader."""
@@ -117,13 +117,13 @@ class DiskHealth:
 
         That is the case when writes start being refused, or when a leadership transfer begins, so that the successor
         can run the commands at once. Call this on every sweep and whenever any member's disk space state changes."""
-        self._takes_back = False
+        self._needs_rollback = False
         self._check()
-        return self._takes_back
+        return self._needs_rollback
 
     def _check(self) -> None:
         raft, now_ms = self.raft, self.turn.now_ms
-        if now_ms - self._room_since_ms >= ROOM_STEADY_MS:
+        if now_ms - self._room_since_ms >= FREE_SPACE_STABLE_MS:
             self._room_since_ms = inf
             raft.set_disk_space(has_disk_space=True)
             self.turn.log_event("info", ROOM, {"full_s": round((now_ms - self._full_since_ms) / 1000, 1)})
@@ -131,24 +131,26 @@ class DiskHealth:
             self._committed_seq, self._committed_ms = raft.commit_seq, now_ms
         raft.is_disk_stalled = self.stalled_ms > raft.options.election_timeout_ms
         leader = raft.leading
-        if leader is None or leader.is_handing_over:
+        if leader is None or leader.is_transferring:
             return
         failed, self._successor = self._successor, None
         if failed and leader.progress[failed].has_disk_space:
-            self._pause_until_ms = now_ms + HAND_OVER_PAUSE_MS
-        full = leader.decisively_full()
+            self._pause_until_ms = now_ms + TRANSFER_RETRY_MS
+        full = leader.full_members_blocking_quorum()
         if full:
             self._refuse(self._error_text(_disks_are_full(full, has_others=bool(raft.peers))))
         elif not raft.has_disk_space:
-            self._lead_without_room(leader)
+            self._lead_with_a_full_disk(leader)
         else:
             self._refuse(None)
             if raft.is_disk_stalled:
                 self._lead_with_a_stalled_disk(has_failed=failed is not None)
 
-    def _lead_without_room(self, leader: Leader) -> None:
+    def _lead_with_a_full_disk(self, leader: Leader) -> None:
         raft, now_ms = self.raft, self.turn.now_ms
-        if now_ms >= self._pause_until_ms and self._make_way(raft.transfer(for_room=True), because="the disk is full"):
+        if now_ms >= self._pause_until_ms and self._note_transfer(
+            raft.transfer(for_room=True), because="the disk is full"
+        ):
             return
         is_new = now_ms - self.changed_ms < raft.options.election_timeout_ms
         if is_new and any(p.has_disk_space is None and p.peer in raft.links for p in leader.progress.values()):
@@ -161,14 +163,14 @@ class DiskHealth:
             self.turn.log_event("warning", "stepping down", {"because": because, "ms": round(self.stalled_ms)})
             self.raft.step_down()
         else:
-            self._make_way(self.raft.transfer(for_speed=True), because=because, ms=round(self.stalled_ms))
+            self._note_transfer(self.raft.transfer(for_speed=True), because=because, ms=round(self.stalled_ms))
 
-    def _make_way(self, successor: str | None, **fields: object) -> bool:
+    def _note_transfer(self, successor: str | None, **fields: object) -> bool:
         if successor is None:
             return False
         self.turn.log_event("warning", "handing over leadership", {"to": successor, **fields})
         self._successor = successor
-        self._takes_back = True
+        self._needs_rollback = True
         return True
 
     def _error_text(self, reason: str) -> str:
@@ -180,7 +182,7 @@ class DiskHealth:
         had, self._refusal = self._refusal, refusal
         if refusal and not had:
             self.turn.log_event("error", "writes are refused", {"answer": refusal})
-            self._takes_back = True
+            self._needs_rollback = True
         elif had and not refusal:
             self.turn.log_event("info", "writes are taken again", {})
 

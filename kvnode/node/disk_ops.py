@@ -49,7 +49,7 @@ class AppendRecords:
 
 
 @dataclass(frozen=True, slots=True)
-class CutLog:
+class TruncateLog:
     after_seq: int
 
     def perform(self, log: WriteAheadLog) -> Event:
@@ -84,7 +84,7 @@ class GrantRightToVote:
 
 
 @dataclass(frozen=True, slots=True)
-class SetAsideLog:
+class TruncateDivergedLog:
     """Become a non-voter, then truncate the log after `after_seq`, where it diverges from the cluster's."""
 
     after_seq: int
@@ -124,7 +124,7 @@ class ReadRecords:
 
 
 @dataclass(frozen=True, slots=True)
-class HealRecords:
+class RepairRecords:
     """Overwrite the corrupt records in (before.seq, to_seq] with `data`, an intact copy."""
 
     before: RecordEnd
@@ -174,7 +174,7 @@ class FetchRecords:
 
 
 @dataclass(frozen=True, slots=True)
-class HealHole:
+class RepairGap:
     """Write the next records into the first gap of a corrupt log."""
 
     records: list[Record]
@@ -189,13 +189,13 @@ class HealHole:
 
 
 @dataclass(frozen=True, slots=True)
-class GiveUp:
+class TruncateAtGap:
     """Truncate the log at its first gap. After that, only a leader can bring this node up to date."""
 
     reason: str
 
     def perform(self, log: DamagedLog) -> Event:
-        return "on_given_up", (str(log.give_up(self.reason)),)
+        return "on_given_up", (str(log.truncate_at_gap(self.reason)),)
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,12 +333,12 @@ def add_append(ops: list[Any], record: Record, *, is_missed: bool) -> None:
 OfCheckpoints = FindPart | SavePiece
 Op = (
     AppendRecords
-    | CutLog
+    | TruncateLog
     | SaveHardState
     | SaveOrigin
     | GrantRightToVote
-    | HealRecords
-    | SetAsideLog
+    | RepairRecords
+    | TruncateDivergedLog
     | SealSegment
     | CompactLog
 )
@@ -359,13 +359,13 @@ class Outputs:
         """Connections to close immediately, because their clients are not reading replies."""
         self.client_closes: list[int] = []
         """Connections to close once their output has been sent."""
-        self.client_ends: tuple[int, ...] = ()
+        self.client_idle_closes: tuple[int, ...] = ()
         """Idle connections to close during shutdown. Unlike `client_closes`, those with unread input stay open."""
         self.client_pauses: tuple[int, ...] = ()
         self.client_resumes: tuple[int, ...] = ()
         self.link_writes: list[tuple[int, bytes]] = []
         self.link_closes: list[int] = []
-        self.disk: list[Op | HealHole | GiveUp | OfCheckpoints] = []
+        self.disk: list[Op | RepairGap | TruncateAtGap | OfCheckpoints] = []
         self.folds: tuple[MakeCheckpoint, ...] = ()
         self.reads: list[Read] = []
         self.log_events: list[tuple[str, str, dict[str, object]]] = []

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvnode import __version__
-from kvnode.config import KEYS, Config, Member
+from kvnode.config import SETTINGS, Config, Member
 from kvnode.node.slow_log import ENTRIES_MAX, SLOW_US
 from kvnode.reply import Reply
 
@@ -99,7 +99,7 @@ class ReplicationInfo:
     master         on a slave: the leader, if known
     is_linked      on a slave: commands can be forwarded to the leader, and the logs have not diverged
     is_syncing     on a slave: it is catching up with the leader, so reads would have to wait
-    is_leaving     the process is shutting down
+    is_shutting_down     the process is shutting down
     seq            the applied seq
     """
 
@@ -108,7 +108,7 @@ class ReplicationInfo:
     master: Member | None = None
     is_linked: bool = False
     is_syncing: bool = False
-    is_leaving: bool = False
+    is_shutting_down: bool = False
     seq: int = 0
 
 
@@ -131,7 +131,7 @@ def replication(here: ReplicationInfo) -> Fields:
         address = f"ip={slave.host},port={slave.client_port}"
         yield f"slave{number}", f"{address},state=online,offset={seq},lag={int(silence_ms / 1000)}"
     yield "master_repl_offset", here.seq
-    yield "serving", int((here.is_master or here.is_linked) and not here.is_syncing and not here.is_leaving)
+    yield "serving", int((here.is_master or here.is_linked) and not here.is_syncing and not here.is_shutting_down)
 
 
 def role(here: ReplicationInfo) -> Reply:
@@ -161,7 +161,7 @@ def settings(config: Config) -> dict[bytes, bytes]:
         "port": config.me.client_port,
         "dir": config.data,
     }
-    ours = {name: getattr(config, name) for name in ("id", "data", *KEYS)}
+    ours = {name: getattr(config, name) for name in ("id", "data", *SETTINGS)}
     cluster = {"cluster": members(config)}
     return {name.encode(): _as_given(value) for name, value in (known | ours | cluster).items()}
 

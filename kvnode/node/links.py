@@ -39,7 +39,7 @@ from kvnode.node.turn import Turn
 
 HANDSHAKE_TIMEOUT_MS: Final = 5000.0
 REPEAT_MS: Final = 5000.0
-TOLD_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
+HANDSHAKE_CONFIG_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
 DIFFERENCE_REPEAT_MS: Final = 3_600_000.0
 """How often a configuration mismatch is logged. Mismatched nodes keep reconnecting until an operator fixes it."""
 LINES_MAX: Final = 50
@@ -62,7 +62,7 @@ class Link:
         self.is_open = False
         self.since_ms = self.heard_ms = now_ms
         self.was_heard = False  # whether data has arrived since the last sweep, which updates `heard_ms`
-        self.is_owed = False  # whether a request on this link is waiting for its reply
+        self.is_reply_pending = False  # whether a request on this link is waiting for its reply
         self.info = PeerInfo()
         self.sent_origin = ""
         self.frames = Frames(wire.HELLO_BYTES_MAX)
@@ -114,7 +114,7 @@ class Links:
         self._members = list(config.member_ids)
         name = config.cluster_name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")  # may be invalid UTF-8
         told = sum(len(text.encode()) + 5 for text in [name, *self._members])
-        self._told = [self._members, name] if told <= TOLD_BYTES_MAX else [None, None]
+        self._told = [self._members, name] if told <= HANDSHAKE_CONFIG_BYTES_MAX else [None, None]
         self.levels: dict[str, int] = {}
         """The highest cluster version that each member allowed in its last handshake."""
         self._level = config.cluster_version_max
@@ -133,7 +133,7 @@ class Links:
         """Send the reply to a fetch request, if the link is still open."""
         link = self._links.get(link_id)
         if link is not None:
-            link.is_owed = False
+            link.is_reply_pending = False
             self.send(link, answer)
 
     def heard_ms(self, peer: str) -> float:
@@ -187,11 +187,11 @@ class Links:
             self._on_gone(link)
 
     def close(self, link: Link, reason: str, level: str = "warning", details: str = "") -> None:
-        self._tell(level, "link dropped", link, reason, details)
+        self._log_rate_limited(level, "link dropped", link, reason, details)
         self._turn.outputs.link_closes.append(link.id)
         self.on_closed(link.id)
 
-    def _tell(self, level: str, event: str, link: Link, reason: str, details: str = "") -> None:
+    def _log_rate_limited(self, level: str, event: str, link: Link, reason: str, details: str = "") -> None:
         """Write a server log line, or count it if a recent line differed only in its `details`."""
         now_ms = self._turn.now_ms
         name = (event, link.peer or link.address.rpartition(":")[0], reason)
@@ -256,9 +256,9 @@ class Links:
         if wire.channel_of(message) != link.channel or isinstance(message, wire.ANSWERS) != link.is_dialed:
             raise FrameError(f"unexpected {type(message).__name__} on the {link.channel} channel")
         if isinstance(message, wire.QUESTIONS):
-            if link.is_owed:
+            if link.is_reply_pending:
                 return  # Replies are large, so only one request may be in flight. The peer will retry.
-            link.is_owed = True
+            link.is_reply_pending = True
         self._on_message(link, message)
 
     def _shake_hands(self, link: Link, hello: list[Any]) -> None:
@@ -270,7 +270,7 @@ class Links:
             self._turn.outputs.link_writes.append((link.id, frame(["refused", reason])))
             level = "debug" if reason in self.refuses.values() else "warning"
             if reason == ANOTHER_CLUSTER:
-                self._close_other(link, hello)
+                self._close_foreign_link(link, hello)
             else:
                 self.close(link, reason, level)
             return
@@ -293,7 +293,7 @@ class Links:
         self._turn.outputs.link_writes.append((link.id, frame(["welcome", wire.VERSION, *fields])))
         self._open(link)
 
-    def _close_other(self, link: Link, hello: list[Any]) -> None:
+    def _close_foreign_link(self, link: Link, hello: list[Any]) -> None:
         """Close a link from another cluster or from a misconfigured member, and log the mismatch."""
         now_ms = self._turn.now_ms
         who, details = (link.address.rpartition(":")[0], f"{hello[3]!r:.80}"), self._difference(hello)
@@ -303,17 +303,17 @@ class Links:
             if len(self._differences) >= LINES_MAX:
                 del self._differences[next(iter(self._differences))]
             self._differences[who] = (details, now_ms)
-            self._tell("warning", "link dropped", link, ANOTHER_CLUSTER, f": {who[1]} {details}")
+            self._log_rate_limited("warning", "link dropped", link, ANOTHER_CLUSTER, f": {who[1]} {details}")
         self._turn.outputs.link_closes.append(link.id)
         self.on_closed(link.id)
 
     def _difference(self, hello: list[Any]) -> str:
         """Describe how the peer's members and cluster name differ from this node's."""
-        ours = f"this node has {_in_words(self._members, self._cluster_name)}"
+        ours = f"this node has {_describe_config(self._members, self._cluster_name)}"
         theirs, name = hello[6:8] if len(hello) > 7 else (None, None)
         if type(theirs) is not list or type(name) is not str or not all(type(member) is str for member in theirs):
             return f"did not send its configuration; {ours}"
-        return f"has {_in_words(theirs, name)}; {ours}"
+        return f"has {_describe_config(theirs, name)}; {ours}"
 
     def _why_refuse(self, hello: list[Any]) -> str | None:
         if len(hello) < 6 or hello[0] != wire.MAGIC:
@@ -335,8 +335,8 @@ class Links:
         if answer[:1] != ["welcome"]:
             reason = str(answer[1]) if len(answer) > 1 else "refused"
             if reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
-                ours = f": this node has {_in_words(self._members, self._cluster_name)}"
-                self._tell(
+                ours = f": this node has {_describe_config(self._members, self._cluster_name)}"
+                self._log_rate_limited(
                     "warning", "refused by member", link, f"{reason:.500}", ours if reason == ANOTHER_CLUSTER else ""
                 )
             self._refusals[link.peer][link.channel] = reason
@@ -360,6 +360,6 @@ class Links:
         self._on_open(link)
 
 
-def _in_words(members: list[str], cluster_name: str) -> str:
+def _describe_config(members: list[str], cluster_name: str) -> str:
     name = f"the cluster name {cluster_name!r:.100}" if cluster_name else "no cluster name"
     return f"the members {', '.join(members):.300} and {name}"

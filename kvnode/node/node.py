@@ -16,7 +16,7 @@ from typing import Final
 from kvnode.config import Config
 from kvnode.log.recovery import Recovered
 from kvnode.node import applying, wire
-from kvnode.node.applying import Applier, LateApplier
+from kvnode.node.applying import Applier, DeferredApplier
 from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
@@ -145,7 +145,7 @@ class Node:
             self.time,
             log_counters,
         )
-        self.late_applier = LateApplier(turn, raft, applier)
+        self.late_applier = DeferredApplier(turn, raft, applier)
         self.batches = Batches(self.sessions, self.time)
         self.reads = Reads(self.sessions, self.late_applier, self.slow_log, self.time)
         commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status)
@@ -156,15 +156,15 @@ class Node:
             self.sessions, self.peers, self.leader_service.free, first_request, *around
         )
         self.scheduler = Scheduler(self.sessions, self.leader_service, self.follower_service, self.peers)
-        self.restart = Restart(self.sessions, self.receiving, self.scheduler, self._follow_to_the_end)
+        self.restart = Restart(self.sessions, self.receiving, self.scheduler, self._finish_stepping_down)
 
         waiting = self.batches.expire, self.leader_service.expire, self.follower_service.expire, self.reads.expire
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
         self._sweeps = self.time.sweep, self.status.sweep, *waiting, self.peers.sweep, self.clients.sweep, *healing
-        self._late_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
+        self._deferred_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
-        self._told_seq = raft.commit_seq  # the commit seq last reported to `batches`
+        self._notified_commit_seq = raft.commit_seq  # the commit seq last reported to `batches`
         self._sweep_due_ms = now_ms
         self._progress_at_sweep = (0, 0)
         links = self.peers.links
@@ -232,14 +232,14 @@ class Node:
         if not self.restart.is_over:
             self.time.begin_turn()
             self.sessions.begin_turn()
-        if self._late_events:
-            events, self._late_events = chain(self._late_events, events), []
+        if self._deferred_events:
+            events, self._deferred_events = chain(self._deferred_events, events), []
         for event in events:
             handler, arguments = event
             if self.restart.is_over and handler != "on_set_aside":
                 continue
             if input_left <= 0 and handler.startswith("on_client"):
-                self._late_events.append(event)  # Defer it, so that peer and disk events are not delayed.
+                self._deferred_events.append(event)  # Defer it, so that peer and disk events are not delayed.
                 continue
             if handler == "on_client_bytes":  # The most common event. A direct call is 3 times as fast.
                 input_left -= len(arguments[1])
@@ -269,7 +269,7 @@ class Node:
     def _settle(self) -> None:
         """Run all stages until none has work left. A single-node cluster may reply within the same turn."""
         while True:
-            self._follow_change()
+            self._handle_leader_change()
             self._take_raft_output()
             self._apply()
             self.leader_service.expire_keys()
@@ -282,13 +282,13 @@ class Node:
             if not self._take_raft_output() and not self.sessions.runnable:
                 break
         self.reads.run_long()
-        if self._late_events or self.sessions.want_turn or self.applier.evaluation.is_rolling_back:
+        if self._deferred_events or self.sessions.want_turn or self.applier.evaluation.is_rolling_back:
             self.present.outputs.wants_turn = True
         self.scheduler.send_outcomes()
 
-    def _follow_change(self) -> None:
+    def _handle_leader_change(self) -> None:
         """Handle a change of term or leader by invalidating all work that depended on the previous one."""
-        if self._has_followed():
+        if self._is_leader_change_handled():
             return
         self._followed_term, self._followed_leader = self.raft.term, self.raft.leader
         if self._led_term:
@@ -307,27 +307,27 @@ class Node:
             self.batches.propose_alone(self.cluster_version.first_entry())
         self.sessions.retry_waiting()
 
-    def _has_followed(self) -> bool:
+    def _is_leader_change_handled(self) -> bool:
         return self.raft.term == self._followed_term and self.raft.leader == self._followed_leader
 
     def _take_raft_output(self) -> bool:
         """Dispatch Raft's output. Return whether it confirmed or canceled reads, which may unblock more work."""
-        if self.raft.output.is_empty and not self.admission.is_earned:
+        if self.raft.output.is_empty and not self.admission.should_persist:
             return False
         output, present = self.raft.take_output(), self.present
         if output.disk:
             self.storage.write(output.disk)
-        if self.admission.is_earned:
-            self.admission.is_earned = False
+        if self.admission.should_persist:
+            self.admission.should_persist = False
             present.outputs.disk.append(GrantRightToVote())
         for peer, message in output.messages:
             self.peers.send(peer, message)
         for ticket, seq in output.reads_ready:
             self.admission.on_read_ready(ticket)
             self.reads.on_ready(ticket, seq)
-        if output.has_heard_of_room:
+        if output.disk_space_changed:
             self._check_disk()
-        if output.reads_void and self._has_followed():
+        if output.reads_void and self._is_leader_change_handled():
             self.reads.void()  # The reads were canceled without a change of term or leader.
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
@@ -344,8 +344,8 @@ class Node:
     def _apply(self) -> None:
         """Reply to committed writes, and apply committed records now or after a short delay."""
         applied_before, commit_seq = self.applier.applied_seq, self.raft.commit_seq
-        if self._told_seq != commit_seq:
-            self._told_seq = commit_seq
+        if self._notified_commit_seq != commit_seq:
+            self._notified_commit_seq = commit_seq
             self.batches.on_commit()
         if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
             self.late_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
@@ -366,10 +366,10 @@ class Node:
         self._check_disk()
         for sweep in self._sweeps:
             sweep()
-        if self.leader_service.halfway is None:
+        if self.leader_service.large_write is None:
             self.cluster_version.maybe_log(self.batches.propose_alone)
             self.checkpoints.maybe_log(self.batches.propose_alone, self.leader_service.take_freed())
-        if self.sessions.has_drained_long():
+        if self.sessions.is_drain_period_over():
             for session in self.sessions.clients.values():
                 if not session.is_paused:
                     self.sessions.pause(session)
@@ -408,7 +408,7 @@ class Node:
             self._take_raft_output()
 
     def _on_forward(self, peer: str, forward: wire.Forward) -> None:
-        self._follow_change()
+        self._handle_leader_change()
         self.follower_service.on_forward(peer, forward)
 
     def _on_link_lost(self, link: Link) -> None:
@@ -431,8 +431,8 @@ class Node:
     def _set_aside(self, after_seq: int, reason: str) -> None:
         self.restart.set_aside(after_seq, reason)
 
-    def _follow_to_the_end(self) -> None:
-        self._follow_change()
+    def _finish_stepping_down(self) -> None:
+        self._handle_leader_change()
         self._take_raft_output()
 
     @property

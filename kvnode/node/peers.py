@@ -49,7 +49,7 @@ class Peers:
         self._turn = turn
         self._tail = tail
         self._on_gone = on_gone
-        self._queues: dict[str, deque[_Waiting]] = {}
+        self._queues: dict[str, deque[_QueuedAppend]] = {}
         self._last_token = 0
         self._reading: dict[str, int] = {}  # member -> token of the disk read in flight for it
 
@@ -119,7 +119,7 @@ class Peers:
             return
         if queue and queue[-1].append.last_seq != append.prev_seq:
             queue.clear()  # The leader has restarted replication from a different seq.
-        waiting = _Waiting(append, raw)
+        waiting = _QueuedAppend(append, raw)
         queue.append(waiting)
         if raw is None:
             index = self.raft.index
@@ -177,7 +177,7 @@ class Peers:
             queue.clear()
 
 
-class _Waiting:
+class _QueuedAppend:
     """A queued Append. `raw` is None until the first part of its records has been read from disk.
 
     That part has `size` bytes and ends at `middle_seq`. `rest` holds the remaining records, from the cache."""

@@ -11,7 +11,7 @@ from typing import Final
 from msgpack import packb
 
 from kvnode.log.record import HEADER_BYTES, BadRecord, unframe
-from kvnode.net.frames import WHOLE_SIZES, FrameError, read_array_head, skip_binary
+from kvnode.net.frames import FIXED_SIZES, FrameError, read_array_head, skip_binary
 from kvnode.store.keyspace import EFFECTS, MARKERS
 
 RUN_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -20,7 +20,7 @@ ENTRIES_MAX: Final = 4 * 1024 * 1024
 """Limit on the entries in one message, including the effects of each TX. A batch plus a request, both of the maximum
 configurable size, have fewer."""
 _TX: Final = b"\xa2TX"
-_ALONE: Final = frozenset(map(packb, MARKERS))
+_TOP_LEVEL_ONLY: Final = frozenset(map(packb, MARKERS))
 _FORMS: Final[dict[bytes, str]] = {packb(verb): effect.form for verb, effect in EFFECTS.items() if verb != "TX"}
 """The field types of each entry, by its msgpack-encoded verb. TX is omitted because it contains nested effects."""
 _REPEATED: Final[dict[bytes, int]] = {packb(verb): each.repeated for verb, each in EFFECTS.items() if each.repeated}
@@ -71,11 +71,11 @@ class _Walk:
         run = self._run
         fields, at = read_array_head(run, self._at)
         for _number in range(5):
-            at += WHOLE_SIZES[run[at]]
+            at += FIXED_SIZES[run[at]]
         entries, self._at = read_array_head(run, at)
         self._pass_entries(entries, is_within=False)
         for _ in range(fields - 6):  # Skip the optional `origins` field (never written yet) and any future fields.
-            whole_size = WHOLE_SIZES[run[self._at]]
+            whole_size = FIXED_SIZES[run[self._at]]
             self._at = self._at + whole_size if whole_size else skip_binary(run, self._at)
 
     def _pass_entries(self, count: int, *, is_within: bool) -> None:
@@ -105,7 +105,7 @@ class _Walk:
     def _pass_entry(self, *, is_within: bool) -> None:
         run = self._run
         fields, verb_at = read_array_head(run, self._at)
-        self._at = verb_at + WHOLE_SIZES[run[verb_at]]
+        self._at = verb_at + FIXED_SIZES[run[verb_at]]
         verb = run[verb_at : self._at]
         if verb == _TX and fields == 2 and not is_within:
             effects, self._at = read_array_head(run, self._at)
@@ -113,12 +113,12 @@ class _Walk:
             return
         form = _FORMS.get(verb)
         more = fields - 1 - len(form or "")  # Extra fields are valid only as complete repeated groups.
-        if form is None or (is_within and verb in _ALONE) or more < 0 or more % _REPEATED.get(verb, fields):
+        if form is None or (is_within and verb in _TOP_LEVEL_ONLY) or more < 0 or more % _REPEATED.get(verb, fields):
             raise FrameError(f"unsupported entry {verb[1:]!r:.20} with {fields} fields")
         for number in range(fields - 1):
             if number < len(form) and form[number] == "n":
                 if run[self._at] not in _NUMBERS:
                     raise FrameError(f"expected an integer in entry {verb[1:]!r:.20}")
-                self._at += WHOLE_SIZES[run[self._at]]
+                self._at += FIXED_SIZES[run[self._at]]
             else:
                 self._at = skip_binary(run, self._at)

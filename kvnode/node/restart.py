@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
-from kvnode.node.disk_ops import SetAsideLog
+from kvnode.node.disk_ops import TruncateDivergedLog
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.wire import Behind
@@ -42,7 +42,7 @@ class Restart:
         fields: dict[str, object] = {"after_seq": after_seq, "reason": reason}
         self._turn.log_event("error", "set aside: this log is not the cluster's", fields)
         self._leave(SET_ASIDE)
-        self._turn.outputs.disk.append(SetAsideLog(after_seq, reason))
+        self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 
     def on_set_aside(self, after_seq: int) -> None:
         self._turn.log_event("warning", "records cut, kept in discarded/", {"after_seq": after_seq})
@@ -68,7 +68,7 @@ class Restart:
         self._raft.set_aside()
         self._follow()
         for session in self._sessions.all():
-            self._sessions.answer_for_good(session, answer)
+            self._sessions.fail_all_commands(session, answer)
         turn.outputs.link_writes.clear()
         self._scheduler.send_outcomes()
         self.is_over = True

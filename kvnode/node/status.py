@@ -28,7 +28,7 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.voter_admission import VoterAdmission
 
 ALIVE_WITHIN_HEARTBEATS: Final = 5
-SILENCES: Final = 2
+UNREACHABLE_AFTER_TIMEOUTS: Final = 2
 """A peer counts as unreachable after this many maximum election timeouts without a message."""
 
 # Server log event: cluster time is far ahead of the local clock. Only cluster version 2 or later can move it back.
@@ -89,7 +89,7 @@ class NodeStatus:
             "Persistence": self._persistence(),
             "Stats": self._counts(),
             "Raft": self._consensus(),
-            "Replication": info.replication(self.standing()),
+            "Replication": info.replication(self.replication_info()),
             "CPU": info.cpu(),
             "Commandstats": self._stats.fields(),
             "Keyspace": self._keyspace(),
@@ -198,7 +198,7 @@ class NodeStatus:
         if len(keyspace):
             yield "db0", f"keys={len(keyspace)},expires={keyspace.deadlines.count},avg_ttl=0"
 
-    def standing(self) -> ReplicationInfo:
+    def replication_info(self) -> ReplicationInfo:
         """Return the node's role in Redis's terms.
 
         A leader is not a master until it is ready to serve, or during a leadership transfer. It remains one with a full
@@ -211,13 +211,17 @@ class NodeStatus:
             is_linked = master is not None and self._peers.can_forward_to(master.id) and raft.divergence is None
             is_syncing = is_linked and self._is_catching_up()
             return ReplicationInfo(
-                master=master, is_linked=is_linked, is_syncing=is_syncing, is_leaving=raft.is_leaving, seq=seq
+                master=master,
+                is_linked=is_linked,
+                is_syncing=is_syncing,
+                is_shutting_down=raft.is_shutting_down,
+                seq=seq,
             )
-        if not leader.has_committed or seq < leader.noop_seq or leader.is_handing_over or not self._time.is_confirmed:
-            return ReplicationInfo(is_leaving=raft.is_leaving, seq=seq)
+        if not leader.has_committed or seq < leader.noop_seq or leader.is_transferring or not self._time.is_confirmed:
+            return ReplicationInfo(is_shutting_down=raft.is_shutting_down, seq=seq)
         reached = [progress for peer, progress in leader.progress.items() if peer in raft.links]
         slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in reached)
-        return ReplicationInfo(is_master=True, slaves=slaves, is_leaving=raft.is_leaving, seq=seq)
+        return ReplicationInfo(is_master=True, slaves=slaves, is_shutting_down=raft.is_shutting_down, seq=seq)
 
     def _is_catching_up(self) -> bool:
         """A follower also counts as catching up until it has matched its log with the leader's."""
@@ -251,7 +255,7 @@ class NodeStatus:
         turn, checkpoints = self.turn, self.checkpoints
         if self._applier.keyspace.level >= versions.CHECKPOINTS or not checkpoints.is_interval_reached(checkpoints.seq):
             self._checkpoint_due_ms, self._is_checkpoint_overdue = turn.now_ms, False
-        elif self._raft.leader is None or self.standing().is_syncing:
+        elif self._raft.leader is None or self.replication_info().is_syncing:
             self._checkpoint_due_ms = turn.now_ms  # This node may not know the current version yet.
         elif not self._is_checkpoint_overdue and turn.now_ms - self._checkpoint_due_ms > OVERDUE_MS:
             self._is_checkpoint_overdue = True
@@ -264,7 +268,7 @@ class NodeStatus:
         """Return a comma-separated list of this node's problems, or "" if it is healthy."""
         raft = self._raft
         troubles = {
-            "cut off": len(self._away()) > len(raft.members) - raft.quorum,
+            "cut off": len(self._unreachable_peers()) > len(raft.members) - raft.quorum,
             "incompatible": raft.leader is None and bool(self._conflicts()),
             "disk full": not raft.has_disk_space,
             "slow disk": raft.is_disk_stalled,
@@ -273,7 +277,7 @@ class NodeStatus:
             "no vote": not raft.may_vote,
         }
         state = ", ".join(name for name, is_so in troubles.items() if is_so)
-        state = state or ("catching up" if self.standing().is_syncing else "")
+        state = state or ("catching up" if self.replication_info().is_syncing else "")
         if self._is_checkpoint_overdue or self.checkpoints.is_package_replaced:
             return f"{state}, no checkpoints" if state else "no checkpoints"
         return state
@@ -285,7 +289,7 @@ class NodeStatus:
             return ""
         if conflicts := self._conflicts():
             return conflicts
-        away = self._away()
+        away = self._unreachable_peers()
         if len(away) > len(raft.members) - raft.quorum:
             majority = f"a quorum is {raft.quorum} of {len(raft.members)}"
             text = f"{raft.id} cannot reach {', '.join(away)}, and {majority}: "
@@ -318,7 +322,7 @@ class NodeStatus:
             return f"{raft.id} cannot reach the leader {raft.leader}"
         if disk.refusal is not None:
             return reason_of(disk.refusal)
-        if leader.is_handing_over:
+        if leader.is_transferring:
             return f"{raft.id} is transferring leadership"
         if not leader.has_committed:
             return f"the leader {raft.id} has not committed its first entry yet"
@@ -339,12 +343,16 @@ class NodeStatus:
     def _conflicts(self) -> str:
         return " ".join(reason for _, reason in sorted(self._peers.links.compatibility.conflicts.items()))
 
-    def _away(self) -> list[str]:
+    def _unreachable_peers(self) -> list[str]:
         """Return the unreachable peers.
 
         While there is no leader, this includes peers that are connected but silent, because a working peer would have
         sent or answered a vote request."""
         raft, links = self._raft, self._peers.links
-        since_ms = -inf if raft.leader else self.turn.now_ms - SILENCES * raft.options.election_timeout_max_ms
+        since_ms = (
+            -inf
+            if raft.leader
+            else self.turn.now_ms - UNREACHABLE_AFTER_TIMEOUTS * raft.options.election_timeout_max_ms
+        )
         is_long = self._disk.changed_ms < since_ms
         return [peer for peer in raft.peers if peer not in raft.links or (is_long and links.heard_ms(peer) < since_ms)]

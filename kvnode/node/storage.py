@@ -51,7 +51,7 @@ class Storage:
             elif isinstance(op, TruncateSuffix):
                 self._tail.truncate_suffix(op.after_seq)
                 self._applier.truncate_suffix(op.after_seq)
-                disk.append(disk_ops.CutLog(op.after_seq))
+                disk.append(disk_ops.TruncateLog(op.after_seq))
             elif isinstance(op, SaveHardState):
                 disk.append(disk_ops.SaveHardState(op.term, op.vote))
         self._disk.given()
@@ -63,6 +63,6 @@ class Storage:
         self._catch_up.on_durable(self._raft.durable_seq)
 
     def on_cut(self, after_seq: int) -> None:
-        self._raft.cut_done()
+        self._raft.truncation_done()
         self._disk.finished()
         self._turn.log_event("warning", "records cut, kept in discarded/", {"after_seq": after_seq})

@@ -47,12 +47,12 @@ ASK_INTERVAL_MS: Final = 200.0
 class VoterAdmission:
     """Runs both sides of the admission protocol.
 
-    `is_earned` tells the node to persist its voter status, after the hard state that Raft has queued."""
+    `should_persist` tells the node to persist its voter status, after the hard state that Raft has queued."""
 
     def __init__(self, turn: Turn, peers: Peers, identity: Identity, nonce: int) -> None:
         self.raft = peers.raft
         self.is_done = peers.raft.may_vote
-        self.is_earned = False
+        self.should_persist = False
         self._turn = turn
         self._peers = peers
         self._is_saving = False
@@ -124,7 +124,7 @@ class VoterAdmission:
             # The hard state that forbids votes in old terms must be durable before the voter status is.
             term = max(self._terms.values(), default=0)
             self.raft.refuse_votes_through(max(term, self.raft.term))
-            self.is_earned = True
+            self.should_persist = True
             how = "the cluster is new" if is_new_cluster else "caught up with the leader"
             self._turn.log_event("info", "may vote from now on", {"reason": how, "term": self.raft.term})
 
@@ -141,7 +141,7 @@ class VoterAdmission:
         covers only the entries committed so far, so a later commit that relied on them could be lost."""
         self._peers.send(peer, AdmissionAnswer(question.nonce, self._is_empty(), self.raft.term_for(peer)))
         if self.raft.leading:
-            self.raft.leading.note_without_right(peer)
+            self.raft.leading.note_non_voter(peer)
         ticket = self.raft.read() if self.raft.leading else None
         if ticket is not None:
             self._asked_by.append((ticket, peer, question.nonce, self.raft.commit_seq))

@@ -6,7 +6,7 @@
     read()                         get a ticket for linearizable reads
     durable(seq, term)             report that the log is durable through seq
     hard_state_saved(term, vote)   report that the hard state is durable
-    cut_done()                     report that the oldest pending truncation is durable
+    truncation_done()                     report that the oldest pending truncation is durable
     link_up(), link_down()         report that a peer has connected or disconnected
     flush()                        end the turn and queue the messages that are due
     take_output()                  collect the work to carry out
@@ -27,7 +27,7 @@ from kvnode.raft.leader import Leader
 from kvnode.raft.state import Campaign, Follow, NextRole, Output, State
 from kvnode.record_head import RecordHead
 
-ANYBODY: Final = Follow()
+UNKNOWN_LEADER: Final = Follow()
 """Transition to a follower that does not know the leader yet."""
 
 
@@ -46,7 +46,7 @@ class Raft(State):
 
     def begin(self) -> None:
         self.leading = None
-        self._role = Follower(self, ANYBODY)
+        self._role = Follower(self, UNKNOWN_LEADER)
 
     def __repr__(self) -> str:
         return f"{self.id}@{self.term} {self.role} {self.index!r} durable={self.durable_seq} commit={self.commit_seq}"
@@ -111,17 +111,17 @@ class Raft(State):
         Safety: That record may have been truncated since it was written. Another record may now have its seq, or the
         same record may be queued for writing again. While a truncation is pending, only seqs up to the truncation point
         count. Otherwise the node could acknowledge a record that is not on disk."""
-        if self._pending_cuts:
-            seq = min(seq, *self._pending_cuts)
+        if self._pending_truncations:
+            seq = min(seq, *self._pending_truncations)
         else:
             invariant(self.index.has(seq, term), "a written record is not in the log, but no truncation is pending")
         if seq > self.durable_seq:
             self.durable_seq = seq
             self._role.on_durable()
 
-    def cut_done(self) -> None:
+    def truncation_done(self) -> None:
         """Record that the oldest pending truncation is durable."""
-        self._pending_cuts.popleft()
+        self._pending_truncations.popleft()
 
     def hard_state_saved(self, term: int, vote: str | None) -> None:
         if (term, vote) != (self.term, self.vote):
@@ -233,7 +233,7 @@ class Raft(State):
             self.log_event("info", "leadership won", term=self.term, last_seq=self.index.last_seq)
             self._role = self.leading = Leader(self)
 
-    def become_follower(self, term: int, role: Follow = ANYBODY) -> None:
+    def become_follower(self, term: int, role: Follow = UNKNOWN_LEADER) -> None:
         """Become a follower in `term`, which is the current term or a newer one."""
         if self.leading:
             because = "a newer term" if term > self.term else "step down"

@@ -20,7 +20,7 @@ from typing import Final
 from kvnode.raft import messages as m
 from kvnode.raft.state import Campaign, Divergence, Follow, State
 
-STRANGE_HINTS_MAX: Final = 10
+HINTS_BELOW_COMMIT_MAX: Final = 10
 """This many consecutive conflict hints below the commit index indicate divergence rather than delayed messages."""
 HOLD_BACKS_MAX: Final = 3
 """Election timeouts that a node with a stalled disk skips. The number is limited because every disk may be stalled."""
@@ -34,10 +34,10 @@ class Follower:
         self._answered_seq = 0
         self._acknowledged_seq = -1
         self._round_seen = -1
-        self._strange_hints = 0
+        self._hints_below_commit = 0
         self._has_rejected = False
         self._held_back = role.held_back
-        self._told_ms = -inf
+        self._position_sent_ms = -inf
         self._heard_ms = raft.now_ms
         self._deadline_ms = raft.election_deadline_ms()
         if len(raft.members) == 1 and raft.may_campaign:
@@ -53,7 +53,7 @@ class Follower:
 
     def on_message(self, sender: str, message: m.Message) -> Campaign | None:
         if isinstance(message, (m.Append, m.Heartbeat, m.ConflictHint)):
-            if not self._hear(sender):
+            if not self._note_leader_contact(sender):
                 return None
             if isinstance(message, m.Append):
                 self._on_append(sender, message)
@@ -62,12 +62,12 @@ class Follower:
             else:
                 self._on_conflict_hint(sender, message)
         elif isinstance(message, m.ReadIndexReply):
-            self._on_read_answer(message)
+            self._on_read_index_reply(message)
         elif isinstance(message, m.TimeoutNow) and sender == self.leader and self.raft.may_vote:
             return Campaign(transfer=True, real=True)
         return None
 
-    def _hear(self, sender: str) -> bool:
+    def _note_leader_contact(self, sender: str) -> bool:
         """Record contact with the leader and reset the election timer. Return False if this term has another leader."""
         raft = self.raft
         if self.leader is None:
@@ -92,9 +92,9 @@ class Follower:
                 return  # one rejection covers all pipelined Appends until the next heartbeat
             self._has_rejected = True
             if append.prev_seq > raft.commit_seq:
-                self._tell_position(sender, append.prev_seq, append.prev_term)
+                self._send_position(sender, append.prev_seq, append.prev_term)
             else:
-                self._tell_position(sender, raft.commit_seq, append.term)
+                self._send_position(sender, raft.commit_seq, append.term)
             return
         damage = append.damage or self._find_damage(append)
         if damage:
@@ -106,23 +106,23 @@ class Follower:
                 continue  # a duplicate or delayed Append must not truncate later records
             if record.first_seq <= index.last_seq:
                 if record.first_seq <= raft.commit_seq:
-                    self._stray(sender, record.first_seq - 1)
+                    self._note_divergence(sender, record.first_seq - 1)
                     self._has_rejected = True
-                    self._tell_position(sender, raft.commit_seq, append.term)
+                    self._send_position(sender, raft.commit_seq, append.term)
                     return
                 raft.log_event("warning", "conflicting suffix cut", from_seq=record.first_seq, to_seq=index.last_seq)
                 raft.cut(record.first_seq - 1)
             raft.append(record)
         self.matched_seq = max(self.matched_seq, append.last_seq)
         self._has_rejected = False
-        self._strange_hints = 0
+        self._hints_below_commit = 0
         commit_seq = max(append.commit_seq, self._answered_seq)
         raft.advance_commit(self._end_within(min(commit_seq, self.matched_seq)))
         self._acknowledge(always=True)
         if self._early_answer is not None:
-            self._on_read_answer(self._early_answer)
+            self._on_read_index_reply(self._early_answer)
 
-    def _stray(self, leader: str, leader_seq: int) -> None:
+    def _note_divergence(self, leader: str, leader_seq: int) -> None:
         """Record a divergence: the leader lacks or contradicts entries that are committed here."""
         raft = self.raft
         if raft.divergence is None:
@@ -159,9 +159,9 @@ class Follower:
         raft = self.raft
         if self._has_other_checksum(heartbeat):
             seq = heartbeat.commit_seq
-            self._tell_position(sender, seq, raft.index.term_at(seq))
+            self._send_position(sender, seq, raft.index.term_at(seq))
             if seq <= raft.commit_seq:
-                self._stray(sender, seq - 1)
+                self._note_divergence(sender, seq - 1)
         else:
             raft.advance_commit(self._end_within(min(heartbeat.commit_seq, self.matched_seq)))
             if raft.divergence is not None and self._has_checksum_beyond(raft.divergence.commit_seq, heartbeat):
@@ -172,10 +172,10 @@ class Follower:
         # The heartbeat's commit index never exceeds what this node acknowledged. If `matched_seq` is lower, an election
         # timeout has reset it. Reporting the position makes the leader send an Append, which restores it.
         has_forgotten = self.matched_seq < heartbeat.commit_seq
-        is_due = raft.now_ms - self._told_ms >= raft.options.election_timeout_max_ms
-        if heartbeat.probe or self._strange_hints or (has_forgotten and is_due):
-            self._told_ms = raft.now_ms
-            self._tell_position(sender, raft.index.last_seq, raft.index.last_term)
+        is_due = raft.now_ms - self._position_sent_ms >= raft.options.election_timeout_max_ms
+        if heartbeat.probe or self._hints_below_commit or (has_forgotten and is_due):
+            self._position_sent_ms = raft.now_ms
+            self._send_position(sender, raft.index.last_seq, raft.index.last_term)
         if self._asked_ms is not None and raft.now_ms - self._asked_ms > raft.options.heartbeat_ms:
             self._question_unsent = True  # resend, because the ReadIndex request or its reply may have been lost
 
@@ -206,13 +206,13 @@ class Follower:
         end = raft.index.end_at_or_before(back_up.at_or_before, back_up.term_there)
         if end < raft.commit_seq:
             # The hint is probably stale. If it keeps recurring, the leader has lost entries that are committed here.
-            self._strange_hints += 1
-            if self._strange_hints >= STRANGE_HINTS_MAX:
-                self._stray(sender, end)
+            self._hints_below_commit += 1
+            if self._hints_below_commit >= HINTS_BELOW_COMMIT_MAX:
+                self._note_divergence(sender, end)
             return
-        self._tell_position(sender, back_up.at_or_before, back_up.term_there)
+        self._send_position(sender, back_up.at_or_before, back_up.term_there)
 
-    def _tell_position(self, leader: str, at_or_before: int, term_max: int) -> None:
+    def _send_position(self, leader: str, at_or_before: int, term_max: int) -> None:
         raft, index = self.raft, self.raft.index
         # The leader must have every committed entry, so never report a position below the commit index.
         end = max(index.end_at_or_before(at_or_before, term_max), raft.commit_seq)
@@ -256,7 +256,7 @@ class Follower:
         self._question_wanted = True
         return self._question + 1
 
-    def _on_read_answer(self, answer: m.ReadIndexReply) -> None:
+    def _on_read_index_reply(self, answer: m.ReadIndexReply) -> None:
         """Handle the leader's reply to a ReadIndex request.
 
         Safety: The reply says how far to apply the log, but does not prove that the entries already applied here are

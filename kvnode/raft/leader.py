@@ -38,7 +38,7 @@ class Leader:
         self._commit_notice_due_ms = inf
         self.read_index = ReadIndex(raft, self.progress, self.noop_seq)
         self._transfer_to: str | None = None
-        self._transfer_sent = self._transfer_needs_room = False
+        self._transfer_sent = self._transfer_needs_disk_space = False
         self._transfer_deadline_ms = 0.0
 
     @property
@@ -47,7 +47,7 @@ class Leader:
         return self.raft.commit_seq >= self.noop_seq
 
     @property
-    def is_handing_over(self) -> bool:
+    def is_transferring(self) -> bool:
         """Whether a leadership transfer is in progress. New commands must wait."""
         return self._transfer_to is not None
 
@@ -62,13 +62,13 @@ class Leader:
         progress = self.progress[sender]
         progress.heard_ms = self.raft.now_ms
         if isinstance(message, m.AppendReply):
-            self._on_appended(progress, message)
+            self._on_append_reply(progress, message)
         elif isinstance(message, m.HeartbeatReply):
             self._on_heartbeat_reply(progress, message)
         elif isinstance(message, m.LogPosition):
             self._on_position(progress, message)
         elif isinstance(message, m.ReadIndexRequest):
-            self.read_index.on_question(sender, message.question)
+            self.read_index.on_request(sender, message.question)
         elif isinstance(message, m.Damaged):
             progress.streaming = False
             self.raft.output.suspect_after.append(message.after_seq)
@@ -76,7 +76,7 @@ class Leader:
             reason = f"claims to be the leader of term {self.raft.term}, but this node is"
             self.raft.output.drop_links.append((sender, reason))
 
-    def note_without_right(self, peer: str) -> None:
+    def note_non_voter(self, peer: str) -> None:
         """Mark `peer` as a non-voter. It may have lost the records that it acknowledged."""
         self._note_voting(self.progress[peer], voting=False)
 
@@ -90,7 +90,7 @@ class Leader:
         if gained:
             self._maybe_commit()
 
-    def _on_appended(self, progress: Progress, appended: m.AppendReply) -> None:
+    def _on_append_reply(self, progress: Progress, appended: m.AppendReply) -> None:
         raft = self.raft
         self._note_voting(progress, appended.voting)
         if appended.match_seq < raft.index.base_seq:
@@ -126,7 +126,7 @@ class Leader:
         if seq > raft.commit_seq and raft.index.term_at(seq) == raft.term:
             raft.advance_commit(seq)
             if self.has_committed:
-                self.read_index.take_early_questions()
+                self.read_index.handle_early_requests()
 
     # Finding a follower's position
 
@@ -151,7 +151,7 @@ class Leader:
         if not is_here:
             progress.conflict_hints += 1
             if progress.conflict_hints > CONFLICT_HINTS_MAX:
-                progress.stray_seq = seq
+                progress.diverged_seq = seq
                 progress.streaming = False  # the follower would reject any records
                 if waited_ms < raft.options.heartbeat_ms / 2:
                     return  # rate-limit the hints, because older releases retry without a delay
@@ -159,7 +159,7 @@ class Leader:
             end = index.end_at_or_before(seq, position.last_term)
             raft.emit(progress.peer, m.ConflictHint(raft.term, end, index.term_at(end)))
             return
-        progress.conflict_hints = progress.stray_seq = 0
+        progress.conflict_hints = progress.diverged_seq = 0
         if (not progress.streaming or progress.match_seq == 0) and seq < index.last_seq > progress.catch_up_to:
             progress.catch_up_from, progress.catch_up_to = seq, index.last_seq
             progress.catch_up_started_ms = raft.now_ms
@@ -189,7 +189,7 @@ class Leader:
         self._note_voting(progress, reply.voting)
         if progress.has_disk_space != reply.has_disk_space:
             progress.has_disk_space = reply.has_disk_space
-            self.raft.output.has_heard_of_room = True
+            self.raft.output.disk_space_changed = True
         # Ignore a non-voter's reply. If it were recorded, it would count once the node became a voter.
         if reply.voting and reply.round > progress.round:
             progress.round = reply.round
@@ -210,16 +210,16 @@ class Leader:
             return self._transfer_to
         self._transfer_to = max(able, key=lambda p: (p.has_disk_space is not False, p.match_seq)).peer
         self._transfer_sent = False
-        self._transfer_needs_room = for_room
+        self._transfer_needs_disk_space = for_room
         self._transfer_deadline_ms = raft.now_ms + raft.options.election_timeout_max_ms
         return self._transfer_to
 
-    def _maybe_hand_over(self) -> None:
+    def _advance_transfer(self) -> None:
         raft = self.raft
         if self._transfer_to is None:
             return
         successor = self.progress[self._transfer_to]
-        has_no_room = self._transfer_needs_room and not successor.has_disk_space
+        has_no_room = self._transfer_needs_disk_space and not successor.has_disk_space
         if raft.now_ms >= self._transfer_deadline_ms or has_no_room:
             raft.log_event("warning", "handing over failed", member=self._transfer_to)
             self._transfer_to = None
@@ -228,7 +228,7 @@ class Leader:
             raft.let_campaign(successor.peer, raft.term + 1)
             raft.emit(self._transfer_to, m.TimeoutNow(raft.term))
 
-    def decisively_full(self) -> list[str]:
+    def full_members_blocking_quorum(self) -> list[str]:
         """Return the members with full disks, possibly including this one, but only if the rest cannot form a quorum.
 
         A follower that has not reported its disk space is assumed to have some. Unresponsive followers do not count."""
@@ -246,7 +246,7 @@ class Leader:
         beat = raft.now_ms >= self._heartbeat_due_ms
         if beat:
             self._heartbeat_due_ms = raft.now_ms + raft.options.heartbeat_ms
-        self._maybe_hand_over()
+        self._advance_transfer()
         notice_due = raft.now_ms >= self._commit_notice_due_ms
         untold = False
         asks = self.read_index.is_unsent
@@ -254,7 +254,7 @@ class Leader:
             if progress.peer not in raft.links:
                 continue
             carried = self._replicate(progress)
-            behind = progress.commit_told < min(raft.commit_seq, progress.match_seq)
+            behind = progress.commit_sent < min(raft.commit_seq, progress.match_seq)
             if beat or (asks and not carried) or (behind and notice_due):
                 self._heartbeat(progress)
             elif behind:
@@ -287,7 +287,7 @@ class Leader:
             raft.emit(progress.peer, self._make_append(prev_seq, last_seq, catch_up_to))
             progress.must_append = False
             progress.sent_seq = last_seq
-            progress.commit_told = max(progress.commit_told, min(raft.commit_seq, last_seq))
+            progress.commit_sent = max(progress.commit_sent, min(raft.commit_seq, last_seq))
             carried = index.bytes_until(last_seq) - sent_bytes <= ROUND_CARRIER_BYTES_MAX
         return carried
 
@@ -308,7 +308,7 @@ class Leader:
             progress.progress_ms = raft.now_ms
             progress.probe_after_ms = min(2 * progress.probe_after_ms, PROBE_BACKOFF_MAX_MS)
         commit_seq = min(raft.commit_seq, progress.match_seq)
-        progress.commit_told = max(progress.commit_told, commit_seq)
+        progress.commit_sent = max(progress.commit_sent, commit_seq)
         checksum = 0
         if commit_seq >= raft.index.base_seq:
             checksum = raft.index.checksum_at(commit_seq)
@@ -347,7 +347,7 @@ class Leader:
     def on_link(self, peer: str, *, up: bool) -> None:
         progress = self.progress[peer]
         progress.streaming = progress.is_positioned = False
-        progress.conflict_hints = progress.stray_seq = 0
+        progress.conflict_hints = progress.diverged_seq = 0
         if up:
             self._heartbeat(progress)
 

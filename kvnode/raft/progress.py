@@ -40,12 +40,12 @@ class Progress:
         """The delay from `progress_ms` to the next probe. It doubles with each probe until `match_seq` advances."""
         self.round = 0
         """The latest read round that the follower has confirmed as a voter. It never decreases."""
-        self.commit_told = 0
+        self.commit_sent = 0
         """The highest commit index sent to the follower, capped at the records sent to it. It never decreases."""
         self.catch_up_from = self.catch_up_to = 0
         """The range (from, to] that the follower was missing when it rejoined. Both are 0 once it has caught up."""
         self.catch_up_started_ms = raft.now_ms
         self.conflict_hints = 0
         """The number of consecutive LogPositions that were not in the leader's log. Reset when one matches."""
-        self.stray_seq = 0
+        self.diverged_seq = 0
         """The last seq of a record that the leader lacks and that the follower refuses to truncate, or 0."""

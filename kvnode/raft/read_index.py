@@ -50,20 +50,20 @@ class ReadIndex:
 
     # ReadIndex requests from followers
 
-    def on_question(self, peer: str, question: int) -> None:
+    def on_request(self, peer: str, question: int) -> None:
         if self.raft.commit_seq >= self._noop_seq:
-            self._take_question(peer, question)
+            self._handle_request(peer, question)
         else:
             self._early_questions[peer] = question
 
-    def take_early_questions(self) -> None:
+    def handle_early_requests(self) -> None:
         """Handle the requests that arrived before the first entry of this term was committed."""
         if self._early_questions:
             early, self._early_questions = self._early_questions, {}
             for peer, question in early.items():
-                self._take_question(peer, question)
+                self._handle_request(peer, question)
 
-    def _take_question(self, peer: str, question: int) -> None:
+    def _handle_request(self, peer: str, question: int) -> None:
         raft = self.raft
         if raft.quorum <= 2 and self._progress[peer].voting:
             # Safety: The follower knew of no newer term when it sent the request, and the two nodes form a quorum. No

@@ -68,14 +68,14 @@ class Output:
         """(member, seq): both logs have a record with this seq and the same term, but the checksums differ."""
         self.behind: list[str] = []
         """Followers that need entries that the leader has already compacted."""
-        self.has_heard_of_room = False
+        self.disk_space_changed = False
         """Whether a follower reported its disk space status for the first time, or reported a change."""
         self.log_events: list[tuple[str, str, dict[str, object]]] = []
         """(level, event, fields): lines for the server log."""
 
     @property
     def is_empty(self) -> bool:
-        rare = self.drop_links or self.suspect_after or self.differences or self.log_events or self.has_heard_of_room
+        rare = self.drop_links or self.suspect_after or self.differences or self.log_events or self.disk_space_changed
         if self.behind:
             return False
         return not (self.disk or self.messages or self.reads_ready or self.reads_void or rare)
@@ -160,9 +160,9 @@ class State:
         self.links: set[str] = set()
         self.has_disk_space = True
         """Whether the disk has space for records (see `set_disk_space`). The hard state can be saved even if not."""
-        self.is_leaving = False
+        self.is_shutting_down = False
         """Whether the node is shutting down. If so, only a TimeoutNow makes it campaign."""
-        self.is_unfit = False
+        self.has_unrepairable_record = False
         """Set by the node if its log has a corrupt record that no peer can supply. Such a node does not campaign."""
         self.is_disk_stalled = False
         """Set by the node while a log write has been in progress for longer than an election timeout."""
@@ -175,7 +175,7 @@ class State:
         """While False, outgoing messages are held and the election timeout starts no election. Otherwise a node with a
         slow disk could keep starting new terms, each needing another write, and never send a vote request."""
         self._held: list[tuple[str, m.Message]] = []
-        self._pending_cuts: deque[int] = deque()
+        self._pending_truncations: deque[int] = deque()
         # Tickets start at a random number so that a reply meant for an earlier run cannot confirm a read in this one.
         self._last_ticket = random.getrandbits(48)
         self.output = Output()
@@ -186,7 +186,7 @@ class State:
 
     @property
     def may_campaign(self) -> bool:
-        return self.may_vote and not (self.is_leaving or self.is_unfit)
+        return self.may_vote and not (self.is_shutting_down or self.has_unrepairable_record)
 
     def term_for(self, member: str) -> int:
         """Return the current term, or the latest term in which this node allowed `member` to campaign, if higher.
@@ -248,7 +248,7 @@ class State:
         )
         self.index.truncate_suffix(after_seq)
         self.durable_seq = min(self.durable_seq, after_seq)
-        self._pending_cuts.append(after_seq)
+        self._pending_truncations.append(after_seq)
         self.output.disk.append(TruncateSuffix(after_seq))
 
     def advance_commit(self, seq: int) -> None:

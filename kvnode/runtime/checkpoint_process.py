@@ -67,7 +67,7 @@ def _fingerprint() -> int:
 LOADED_FINGERPRINT: Final = _fingerprint()
 
 
-class FoldingProcess:
+class CheckpointProcess:
     """Runs each MakeCheckpoint operation in a child process. A Worker thread (disk.py) calls it and waits."""
 
     pause_s: float | None = None
@@ -139,7 +139,7 @@ class FoldingProcess:
         return result
 
 
-class Pace:
+class Throttle:
     """Throttles a build, which calls this object regularly. `seq` is the seq of the newest existing checkpoint."""
 
     def __init__(self, directory: Path, seq: int, due_bytes: int) -> None:
@@ -184,7 +184,7 @@ def build_checkpoint(node_fd: int, directory: Path, seq: int, due_bytes: int) ->
         due_bytes = max(due_bytes, file_size(REAL, checkpoint_path(directory, seqs[-1])))
     gc.disable()  # The job creates no reference cycles.
     threading.Thread(target=_exit_with_node, args=(node_fd,), daemon=True).start()
-    event, arguments = run_job(REAL, directory, seq, Pace(directory, max(seqs, default=0), due_bytes))
+    event, arguments = run_job(REAL, directory, seq, Throttle(directory, max(seqs, default=0), due_bytes))
     if event == "on_no_checkpoint":
         _, reason, cause, size = arguments
         return json.dumps({"failed": reason, "cause": cause, "size": size})

@@ -22,14 +22,14 @@ from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.loading import LoadingClient
-from kvnode.runtime.output_limits import Unread
+from kvnode.runtime.output_limits import OutputLimits
 
 UNANSWERED_MS_MAX: Final = 5000
 """A peer connection is closed if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT)."""
-MUCH_BYTES: Final = 64 * 1024
+LARGE_READ_BYTES: Final = 64 * 1024
 """After a read of this size, reading from the client pauses until the node has processed the data. Otherwise the event
 loop could read another 8 MB first, which takes about 100 MB of memory when parsed into short commands."""
-TELL_OF_STRANGERS_S: Final = 60.0
+HANDSHAKE_WARNING_INTERVAL_S: Final = 60.0
 """Minimum interval between warnings about connections closed because of `handshakes_max`."""
 
 
@@ -37,8 +37,8 @@ class Hub:
     """The state shared by all connections, and the queue of events for the next turn.
 
     `machine` is the current state machine, or None while the log is being read. `node` is the same object if it is a
-    Node, and None otherwise. `loading` holds the clients that connected while there was no node. `strangers` holds the
-    accepted peer connections that have not completed the handshake, oldest first.
+    Node, and None otherwise. `loading` holds the clients that connected while there was no node. `pending_handshakes`
+    holds the accepted peer connections that have not completed the handshake, oldest first.
     """
 
     def __init__(
@@ -50,16 +50,16 @@ class Hub:
         self.clients: dict[int, ClientConnection] = {}
         self.loading: dict[int, LoadingClient] = {}
         self.links: dict[int, LinkConnection] = {}
-        self.strangers: dict[int, LinkConnection] = {}
-        self.unread = Unread(config, loop.time, logger)
+        self.pending_handshakes: dict[int, LinkConnection] = {}
+        self.unread = OutputLimits(config, loop.time, logger)
         self.events: list[Event] = []
         self.is_turn_due = False
         self.next_id: Callable[[], int] = count(1).__next__
         self._loop = loop
         self._logger = logger
         self._take_turn = take_turn
-        self._strangers_closed = 0
-        self._tell_of_strangers_s = 0.0
+        self._handshakes_closed = 0
+        self._next_handshake_warning_s = 0.0
 
     def post(self, handler: str, *arguments: Any) -> None:
         """Queue an event and schedule a turn. All events of one event-loop iteration go into the same turn."""
@@ -71,26 +71,26 @@ class Hub:
         self.is_turn_due = True
         self._loop.call_soon(self._take_turn)
 
-    def add_stranger(self, link: LinkConnection) -> None:
+    def add_pending_handshake(self, link: LinkConnection) -> None:
         """Track a connection that awaits its handshake, and close the oldest one if there are too many.
 
         Anyone can open such connections, and each uses a file descriptor that the log may need. A real peer sends its
         handshake immediately, so closing the oldest connection does not lock peers out.
         """
-        self.strangers[link.id] = link
-        if len(self.strangers) <= self.config.handshakes_max:
+        self.pending_handshakes[link.id] = link
+        if len(self.pending_handshakes) <= self.config.handshakes_max:
             return
-        self.strangers.pop(next(iter(self.strangers))).transport.abort()
-        self._strangers_closed += 1
+        self.pending_handshakes.pop(next(iter(self.pending_handshakes))).transport.abort()
+        self._handshakes_closed += 1
         now_s = self._loop.time()
-        if now_s >= self._tell_of_strangers_s:
-            self._tell_of_strangers_s = now_s + TELL_OF_STRANGERS_S
+        if now_s >= self._next_handshake_warning_s:
+            self._next_handshake_warning_s = now_s + HANDSHAKE_WARNING_INTERVAL_S
             self._logger.warning(
                 "connections to the members' port closed: too many that do not say who they are",
-                closed=self._strangers_closed,
+                closed=self._handshakes_closed,
                 limit=f"handshakes_max={self.config.handshakes_max}",
             )
-            self._strangers_closed = 0
+            self._handshakes_closed = 0
 
 
 def _address(transport: asyncio.BaseTransport) -> str:
@@ -138,7 +138,7 @@ class ClientConnection:
             self.loading.receive(data)
         elif self.is_known:
             self.hub.post("on_client_bytes", self.id, data)
-            if len(data) >= MUCH_BYTES:
+            if len(data) >= LARGE_READ_BYTES:
                 self.transport.pause_reading()
                 self.hub.post("on_client_taken", self.id)
 
@@ -190,7 +190,7 @@ class ClientConnection:
 class LinkConnection:
     """A peer connection, either outgoing (`member` and `channel` are set) or accepted.
 
-    An accepted connection is listed in the hub's `strangers` until the node's first write, which answers the
+    An accepted connection is listed in the hub's `pending_handshakes` until the node's first write, which answers the
     handshake.
     """
 
@@ -216,13 +216,13 @@ class LinkConnection:
         self.write = self.transport.write
         if self.member is None:
             self.write = self._write_first
-            self.hub.add_stranger(self)
+            self.hub.add_pending_handshake(self)
             self.hub.post("on_accepted", self.id, _address(transport))
         else:
             self.hub.post("on_dialed", self.id, self.member.id, self.channel, _address(transport))
 
     def _write_first(self, data: bytes) -> None:
-        self.hub.strangers.pop(self.id, None)
+        self.hub.pending_handshakes.pop(self.id, None)
         self.write = self.transport.write
         self.write(data)
 
@@ -243,7 +243,7 @@ class LinkConnection:
             self.transport.resume_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.hub.strangers.pop(self.id, None)
+        self.hub.pending_handshakes.pop(self.id, None)
         if self.hub.links.pop(self.id, None) is not None:
             self.hub.post("on_link_closed", self.id)
         self.closed.set()

@@ -37,7 +37,7 @@ _LIMITS: Final = {
 }
 
 
-def limit_of_machine(error: BaseException | None) -> str:
+def resource_limit_advice(error: BaseException | None) -> str:
     """Return the cause and remedy if `error` was caused by a resource limit, and "" otherwise."""
     while error is not None:
         if isinstance(error, MemoryError):
@@ -50,9 +50,9 @@ def limit_of_machine(error: BaseException | None) -> str:
     return ""
 
 
-def tell_why(logger: Any, error: BaseException) -> int:
+def log_fatal_error(logger: Any, error: BaseException) -> int:
     """Log the fatal error, and return the exit code for it."""
-    advice = limit_of_machine(error)
+    advice = resource_limit_advice(error)
     is_known = isinstance(error, (LogError, InvariantError, EntriesLost))
     if advice or is_known:
         reason = f"{error} {advice}" if advice and is_known else advice or str(error)

@@ -31,7 +31,7 @@ ANSWER_BYTES_MAX: Final = 256 * 1024
 """Limit on the replies to one read from a client. It keeps the work per read to a few milliseconds."""
 COMMAND_BYTES: Final = 200
 """Fixed cost that each command counts toward ANSWER_BYTES_MAX, in addition to the size of its reply."""
-NOT_READ: Final = {"stats", "raft", "commandstats", "keyspace"}
+UNAVAILABLE_SECTIONS: Final = {"stats", "raft", "commandstats", "keyspace"}
 """INFO sections that are unavailable until the log is loaded."""
 
 
@@ -150,7 +150,7 @@ class LoadingClient(SessionCommands):
 
     # Methods required by SessionCommands
 
-    def here(self) -> CommandContext:
+    def context(self) -> CommandContext:
         return CommandContext(self.config, _now_ms(), time.time() * 1000, info.ReplicationInfo())
 
     def sessions(self) -> Mapping[int, Session]:
@@ -162,7 +162,7 @@ class LoadingClient(SessionCommands):
             self.all[session.id].transport.abort()  # close() would wait for a client that does not read.
 
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
-        if wanted & NOT_READ:
+        if wanted & UNAVAILABLE_SECTIONS:
             raise _refusal()
         state = "set aside" if PROGRESS.why == SET_ASIDE else f"loading {PROGRESS.percent:.0f} %"
         about = [("node", self.config.id), ("state", state), ("members", info.members(self.config))]

@@ -28,7 +28,15 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.space import UNLIMITED, mebibytes
 from kvnode.log.wal import WriteAheadLog
-from kvnode.node.disk_ops import AppendRecords, CompactLog, CutLog, Event, SaveHardState, SealSegment, SetAsideLog
+from kvnode.node.disk_ops import (
+    AppendRecords,
+    CompactLog,
+    Event,
+    SaveHardState,
+    SealSegment,
+    TruncateDivergedLog,
+    TruncateLog,
+)
 
 IDLE_S: Final = 0.25
 """After this long without work, the log is considered idle and the durable marker is synced."""
@@ -58,7 +66,7 @@ class Performable(Protocol):
     def perform(self, log: Any) -> Event: ...
 
 
-class Reading:
+class LogReader:
     """Performs the operations that read the log. Reads are never retried or throttled."""
 
     pause_s: float | None = None
@@ -101,7 +109,7 @@ class LogWriter:
         self._throttle_s_per_byte = 0.0
         self._throttled_bytes = 0
         self._hard_states: list[Performable] = []
-        self._kept: list[Performable] = []
+        self._queued: list[Performable] = []
         self._append_bytes_left = float(RESERVE_APPEND_BYTES_MAX)
 
     @property
@@ -131,7 +139,7 @@ class LogWriter:
                     continue
                 except NoSpaceError as error:
                     events.append(self._become_full(str(error)))
-            self._keep(op, events)
+            self._enqueue(op, events)
         if self._is_full and self._clock() >= self._retry_at_s:
             self._retry(events)
         if events:
@@ -139,7 +147,7 @@ class LogWriter:
         now_s = self._clock()
         log = self._reserved
         if log is not None and (now_s >= self._look_at_s or log.counters.bytes_written >= self._look_at_bytes):
-            self._look_for_room(log, now_s)
+            self._check_free_space(log, now_s)
         self.rest_s = min(REST_S_MAX, RESTS * (now_s - began_s)) if nobody_waits else 0.0
         if self._throttle_s_per_byte and log is not None:
             self._throttle(log.counters.bytes_written)
@@ -156,7 +164,7 @@ class LogWriter:
             if events:
                 self._post_all(events)
         if self._reserved is not None:
-            self._look_for_room(self._reserved, self._clock())
+            self._check_free_space(self._reserved, self._clock())
         self._sync_mark()
 
     def _sync_mark(self) -> None:
@@ -167,7 +175,7 @@ class LogWriter:
 
     # Low and full disk
 
-    def _look_for_room(self, log: WriteAheadLog, now_s: float) -> None:
+    def _check_free_space(self, log: WriteAheadLog, now_s: float) -> None:
         """Measure free space. The next check is due after RETRY_S, or once 1/8 of the spare space has been written."""
         self._look_at_s = now_s + RETRY_S
         try:
@@ -206,46 +214,46 @@ class LogWriter:
         self._retry_at_s = self._clock() + RETRY_S
         return "on_disk_full", (why,)
 
-    def _keep(self, op: Performable, events: list[Event]) -> None:
+    def _enqueue(self, op: Performable, events: list[Event]) -> None:
         if isinstance(op, SaveHardState):
             self._hard_states.append(op)
         else:
-            if isinstance(op, (CutLog, SetAsideLog)):
+            if isinstance(op, (TruncateLog, TruncateDivergedLog)):
                 self._drop_after(op.after_seq)
-            last = self._kept[-1] if self._kept else None
+            last = self._queued[-1] if self._queued else None
             if isinstance(op, AppendRecords) and isinstance(last, AppendRecords):
                 last.add(op.records, is_missed=op.is_missed)
                 return  # The head of the queue is unchanged and has already been tried.
-            self._kept.append(op)
-        self._go_on(events, has_disk_space=False)
+            self._queued.append(op)
+        self._perform_queued(events, has_disk_space=False)
 
     def _drop_after(self, after_seq: int) -> None:
         """Remove the queued records after `after_seq`, which were truncated before they could be written."""
         kept: list[Performable] = []
-        for op in self._kept:
+        for op in self._queued:
             if isinstance(op, AppendRecords):
                 op.records[:] = [record for record in op.records if record.last_seq <= after_seq]
                 if not op.records:
                     continue
-            elif isinstance(op, CutLog) and op.after_seq > after_seq:
-                op = CutLog(after_seq)  # The log may now end before the original truncation point.
+            elif isinstance(op, TruncateLog) and op.after_seq > after_seq:
+                op = TruncateLog(after_seq)  # The log may now end before the original truncation point.
             kept.append(op)
-        self._kept = kept
+        self._queued = kept
 
     def _retry(self, events: list[Event]) -> None:
         self._retry_at_s = self._clock() + RETRY_S
         has_disk_space = self._has_reserve()
         if has_disk_space:
             self._append_bytes_left = float(RESERVE_APPEND_BYTES_MAX)
-        self._go_on(events, has_disk_space)
+        self._perform_queued(events, has_disk_space)
 
-    def _go_on(self, events: list[Event], has_disk_space: bool) -> None:
+    def _perform_queued(self, events: list[Event], has_disk_space: bool) -> None:
         """Perform queued operations, hard state writes first.
 
         `has_disk_space` means that the reserve is intact, so any operation may be tried. Without it, or after a write
         runs out of space, only operations that may use the reserve are tried.
         """
-        for waiting in (self._hard_states, self._kept):
+        for waiting in (self._hard_states, self._queued):
             while waiting:
                 size = 0.0 if isinstance(waiting[0], SaveHardState) else _append_bytes(waiting[0])
                 if not has_disk_space and size > self._append_bytes_left:

@@ -19,11 +19,11 @@ from kvnode.log.wal import WriteAheadLog
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
-from kvnode.runtime.checkpoint_process import FoldingProcess
+from kvnode.runtime.checkpoint_process import CheckpointProcess
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk import Worker
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
-from kvnode.runtime.log_writer import LogWriter, Reading
+from kvnode.runtime.log_writer import LogReader, LogWriter
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.watchdog import Watchdog
 
@@ -55,13 +55,13 @@ class Runtime:
         self.over: asyncio.Future[None] = loop.create_future()
         self._writer: Worker
         self._reader: Worker
-        self._folder: Worker
-        self._folding: FoldingProcess
+        self._checkpoint_worker: Worker
+        self._checkpoint_process: CheckpointProcess
         self._log: WriteAheadLog | DamagedLog
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0.0
         self._is_draining = False
-        self._gone_by_s = 0.0
+        self._stop_deadline_s = 0.0
         self._affinity: Affinity | None = None
 
     def begin(self, machine: Node | RepairMode, log: WriteAheadLog | DamagedLog) -> None:
@@ -73,9 +73,11 @@ class Runtime:
         self.over = self.loop.create_future()
         self._log = log
         self._writer = Worker("log writer", LogWriter(log, self._post_from_thread), self._fail_from_thread)
-        self._reader = Worker("log reader", Reading(log, self._post_from_thread), self._fail_from_thread)
-        self._folding = FoldingProcess(log.directory, self.config.checkpoint_min_bytes, self._post_from_thread)
-        self._folder = Worker("checkpoints", self._folding, self._fail_from_thread)
+        self._reader = Worker("log reader", LogReader(log, self._post_from_thread), self._fail_from_thread)
+        self._checkpoint_process = CheckpointProcess(
+            log.directory, self.config.checkpoint_min_bytes, self._post_from_thread
+        )
+        self._checkpoint_worker = Worker("checkpoints", self._checkpoint_process, self._fail_from_thread)
         stay_ms = self.config.cpu_stay_ms
         if stay_ms and can_bind_threads():
             self._affinity = Affinity(
@@ -108,8 +110,8 @@ class Runtime:
         self.hub.events.clear()
 
     def _close_log(self) -> None:
-        self._folding.end()
-        self._folder.stop()
+        self._checkpoint_process.end()
+        self._checkpoint_worker.stop()
         self._reader.stop()
         self._writer.stop()
         self._log.close()
@@ -172,7 +174,7 @@ class Runtime:
             outputs = machine.turn(now_ms, _wall() * 1000, events)
             if affinity is not None and outputs.disk:
                 affinity.stay(now_ms)
-            self._carry_out(outputs)
+            self._perform_outputs(outputs)
         except BaseException as error:
             self.fail(error)
             return
@@ -185,15 +187,15 @@ class Runtime:
         if self._is_draining and machine.is_drained and not hub.events:
             self._stop()
 
-    def _carry_out(self, outputs: Outputs) -> None:
+    def _perform_outputs(self, outputs: Outputs) -> None:
         for op in outputs.disk:
             self._writer.put(op)
         for read in outputs.reads:
             self._reader.put(read)
         for fold in outputs.folds:
-            self._folder.put(fold)
-        if outputs.client_ends:
-            outputs.client_closes += self._cork(outputs.client_ends)
+            self._checkpoint_worker.put(fold)
+        if outputs.client_idle_closes:
+            outputs.client_closes += self._cork(outputs.client_idle_closes)
         links, clients = self.hub.links, self.hub.clients
         for link_id, data in outputs.link_writes:
             link = links.get(link_id)
@@ -242,10 +244,10 @@ class Runtime:
         self.watchdog.wind_up()
         self.hub.unread.look()
         if self.hub.node is not None and isinstance(self._log, WriteAheadLog) and self._log.counters.slow_fsyncs:
-            self._tell_of_slow_fsyncs(self.hub.node, self._log.counters.slow_fsyncs)
+            self._log_slow_fsyncs(self.hub.node, self._log.counters.slow_fsyncs)
         self.loop.call_later(1, self.every_second)
 
-    def _tell_of_slow_fsyncs(self, node: Node, slow: deque[tuple[str, int]]) -> None:
+    def _log_slow_fsyncs(self, node: Node, slow: deque[tuple[str, int]]) -> None:
         """Log one warning with the slowest of the recent slow fsyncs and the number of others."""
         found = [slow.popleft() for _ in range(len(slow))]
         what, took_ms = max(found, key=lambda each: each[1])
@@ -281,8 +283,8 @@ class Runtime:
         self.logger.info("stopping")
         for server in self.client_servers:
             server.close()
-        self._gone_by_s = self.loop.time() + DRAIN_S_MAX
-        self.loop.call_at(self._gone_by_s, self._stop)
+        self._stop_deadline_s = self.loop.time() + DRAIN_S_MAX
+        self.loop.call_at(self._stop_deadline_s, self._stop)
         self.hub.post("on_shutdown")
 
     def _stop(self) -> None:
@@ -304,7 +306,7 @@ class Runtime:
             await asyncio.sleep(0.01)
         if self.hub.machine is not None:
             closing = self.loop.run_in_executor(None, self._close_log)
-            done, _ = await asyncio.wait([closing], timeout=max(CLOSE_S_MIN, self._gone_by_s - self.loop.time()))
+            done, _ = await asyncio.wait([closing], timeout=max(CLOSE_S_MIN, self._stop_deadline_s - self.loop.time()))
             if done:
                 closing.result()
             else:

@@ -21,7 +21,7 @@ from kvnode.log.damage import Hole, entries
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.identity import Identity
 from kvnode.log.repair.damaged import DamagedLog
-from kvnode.log.repair.filler import take_missing
+from kvnode.log.repair.filler import select_missing_records
 from kvnode.members import Address
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
@@ -39,7 +39,7 @@ _WHY = {
 }
 
 
-class NotGivenError(Exception):
+class RecordsUnavailableError(Exception):
     """No member supplied the records for a gap. `answers` holds each member's reason as a short phrase."""
 
     def __init__(self, hole: Hole, answers: Mapping[Address, str]) -> None:
@@ -98,7 +98,7 @@ class Repair:
         self._progress = progress
 
     def run(self) -> None:
-        """Fill all gaps in order. Raises `NotGivenError` or LogError; filled gaps stay repaired."""
+        """Fill all gaps in order. Raises `RecordsUnavailableError` or LogError; filled gaps stay repaired."""
         while self._log.holes:
             hole = self._log.holes[0]
             self._close(hole)
@@ -114,30 +114,30 @@ class Repair:
         for first in range(len(self._sources)):
             if self._fill(hole, self._sources[first:], answers):
                 return
-        raise NotGivenError(hole, answers)
+        raise RecordsUnavailableError(hole, answers)
 
     def _fill(self, hole: Hole, sources: Sequence[Source], answers: dict[Address, str]) -> bool:
         """Fill the gap from its start, moving to the next source whenever one fails. Return whether it succeeded."""
         at = hole.before
         given: Counter[Address] = Counter()
         queue = deque(sources)
-        helpless = 0
+        failed_sources = 0
         while at.seq < hole.last_seq:
             source = queue[0]
             try:
                 answer = source.fetch(at.seq, at.checksum)
                 if not answer.records:
                     raise RecordsError(_WHY.get(answer.why, f"unexpected reply {answer.why!r:.40}"))
-                records, end = take_missing(hole, at, answer.records)
+                records, end = select_missing_records(hole, at, answer.records)
                 self._log.heal(records, is_first=at == hole.before)
             except (RecordsError, DoesNotFit) as error:
                 answers[source.address] = str(error)
                 queue.rotate(-1)
-                helpless += 1
-                if helpless == len(queue):
+                failed_sources += 1
+                if failed_sources == len(queue):
                     return False
                 continue
-            helpless = 0
+            failed_sources = 0
             self.bytes += sum(record.size for record in records)
             given[source.address] += end.seq - at.seq
             at = end

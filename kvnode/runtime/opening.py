@@ -51,7 +51,7 @@ async def open_machine(config: Config, logger: Any) -> tuple[Node | RepairMode, 
 
     The state machine is a RepairMode if the log has corruption that peers can repair, and a Node otherwise.
     """
-    config = _with_the_name_of_its_log(config, logger)
+    config = _with_stored_cluster_name(config, logger)
     identity = cluster_id(config.member_ids, config.cluster_name)
     about = {
         "cluster_id": identity,
@@ -70,14 +70,14 @@ async def open_machine(config: Config, logger: Any) -> tuple[Node | RepairMode, 
         except DamageError as damage:
             if not damage.holes or not config.peers:
                 raise
-        return await _open_set_aside(config, identity, about, logger)
+        return await _open_in_repair_mode(config, identity, about, logger)
     except DiskError:
         raise
     except LogError as error:
         raise StartError(str(error)) from error
 
 
-def _with_the_name_of_its_log(config: Config, logger: Any) -> Config:
+def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
     """Return `config` with the cluster name that the data directory was created with.
 
     The cluster id is derived from the name, and earlier releases kept surrounding quotes and whitespace as part of it.
@@ -107,7 +107,7 @@ async def _open_node(config: Config, identity: str, about: dict[str, Any], logge
     applier = Applier(keyspace)
 
     reading = partial(open_log, config.data, begin_state=applier.begin_state, on_record=applier.recover, **about)
-    recovered = await _tell_if_long(reading, config, logger)
+    recovered = await _read_with_progress(reading, config, logger)
     gc.collect()
     gc.freeze()  # The loaded data is long-lived, so exclude it from later collections.
     _report_opened(recovered, logger)
@@ -137,8 +137,8 @@ async def _open_node(config: Config, identity: str, about: dict[str, Any], logge
     return node, recovered.log
 
 
-async def _tell_if_long(read: Callable[[], T], config: Config, logger: Any) -> T:
-    task = asyncio.ensure_future(below_others(read))
+async def _read_with_progress(read: Callable[[], T], config: Config, logger: Any) -> T:
+    task = asyncio.ensure_future(run_at_low_priority(read))
     await asyncio.wait([task], timeout=PATIENCE_S)
     if not task.done():
         fields = dict(PROGRESS.fields())
@@ -152,7 +152,7 @@ async def _tell_if_long(read: Callable[[], T], config: Config, logger: Any) -> T
     return await task
 
 
-async def below_others(work: Callable[[], T]) -> T:
+async def run_at_low_priority(work: Callable[[], T]) -> T:
     """Run `work` in a low-priority thread, so that it does not slow down other nodes on this machine.
 
     Each call uses a new thread, because an unprivileged thread cannot raise its priority again.
@@ -185,10 +185,10 @@ def _report_opened(recovered: Recovered, logger: Any) -> None:
         logger.info("no right to vote yet: waiting for all members, or to be brought up to date by a leader")
 
 
-async def _open_set_aside(
+async def _open_in_repair_mode(
     config: Config, identity: str, about: dict[str, Any], logger: Any
 ) -> tuple[RepairMode, DamagedLog]:
-    log = await _tell_if_long(partial(DamagedLog.open, config.data, **about), config, logger)
+    log = await _read_with_progress(partial(DamagedLog.open, config.data, **about), config, logger)
     for damage in (*log.origin.findings, *log.holes):
         logger.error("damage in the log", what=str(damage))
     # The node enters repair mode.

@@ -3,7 +3,7 @@
 The node stops executing a client's commands when its output backs up (`pause_writing`), so the buffer is either small
 or holds one large reply. Only these paused clients are tracked here. Every other client has less than 64 KiB buffered.
 
-    output_bytes_max            Limit per client. A client above it is disconnected if stalled for `STILL_S`.
+    output_bytes_max            Limit per client. A client above it is disconnected if stalled for `STALLED_S`.
     unread_replies_bytes_max    Limit for all clients together. Above it, stalled clients are disconnected first, then
                                 those with the largest buffers.
 """
@@ -17,9 +17,9 @@ from typing import Any, Final
 
 from kvnode.config import Config
 
-STILL_S: Final = 5.0
+STALLED_S: Final = 5.0
 """A client that has read nothing for this long is considered stalled."""
-COUNT_AGAIN: Final = 32
+EARLY_CHECK_DIVISOR: Final = 32
 """The limits are checked early once large writes add up to `unread_replies_bytes_max` divided by this number."""
 
 
@@ -33,7 +33,7 @@ class _Waiting:
     taken_s: float
 
 
-class Unread:
+class OutputLimits:
     """Tracks the output buffers of paused clients and enforces the limits."""
 
     def __init__(self, config: Config, clock: Callable[[], float], logger: Any) -> None:
@@ -55,7 +55,7 @@ class Unread:
     def wrote(self, size: int) -> None:
         """Account for a large write. Many of them could exceed the limit before the next periodic check."""
         self._written += size
-        if self._written >= self._config.unread_replies_bytes_max // COUNT_AGAIN:
+        if self._written >= self._config.unread_replies_bytes_max // EARLY_CHECK_DIVISOR:
             self.look()
 
     def look(self) -> None:
@@ -67,16 +67,16 @@ class Unread:
             if size < waiting.size:
                 waiting.taken_s = now_s
             waiting.size = size
-            if size > self._config.output_bytes_max and now_s >= waiting.taken_s + STILL_S:
-                self._cut_off(waiting, "it does not read its replies", "output_bytes_max")
+            if size > self._config.output_bytes_max and now_s >= waiting.taken_s + STALLED_S:
+                self._disconnect(waiting, "it does not read its replies", "output_bytes_max")
             else:
                 total += size
         while total > self._config.unread_replies_bytes_max:
-            most = max(self._waiting.values(), key=lambda each: (now_s >= each.taken_s + STILL_S, each.size))
+            most = max(self._waiting.values(), key=lambda each: (now_s >= each.taken_s + STALLED_S, each.size))
             total -= most.size
-            self._cut_off(most, "too many replies are left unread, most of them by it", "unread_replies_bytes_max")
+            self._disconnect(most, "too many replies are left unread, most of them by it", "unread_replies_bytes_max")
 
-    def _cut_off(self, waiting: _Waiting, why: str, key: str) -> None:
+    def _disconnect(self, waiting: _Waiting, why: str, key: str) -> None:
         del self._waiting[waiting.client_id]
         self._logger.warning(f"client cut off: {why}", client=waiting.client_id, unread_bytes=waiting.size, limit=key)
         waiting.transport.abort()

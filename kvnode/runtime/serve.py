@@ -26,14 +26,14 @@ from kvnode.log.errors import DiskError
 from kvnode.node.wire import CHANNELS
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.dialing import keep_dialing
-from kvnode.runtime.exit_codes import EXIT_STOPPED, tell_why
+from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.opening import StartError, open_machine
 from kvnode.runtime.operator_log import make_logger
 from kvnode.runtime.tuning.huge_pages import HugePages
 
 BACKLOG = 1024
-FILES_KEPT = 100
+RESERVED_FILES = 100
 """File descriptors reserved for the log, peer connections and listening sockets."""
 KEEPALIVE_S: Final = 300
 """Idle time after which a client gets TCP keepalive probes. As with Redis's tcp-keepalive, three probes are sent at
@@ -43,11 +43,11 @@ NO_FAST_CHECKSUMS: Final = (
     "may fail; use a Python with glibc (python:3-slim, not -alpine), or install libcrc32c with its headers, and then "
     "run: pip install --force-reinstall --no-binary google-crc32c google-crc32c"
 )
-INCARNATIONS_WITHOUT_NODE_MAX = 10
+CONSECUTIVE_REPAIRS_MAX = 10
 """Limit on consecutive repairs. If the log is still corrupt after this many, the disk is considered faulty."""
 
 
-class NotYetError(StartError):
+class AddressUnavailableError(StartError):
     """The listen address or hostname is not available. A later start may succeed once the network is up."""
 
     exit_code = 5
@@ -85,7 +85,7 @@ def _listen(host: str, port: int) -> list[socket.socket]:
     except OSError as error:
         may_come = isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
-        refusal = NotYetError if may_come else StartError
+        refusal = AddressUnavailableError if may_come else StartError
         raise refusal(f"cannot listen on {host}:{port}: {reason}") from error
     return listeners
 
@@ -114,10 +114,10 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
     """
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    if config.clients_max + config.handshakes_max + FILES_KEPT <= files_max:
+    if config.clients_max + config.handshakes_max + RESERVED_FILES <= files_max:
         return config
-    clients_max = max(1, min(config.clients_max, files_max - FILES_KEPT))
-    handshakes_max = min(config.handshakes_max, FILES_KEPT // 4)
+    clients_max = max(1, min(config.clients_max, files_max - RESERVED_FILES))
+    handshakes_max = min(config.handshakes_max, RESERVED_FILES // 4)
     logger.warning(
         "fewer clients than configured: this process may not open so many files",
         clients_max=clients_max,
@@ -159,7 +159,7 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
     if config.huge_pages:
         HugePages().start()
     try:
-        await _live(config, runtime, logger)
+        await _run_incarnations(config, runtime, logger)
         for server in (*runtime.client_servers, *peer_servers):
             server.close()
         dialing.cancel()
@@ -167,12 +167,12 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
     except StartError:
         raise
     except BaseException as error:
-        return tell_why(logger, error)
+        return log_fatal_error(logger, error)
     logger.info("stopped")
     return EXIT_STOPPED
 
 
-async def _live(config: Config, runtime: Runtime, logger: Any) -> None:
+async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> None:
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
@@ -184,7 +184,7 @@ async def _live(config: Config, runtime: Runtime, logger: Any) -> None:
             return
         runtime.begin(*opening.result())
         incarnations_without_node = 0 if runtime.hub.node else incarnations_without_node + 1
-        if incarnations_without_node > INCARNATIONS_WITHOUT_NODE_MAX:
+        if incarnations_without_node > CONSECUTIVE_REPAIRS_MAX:
             raise DiskError(f"The log in {config.data} is still corrupt after repeated repairs. Replace the disk.")
         if runtime.hub.node:
             me = config.me

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from importlib.resources import files
 from typing import Any, Final
 
-from kvnode.reply import CommandError, Reply, Undone
+from kvnode.reply import CommandAborted, CommandError, Reply
 from kvnode.scripting import values
 from kvnode.scripting.functions import call_function
 from kvnode.scripting.texts import Text, compile_error
@@ -86,7 +86,7 @@ class Machine:
         if isinstance(wrong, bytes):
             raise compile_error(values.one_line(wrong))
         if wrong == TIME:
-            raise Undone(compile_error(f"user_script: compiling took more than {COMPILE_MS} ms").text)
+            raise CommandAborted(compile_error(f"user_script: compiling took more than {COMPILE_MS} ms").text)
         raise self._ended(MEMORY)
 
     def check_time(self) -> None:
@@ -150,9 +150,9 @@ class Machine:
                         raise self._ended(MEMORY)
                     if self._clock() > deadline:
                         what = f"passing its {len(keys) + len(args)} keys and arguments"
-                        raise Undone(f"ERR script aborted: {what} took more than {limit_ms:g} ms")
+                        raise CommandAborted(f"ERR script aborted: {what} took more than {limit_ms:g} ms")
                     self._add_arguments(name, offset, *piece)
-        except Undone:
+        except CommandAborted:
             self._reset_arguments()
             raise
 
@@ -168,8 +168,10 @@ class Machine:
 
     def _ended(self, reason: int) -> CommandError:
         if reason == TIME:
-            return Undone(f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)")
-        return Undone(
+            return CommandAborted(
+                f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)"
+            )
+        return CommandAborted(
             f"ERR script aborted: it needed more than {self._memory_max} bytes of memory (script_memory_bytes_max)"
         )
 

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.reply import CommandError, Reply, Undone
+from kvnode.reply import CommandAborted, CommandError, Reply
 from kvnode.scripting.known import Known, recognise
 from kvnode.scripting.machine import Machine
 from kvnode.scripting.texts import Text
@@ -36,7 +36,7 @@ class Scripts:
             return sha
         sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
         if len(text) > self._bytes_max // 2:
-            raise Undone(f"ERR script is too long ({len(text)} bytes, the limit is {self._bytes_max // 2})")
+            raise CommandAborted(f"ERR script is too long ({len(text)} bytes, the limit is {self._bytes_max // 2})")
         known = recognise(text)
         if known is not None:
             self._known[sha] = known

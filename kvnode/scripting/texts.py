@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode.reply import CommandError, Undone
+from kvnode.reply import CommandAborted, CommandError
 
 FLAGS: Final = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"})
 CODE_MAX: Final = 1024 * 1024  # bytes, for which Lua takes a tenth of a second
@@ -39,7 +39,7 @@ class Text:
         if code.startswith(b"\x1b"):
             raise compile_error("loading bytecode is not allowed")
         if wrong := refusal(code):
-            raise Undone(compile_error(wrong).text)
+            raise CommandAborted(compile_error(wrong).text)
         return cls(sha, text, code, flags)
 
     def blamed(self, message: str, line: int | None, source: str = "@user_script") -> CommandError:

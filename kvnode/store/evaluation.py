@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from kvnode import versions
-from kvnode.reply import CommandError, Reply, Undone
+from kvnode.reply import CommandAborted, CommandError, Reply
 from kvnode.store.before import Before
 from kvnode.store.contents import Aside
 from kvnode.store.effects import Entry
@@ -48,11 +48,11 @@ Part = tuple[Layer, int, int]
 """Its first layer, and the effects and bytes before it. Not the layer's number: older ones are committed meanwhile."""
 
 
-class TakesLong(Undone):
+class TakesLong(CommandAborted):
     """The command is to be evaluated anew, in slices."""
 
 
-class NotYet(Undone):
+class NotYet(CommandAborted):
     """It may be possible in a moment: then all of it, also what a transaction or a script did before."""
 
 

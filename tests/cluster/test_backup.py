@@ -162,7 +162,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     assert run.returncode == 0, run.stderr
     assert "others may have acknowledged more (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
-    assert len(backing_up._ask(address(cluster, "C")).addresses) == 1, "no other member may supply its log"
+    assert len(backing_up._choose_node(address(cluster, "C")).addresses) == 1, "no other member may supply its log"
 
 
 def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:

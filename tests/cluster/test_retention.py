@@ -134,7 +134,7 @@ def test_a_removed_virtual_environment_counts_as_a_replaced_package(tmp_path, mo
     monkeypatch.setattr(sys, "executable", str(tmp_path / "bin/python"))
     monkeypatch.setattr(checkpoint_process, "__file__", str(tmp_path / "kvnode/runtime/checkpoint_process.py"))
     events = []
-    checkpoint_process.FoldingProcess(tmp_path, 0, events.extend).perform([MakeCheckpoint(1)])
+    checkpoint_process.CheckpointProcess(tmp_path, 0, events.extend).perform([MakeCheckpoint(1)])
     assert events == [failure(1, checkpoint_process.REPLACED, PACKAGE_REPLACED)]
 
 

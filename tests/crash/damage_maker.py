@@ -10,7 +10,7 @@ from kvnode.log.identity import Identity, cluster_id, decode_identity
 from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import Record
 from kvnode.log.repair.damaged import DamagedLog
-from kvnode.log.repair.filler import take_missing
+from kvnode.log.repair.filler import select_missing_records
 from kvnode.log.repair.survey import Survey, survey
 from kvnode.log.wal import LogOptions
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, segment_paths
@@ -61,7 +61,7 @@ class Giver:
 
     def give(self, data: bytes) -> bool:
         hole = self.log.holes[0]
-        records, end = take_missing(hole, self.at, data)
+        records, end = select_missing_records(hole, self.at, data)
         is_closed = self.log.heal(records, is_first=self.at == hole.before)
         self.at = end
         return is_closed

@@ -34,7 +34,7 @@ def open_memory(
     disk: MemoryDisk,
     *,
     segment_bytes: int = 400,
-    lay_out_bytes: int = 1 << 20,
+    preallocate_bytes: int = 1 << 20,
     seen: list[Record] | None = None,
     begin_state: BeginState | None = None,
 ) -> Recovered:
@@ -44,7 +44,7 @@ def open_memory(
         cluster_id=cluster_id(MEMBERS),
         node_id="A",
         members=MEMBERS,
-        options=LogOptions(segment_bytes=segment_bytes, lay_out_bytes=lay_out_bytes),
+        options=LogOptions(segment_bytes=segment_bytes, preallocate_bytes=preallocate_bytes),
         files=disk,
         on_record=None if seen is None else seen.append,
         begin_state=begin_state,

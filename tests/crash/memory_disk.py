@@ -109,7 +109,7 @@ class MemoryDisk:
         self.fail_at: dict[int, OSError] = {}
         self.part_written = 0.0
         self.room: int | None = None
-        self.size_in_all = 0  # The total disk size that `room_left` reports.
+        self.size_in_all = 0  # The total disk size that `disk_space` reports.
         self._open: dict[int, tuple[Path, MemoryFile]] = {}
         self._next_fd = 100
         self._locks: dict[int, Path] = {}
@@ -279,7 +279,7 @@ class MemoryDisk:
             return None
         return "directory" if names[name] is None else "file"
 
-    def room_left(self, path: Path) -> tuple[int, int]:
+    def disk_space(self, path: Path) -> tuple[int, int]:
         return 1 << 60 if self.room is None else self.room - self.bytes_used, self.size_in_all
 
     def _sync(self, name: str, fd: int) -> None:

@@ -38,7 +38,7 @@ NON_VOTER_CASES = {name: case for name, case in DAMAGES.items() if case.outcome 
 def lost_records(disk: MemoryDisk) -> set[int]:
     """Return the last seq of each record that can no longer be read."""
     found = look(disk)
-    kept = {seq for run in found.picture.kept for seq in run.last_seqs}
+    kept = {seq for run in found.layout.kept for seq in run.last_seqs}
     return {record.last_seq for record in RECORDS} - kept
 
 
@@ -135,7 +135,7 @@ def test_marker_is_lowered_durably_before_truncation(name: str) -> None:
 def test_marker_is_lowered_before_truncating_at_a_gap(name: str) -> None:
     disk = GAP_CASES[name].make()
     log = open_damaged(disk)
-    log.give_up(TRUNCATION_REASON)
+    log.truncate_at_gap(TRUNCATION_REASON)
     demoted, lowered = (disk.calls.index(("rename", f"{file}.tmp {file}")) for file in ("identity", "mark"))
     assert demoted < lowered < removals(disk)[0]
 
@@ -147,21 +147,21 @@ def test_truncation_at_a_gap_survives_a_crash_at_any_point(name: str) -> None:
     before = look(case.make()).holes[0].before
     expected = [record for record in RECORDS if record.last_seq <= before.seq]
 
-    def give_up(disk: MemoryDisk) -> None:
+    def truncate_at_gap(disk: MemoryDisk) -> None:
         log = open_damaged(disk)
         if log.holes:
-            cut = log.give_up(TRUNCATION_REASON)
+            cut = log.truncate_at_gap(TRUNCATION_REASON)
             assert log.identity == identity_of(disk)
             assert (cut.reason, cut.first_seq) == (TRUNCATION_REASON, before.seq + 1)
             assert (log.holes, log.last_seq) == ([], before.seq)
         log.close()
 
-    for disk, what in crashes(case.make(), give_up):
+    for disk, what in crashes(case.make(), truncate_at_gap):
         assert lost_records(disk) <= {record.last_seq for record in RECORDS[len(expected) :]}, what
         with suppress(DamageError):
             recovered = open_memory(disk.copy())
             assert not recovered.identity.may_vote, what
-        give_up(disk)
+        truncate_at_gap(disk)
         seen: list[Record] = []
         recovered = open_memory(disk, seen=seen)
         assert raws(seen) == raws(expected), what
@@ -175,8 +175,8 @@ def test_records_truncated_at_a_gap_are_saved_in_a_copy(name: str) -> None:
     disk = GAP_CASES[name].make()
     log = open_damaged(disk)
     hole = log.holes[0]
-    kept_before = {seq for run in look(disk).picture.kept for seq in run.last_seqs if seq > hole.before.seq}
-    copies = log.give_up(TRUNCATION_REASON).copies
+    kept_before = {seq for run in look(disk).layout.kept for seq in run.last_seqs if seq > hole.before.seq}
+    copies = log.truncate_at_gap(TRUNCATION_REASON).copies
     data = b"".join(bytes(disk.file(path).data) for path in copies)
     for record in RECORDS:
         assert (record.last_seq not in kept_before) or record.raw in data
@@ -185,7 +185,7 @@ def test_records_truncated_at_a_gap_are_saved_in_a_copy(name: str) -> None:
 def test_log_accepts_appends_after_truncation_at_a_gap() -> None:
     disk = GAP_CASES["a segment in the middle is missing"].make()
     log = open_damaged(disk)
-    log.give_up(TRUNCATION_REASON)
+    log.truncate_at_gap(TRUNCATION_REASON)
     log.close()
     wal = open_memory(disk).log
     wal.append(RECORDS[6:])

@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 
 from kvnode.backup.bootstrap import found_member
-from kvnode.backup.build import Summary, write_founding_state
+from kvnode.backup.build import Summary, write_initial_checkpoint
 from kvnode.backup.data_dir import read_copy
 from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
@@ -28,7 +28,7 @@ SOURCE = read_copy(make_log(RECORDS), DIRECTORY).source
 
 def restore(disk: MemoryDisk) -> Summary:
     return found_member(
-        disk, DIRECTORY, NEW, lambda: write_founding_state(disk, DIRECTORY, NEW.cluster_id, SOURCE, SEQ_MAX)
+        disk, DIRECTORY, NEW, lambda: write_initial_checkpoint(disk, DIRECTORY, NEW.cluster_id, SOURCE, SEQ_MAX)
     )
 
 

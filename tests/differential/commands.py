@@ -27,7 +27,7 @@ CLOCK = "*"
 """The XADD ID that depends on the current time."""
 WAITING = {"timeout", "BLOCK"}
 """Arguments that could make a command block forever if they were mutated."""
-LEAVES_OTHERS = {"SPOP", "INCRBYFLOAT", "HINCRBYFLOAT"}
+MAY_STORE_DIFFERENT_VALUES = {"SPOP", "INCRBYFLOAT", "HINCRBYFLOAT"}
 """Commands that may store different values on the two servers. Their key is deleted right afterward."""
 
 
@@ -56,7 +56,7 @@ class Speaker:
             commands.append(command)
             if row.name == "MULTI":
                 exec_at = len(commands) + random.randrange(6)
-            if row.name in LEAVES_OTHERS and len(command) > 1:
+            if row.name in MAY_STORE_DIFFERENT_VALUES and len(command) > 1:
                 commands.append([b"DEL", command[1]])
         return commands
 

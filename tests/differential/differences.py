@@ -21,7 +21,7 @@ Explains = Callable[[list[bytes], Typed, Typed], bool]
 ALL = "all"
 
 
-def _tells_limit(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+def _is_limit_error(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[0] == "-" and b", the limit is " in ours[1]
 
 
@@ -34,14 +34,14 @@ def _quotes_bytes(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[1][alike : alike + 1] in (b"\\", b" ")
 
 
-def _is_in_midst(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+def _is_unfinished_scan(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     """Whether a scan is unfinished, so that cursors and key order differ, or kvnode rejected a foreign cursor."""
     if ours[0] == theirs[0] == "*":
         return any(reply[1][0][1] != b"0" for reply in (ours, theirs))
     return ours[0] == "-" and b" cursor" in ours[1]
 
 
-def _is_nearly(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+def _is_close(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[0] == theirs[0] == "$" and isclose(float(ours[1]), float(theirs[1]), rel_tol=1e-15)
 
 
@@ -53,7 +53,7 @@ def _has_one_database(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours == ("-", b"ERR DB index is out of range")
 
 
-def _remembers_growth(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+def _is_stale_encoding(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[1] in (b"int", b"embstr", b"listpack") and theirs[1] in (b"embstr", b"raw", b"hashtable")
 
 
@@ -81,7 +81,7 @@ DIFFERENCES = (
         ALL,
         "By default, keys are limited to 64 KiB, values to 16 MiB, patterns to 1 KiB and the data in a reply to "
         "64 MiB, so that one client cannot block the others. Redis allows 512 MiB strings and replies of any size.",
-        _tells_limit,
+        _is_limit_error,
     ),
     Difference(ALL, "Error messages escape binary data, as in `\\xff`.", _quotes_bytes),
     Difference("KEYS", "Returns the keys in sorted order.", is_same=True),
@@ -120,13 +120,13 @@ DIFFERENCES = (
         "A replicated, durable write. Other connections keep the scripts that they sent with `EVAL`.",
         is_same=True,
     ),
-    Difference("SCAN", "A cursor is valid on every node and survives restarts.", _is_in_midst),
-    Difference("HSCAN SSCAN ZSCAN", "Cursor values and batch sizes differ.", _is_in_midst),
+    Difference("SCAN", "A cursor is valid on every node and survives restarts.", _is_unfinished_scan),
+    Difference("HSCAN SSCAN ZSCAN", "Cursor values and batch sizes differ.", _is_unfinished_scan),
     Difference(
         "INCRBYFLOAT HINCRBYFLOAT",
         "Uses 34-digit decimal arithmetic: 1000.1 + 0.2 is 1000.3, while Redis on x86 returns 1000.29999999999999999. "
         "Hexadecimal numbers are rejected.",
-        _is_nearly,
+        _is_close,
     ),
     Difference("SELECT MOVE", "Only database 0 exists."),
     Difference("COPY", "Only database 0 exists.", _has_one_database),
@@ -134,7 +134,7 @@ DIFFERENCES = (
     Difference(
         "OBJECT|ENCODING",
         "Depends only on the current value. In Redis it also depends on earlier writes.",
-        _remembers_growth,
+        _is_stale_encoding,
     ),
     Difference("OBJECT|IDLETIME", "Always 0.", _always(":", 0)),
     Difference("OBJECT|REFCOUNT", "Always 1.", _always(":", 1)),

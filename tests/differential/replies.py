@@ -22,7 +22,7 @@ UNORDERED = {
     **dict.fromkeys(("HGETALL", "HSCAN", "ZSCAN"), 2),
 }
 """Commands that return items in any order, with the number of elements per item."""
-DRAW_LOTS = {"RANDOMKEY", "HRANDFIELD", "SRANDMEMBER", "ZRANDMEMBER", "SPOP"}
+RANDOM_REPLIES = {"RANDOMKEY", "HRANDFIELD", "SRANDMEMBER", "ZRANDMEMBER", "SPOP"}
 
 
 def read(wire: Wire) -> Typed:
@@ -48,7 +48,7 @@ def are_same(name: str, ours: Typed, theirs: Typed) -> bool:
         return False
     if name in CLOCKS and ours[0] == ":":
         return min(ours[1], theirs[1]) > 0 and abs(ours[1] - theirs[1]) < TOLERANCE_S * CLOCKS[name]
-    if name in DRAW_LOTS:
+    if name in RANDOM_REPLIES:
         return _form(ours) == _form(theirs)
     return name in UNORDERED and _sorted(name, ours) == _sorted(name, theirs)
 

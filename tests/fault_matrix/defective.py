@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from kvnode.cli import main
 from kvnode.node.node import Node
 from kvnode.runtime.connections import ClientConnection, LinkConnection
-from kvnode.runtime.log_writer import LogWriter, Reading
+from kvnode.runtime.log_writer import LogReader, LogWriter
 from kvnode.runtime.loop import Runtime
 from kvnode.store.keyspace import KeySpace
 
@@ -32,7 +32,7 @@ class Place(NamedTuple):
 
 PLACES = {
     "writer": Place(LogWriter, "perform"),
-    "reader": Place(Reading, "perform"),
+    "reader": Place(LogReader, "perform"),
     "applier": Place(KeySpace, "apply"),
     "evaluation": Place(KeySpace, "put"),
     "turn": Place(Node, "turn"),

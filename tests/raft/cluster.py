@@ -241,7 +241,7 @@ class Cluster:
         elif isinstance(op, Record):
             self.event(member_id, lambda raft: raft.durable(op.last_seq, op.term))
         else:
-            self.event(member_id, lambda raft: raft.cut_done())
+            self.event(member_id, lambda raft: raft.truncation_done())
 
     def _carry_out(self, member: Member, output: Output) -> None:
         for _level, event, fields in output.log_events:

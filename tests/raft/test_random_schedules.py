@@ -120,7 +120,7 @@ class Schedule:
 
     def propose(self) -> None:
         for member in self._running():
-            if member.raft.leading and not member.raft.leading.is_handing_over:
+            if member.raft.leading and not member.raft.leading.is_transferring:
                 record = self.cluster.next_record(member, self.random.choice([1, 1, 3]))
                 self.cluster.event(member.id, partial(Raft.propose, record=record))
 

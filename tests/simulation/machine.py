@@ -26,7 +26,7 @@ from kvnode.node.applying import Applier
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
-from kvnode.runtime.log_writer import LogWriter, Reading
+from kvnode.runtime.log_writer import LogReader, LogWriter
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.simulation.rot import intact_restore_points
@@ -136,7 +136,7 @@ class Machine:
                 wall_ms=wall_ms,
             )
         self.writing = LogWriter(self.log, self.post_all, lambda: self.now_ms / 1000)
-        self.reading = Reading(self.log, self.post_all)
+        self.reading = LogReader(self.log, self.post_all)
         self.writing.begin()
 
     @property
@@ -200,7 +200,7 @@ class Machine:
             if events := self._held.pop(session_id, []):
                 self.post_all(events)
         asked = {arguments[0] for handler, arguments in self.events if handler == "on_client_bytes"}
-        ends = [session_id for session_id in outputs.client_ends if session_id not in asked]
+        ends = [session_id for session_id in outputs.client_idle_closes if session_id not in asked]
         for session_id in (*outputs.client_aborts, *outputs.client_closes, *ends):
             if session_id in self.clients:
                 self.hang_up(self.clients.pop(session_id))

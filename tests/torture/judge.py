@@ -22,7 +22,7 @@ from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.discard import DISCARDED
 from kvnode.log.files import REAL
 from kvnode.log.record import Record
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Item, Reader
 from tests.checker import linearizable, witness
 from tests.checker.deadlines import with_deletions
@@ -82,7 +82,7 @@ def _is_durable(info: Info) -> bool:
 
 def items_of(directory: Path) -> list[Item]:
     """What the files hold now."""
-    return list(Reader(look_at(directory)))
+    return list(Reader(list_log(directory)))
 
 
 def whole_log(directory: Path) -> list[Record] | None:

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from kvnode.config import (
     DEFAULT_CLUSTER,
-    KEYS,
     MIB,
     RECORD_BYTES_MAX,
+    SETTINGS,
     ConfigError,
     Member,
     load,
@@ -67,10 +67,10 @@ def test_a_variable_names_the_file(tmp_path: Path) -> None:
     assert load_members({}, {"KVNODE_CONFIG": str(file)}) == parse_members(DEFAULT_CLUSTER)
 
 
-@pytest.mark.parametrize("name", [name for name, key in KEYS.items() if isinstance(key.default, int)])
+@pytest.mark.parametrize("name", [name for name, key in SETTINGS.items() if isinstance(key.default, int)])
 def test_every_number_has_bounds_that_hold_its_default_and_are_kept(name: str) -> None:
-    metadata = KEYS[name].metadata
-    assert metadata["minimum"] <= KEYS[name].default <= metadata["maximum"]
+    metadata = SETTINGS[name].metadata
+    assert metadata["minimum"] <= SETTINGS[name].default <= metadata["maximum"]
     for value in (metadata["minimum"] - 1, metadata["maximum"] + 1, "many", "1.5", 1.5, -1, ""):
         assert len(faults({"id": "A", name: value})) == 1
 
@@ -118,7 +118,9 @@ def test_values_that_contradict_each_other_are_faults() -> None:
 
 
 def test_the_longest_request_and_batch_fit_into_a_record() -> None:
-    longest = KEYS["request_bytes_max"].metadata["maximum"] * 7 // 6 + KEYS["batch_bytes_max"].metadata["maximum"]
+    longest = (
+        SETTINGS["request_bytes_max"].metadata["maximum"] * 7 // 6 + SETTINGS["batch_bytes_max"].metadata["maximum"]
+    )
     assert longest + MIB < RECORD_BYTES_MAX
 
 
@@ -190,7 +192,7 @@ def test_quotes_around_each_member_are_not_one_pair_around_all() -> None:
 
 @pytest.mark.parametrize("empty", ["", " ", '""', "\r"])
 def test_an_empty_variable_is_not_set(empty: str) -> None:
-    environment = {f"KVNODE_{name.upper()}": empty for name in (*KEYS, "data", "cluster", "config")}
+    environment = {f"KVNODE_{name.upper()}": empty for name in (*SETTINGS, "data", "cluster", "config")}
     assert load({"id": "A"}, environment) == load({"id": "A"}, {})
 
 

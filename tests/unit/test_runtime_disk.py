@@ -20,7 +20,15 @@ from kvnode.log.mark import decode_mark
 from kvnode.log.record import Record
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
-from kvnode.node.disk_ops import AppendRecords, CutLog, Event, GrantRightToVote, ReadRecords, SaveHardState, SetAsideLog
+from kvnode.node.disk_ops import (
+    AppendRecords,
+    Event,
+    GrantRightToVote,
+    ReadRecords,
+    SaveHardState,
+    TruncateDivergedLog,
+    TruncateLog,
+)
 from kvnode.runtime import disk
 from kvnode.runtime.disk import GROUP_BYTES, Worker
 from kvnode.runtime.log_writer import (
@@ -29,9 +37,9 @@ from kvnode.runtime.log_writer import (
     REST_S_MAX,
     RESTS,
     RETRY_S,
+    LogReader,
     LogWriter,
     Performable,
-    Reading,
 )
 from kvnode.runtime.loop import Runtime
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, raws, segment_paths
@@ -251,7 +259,7 @@ def test_other_deeds_wait_for_the_reserve_too() -> None:
     records = chain(3)
     rig.perform(*appends(records))
     rig.fill()
-    assert rig.perform(GrantRightToVote(), CutLog(records[1].last_seq), SaveHardState(2, None)) == [
+    assert rig.perform(GrantRightToVote(), TruncateLog(records[1].last_seq), SaveHardState(2, None)) == [
         FULL,
         ("on_hard_state_saved", (2, None)),
     ]
@@ -274,7 +282,9 @@ def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
     rig.perform(*appends(records[2:4]), GrantRightToVote(), *appends(records[4:]))
     cut_at = records[kept - 1].last_seq if kept else 0
     later = chain(2, term=2, after=records[kept - 1] if kept else None)
-    assert rig.perform(CutLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [("on_hard_state_saved", (2, "B"))]
+    assert rig.perform(TruncateLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [
+        ("on_hard_state_saved", (2, "B"))
+    ]
     rig.make_room()
     events = rig.pause()
     expected: list[Event] = []
@@ -294,7 +304,7 @@ def test_a_log_that_is_set_aside_while_the_disk_is_full() -> None:
     rig.perform(*appends(records[:2]))
     rig.fill(10)
     rig.perform(*appends(records[2:]))
-    assert rig.perform(SetAsideLog(records[0].last_seq, "why")) == []
+    assert rig.perform(TruncateDivergedLog(records[0].last_seq, "why")) == []
     assert not rig.log.identity.set_aside, "it needs room too"
     rig.make_room()
     assert rig.pause() == [("on_set_aside", (records[0].last_seq,)), ROOM]
@@ -395,7 +405,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
             rig.writing.perform(appends(more))
         elif kind == "cut":
             del model[random.randint(max(0, len(model) - 4), len(model)) :]
-            rig.writing.perform([CutLog(model[-1].last_seq if model else 0)])
+            rig.writing.perform([TruncateLog(model[-1].last_seq if model else 0)])
             asked.append(("on_cut", (model[-1].last_seq if model else 0,)))
         elif kind == "ballot":
             term += 1
@@ -602,12 +612,12 @@ def test_the_reader_leaves_the_mark_to_the_writer() -> None:
     records = chain(3)
     rig.log.append(records)
     rig.disk.calls.clear()
-    reader = Worker("reader", Reading(rig.log, posted.post_all), posted.fail)
+    reader = Worker("reader", LogReader(rig.log, posted.post_all), posted.fail)
     reader.put(ReadRecords("B", 7, 0, records[-1].last_seq, sum(record.size for record in records)))
     posted.wait_for("on_read")
     reader.stop()
     assert posted.events == [("on_read", ("B", 7, b"".join(raws(records))))]
-    assert Reading(rig.log, posted.post_all).pause_s is None, "it waits for the next question, and for nothing else"
+    assert LogReader(rig.log, posted.post_all).pause_s is None, "it waits for the next question, and for nothing else"
     assert rig.disk.calls == []
 
 
@@ -630,7 +640,7 @@ def test_of_slow_fsyncs_the_slowest_is_told_and_the_others_are_counted(slow: lis
     node = SimpleNamespace(slow_log=SimpleNamespace(event=lambda *event: noted.append(event)))
     runtime = Runtime(Config("A", DIRECTORY, ()), cast(Any, SimpleNamespace(time=time, create_future=dict)), logger)
     waiting = deque(slow)
-    runtime._tell_of_slow_fsyncs(cast(Any, node), waiting)
+    runtime._log_slow_fsyncs(cast(Any, node), waiting)
     (call,) = logger.calls
     assert told in call.args[0]
     assert noted == [("fsync", call.kwargs["ms"])] == [("fsync", max(ms for _, ms in slow))]

@@ -6,7 +6,7 @@ as checksums can tell, they are then identical to the lost records, so the node 
 filler.py writes the records to the segment files. A repair changes nothing else in the directory, so any other
 corruption is detected and handled the next time the log is opened.
 
-If a gap cannot be filled, `give_up` makes the node a non-voter and then truncates the log at the gap.
+If a gap cannot be filled, `truncate_at_gap` makes the node a non-voter and then truncates the log at the gap.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kvnode.log.directory import (
     locking,
     read_mark,
     remove_temporary,
-    settle,
+    sync_and_evict_directory,
 )
 from kvnode.log.discard import Cut
 from kvnode.log.errors import DoesNotFit, LogError, NoSpaceError
@@ -32,13 +32,13 @@ from kvnode.log.identity import Identity
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.operations import Operations
 from kvnode.log.record import BadRecord, Record
-from kvnode.log.repair.filler import Filler
+from kvnode.log.repair.filler import GapFiller
 from kvnode.log.repair.layout import LogLayout, resolve
-from kvnode.log.repair.mend import cut_off, take_right_away
+from kvnode.log.repair.mend import revoke_vote, truncate_log
 from kvnode.log.repair.origin import Origin, find_origin
 from kvnode.log.repair.runs import Run, SegmentRuns
 from kvnode.log.repair.survey import read_segments
-from kvnode.log.timed_files import Counters, WatchedFiles
+from kvnode.log.timed_files import Counters, TimedFiles
 from kvnode.log.wal import LogOptions
 
 
@@ -61,19 +61,19 @@ class DamagedLog:
         """The caller must hold the directory lock, `lock_fd`."""
         self.directory = directory
         self.identity = identity
-        self.files = WatchedFiles(files, Counters(), options.fsync_warn_ms)
+        self.files = TimedFiles(files, Counters(), options.fsync_warn_ms)
         self._lock_fd: int | None = lock_fd
         self._segment_bytes = options.segment_bytes
-        self._filler: Filler | None = None
+        self._filler: GapFiller | None = None
         self.operations = Operations(directory)
-        # Protects `_picture` and `_generation`, which is incremented on every change. A reader in another thread
+        # Protects `_layout` and `_generation`, which is incremented on every change. A reader in another thread
         # retries if the generation changed during its read, because the files may have been replaced.
         self._guard = threading.Lock()
         self._generation = 0
-        self._picture = LogLayout(BEGINNING)
+        self._layout = LogLayout(BEGINNING)
         self._segments: list[SegmentRuns] = []
         self.origin: Origin = find_origin(files, directory, (identity.cluster_id, identity.node_id))
-        self._look(progress=progress)
+        self._rescan(progress=progress)
 
     @classmethod
     def open(
@@ -94,39 +94,40 @@ class DamagedLog:
         directory = Path(directory)
         wanted = Identity(cluster_id, node_id, tuple(sorted(members)), may_vote=False)
         with locking(files, directory, wanted, may_be_new=False) as lock_fd:
-            settle(files, directory)
+            sync_and_evict_directory(files, directory)
             remove_temporary(files, directory)
             identity = identify(files, directory, wanted) or wanted
             return cls(directory, identity, files, lock_fd, options or LogOptions(), progress)
 
     def __repr__(self) -> str:
-        return f"damaged log of {self.identity.node_id} last={self.last_seq} holes={len(self._picture.breaks)}"
+        return f"damaged log of {self.identity.node_id} last={self.last_seq} holes={len(self._layout.breaks)}"
 
     @property
     def base(self) -> RecordEnd:
         """The position just before the first record that the log should contain."""
-        return self._picture.base
+        return self._layout.base
 
     @property
     def holes(self) -> list[Hole]:
         """The remaining gaps, in seq order."""
-        return [gap.hole for gap in self._picture.breaks]
+        return [gap.hole for gap in self._layout.breaks]
 
     @property
     def last_seq(self) -> int:
         """The last seq of the last valid record, regardless of any gaps before it."""
-        return self._picture.end.seq
+        return self._layout.end.seq
 
     @property
     def commit_seq(self) -> int:
         """The highest commit index stored in a valid record, capped at `last_seq`."""
-        return self._picture.commit_seq
+        return self._layout.commit_seq
 
     def heal(self, records: Sequence[Record], *, is_first: bool) -> bool:
         """Write the next records of the first gap. Return True once the gap is durably filled.
 
-        The records must have been validated by `take_missing`, and may be spread over any number of calls. `is_first`
-        starts or restarts the repair of the gap. A gap with no missing entries is repaired with an empty `records`.
+        The records must have been validated by `select_missing_records`, and may be spread over any number of calls.
+        `is_first` starts or restarts the repair of the gap. A gap with no missing entries is repaired with an empty
+        `records`.
 
         After DoesNotFit or NoSpaceError, the repair of the gap must be restarted. After any other DiskError, this
         object is unusable.
@@ -137,8 +138,8 @@ class DamagedLog:
             elif self._filler is None:
                 raise DoesNotFit("before", "the repair of this gap must be restarted")
             if self._filler is None:
-                gap = self._picture.breaks[0]
-                self._filler = Filler(self.files, self.identity, self._segments, gap, self._segment_bytes)
+                gap = self._layout.breaks[0]
+                self._filler = GapFiller(self.files, self.identity, self._segments, gap, self._segment_bytes)
                 self._filler.begin()
             filler = self._filler
             filler.take(records)
@@ -147,20 +148,20 @@ class DamagedLog:
             filler.finish()
             filler.publish()
             self._filler = None
-            self._look({draft.path for draft in filler.drafts})
-            if self._picture.breaks and self._picture.breaks[0].hole.before.seq < filler.hole.next_seq:
+            self._rescan({draft.path for draft in filler.drafts})
+            if self._layout.breaks and self._layout.breaks[0].hole.before.seq < filler.hole.next_seq:
                 raise DoesNotFit("after", f"more corruption was found during the repair: {self.holes[0]}")
         return True
 
-    def give_up(self, reason: str) -> Cut:
+    def truncate_at_gap(self, reason: str) -> Cut:
         """Durably make the node a non-voter, then truncate the log at the first gap. `reason` is for the operator."""
         with self._change("truncate the log"):
             self._drop_filler()
-            gap = self._picture.breaks[0]
+            gap = self._layout.breaks[0]
             end, left = gap.hole.before, gap.left
-            self.identity = take_right_away(self.files, self.directory, self.identity, reason)
+            self.identity = revoke_vote(self.files, self.directory, self.identity, reason)
             mark = self._read_mark()
-            cut = cut_off(
+            cut = truncate_log(
                 self.files,
                 self.directory,
                 self.identity,
@@ -170,7 +171,7 @@ class DamagedLog:
                 reason,
                 lowers_mark=mark is None or mark.seq > end.seq,
             )
-            self._look()
+            self._rescan()
         if cut is None:
             raise LogError(f"{gap.hole} There was nothing to truncate.")
         return cut
@@ -197,9 +198,9 @@ class DamagedLog:
     def checksum_at(self, seq: int) -> int | None:
         """Return the checksum of the valid record (or the log's base) that ends at `seq`, or None."""
         with self._guard:
-            kept = self._picture.kept
-            if seq == self._picture.base.seq:
-                return self._picture.base.checksum
+            kept = self._layout.kept
+            if seq == self._layout.base.seq:
+                return self._layout.base.checksum
             position = bisect_right(kept, seq, key=lambda run: run.first_seq) - 1
             return kept[position].checksum_at(seq) if position >= 0 else None
 
@@ -213,15 +214,17 @@ class DamagedLog:
             finally:
                 self.files.unlock(lock_fd)
 
-    def _look(self, changed: Container[Path] | None = None, progress: Callable[[int, int], None] | None = None) -> None:
+    def _rescan(
+        self, changed: Container[Path] | None = None, progress: Callable[[int, int], None] | None = None
+    ) -> None:
         """Read all segments, or only those in `changed`, and recompute the layout."""
         whose = self.identity.cluster_id, self.identity.node_id
         known = [] if changed is None else [segment for segment in self._segments if segment.path not in changed]
         segments = read_segments(self.files, self.directory, whose, self.origin, progress, known=known)
-        picture = resolve(segments, self._read_mark(), self.origin.base)
+        layout = resolve(segments, self._read_mark(), self.origin.base)
         with self._guard:
             self._segments = segments
-            self._picture = picture
+            self._layout = layout
             self._generation += 1
 
     def _read_mark(self) -> RecordEnd | None:
@@ -232,7 +235,7 @@ class DamagedLog:
 
     def _run_after(self, after_seq: int, after_checksum: int) -> Run | None:
         """Return the run that contains the successor of the given record, or None."""
-        kept = self._picture.kept
+        kept = self._layout.kept
         position = bisect_right(kept, after_seq + 1, key=lambda run: run.first_seq) - 1
         if position < 0 or after_seq >= kept[position].last_seq:
             return None
@@ -254,5 +257,5 @@ class DamagedLog:
             except (DoesNotFit, NoSpaceError) as error:
                 self._drop_filler()
                 if isinstance(error, NoSpaceError):
-                    self._look()  # Some files may have been replaced before the disk filled up.
+                    self._rescan()  # Some files may have been replaced before the disk filled up.
                 raise

@@ -91,7 +91,7 @@ class Draft:
         self._pending.clear()
 
 
-def write_anew(files: Files, path: Path, size: int, offset: int, patch: bytes) -> None:
+def rewrite_with_patch(files: Files, path: Path, size: int, offset: int, patch: bytes) -> None:
     """Atomically replace a file with a copy of its first `size` bytes that has `patch` written at `offset`.
 
     Raises NoSpaceError (the file is unchanged), DiskError or OSError.

@@ -31,7 +31,7 @@ from kvnode.log.repair.runs import SegmentRuns
 from kvnode.log.segment import header_after, segment_name
 
 
-def take_missing(hole: Hole, at: RecordEnd, offered: bytes) -> tuple[list[Record], RecordEnd]:
+def select_missing_records(hole: Hole, at: RecordEnd, offered: bytes) -> tuple[list[Record], RecordEnd]:
     """Validate fetched records, and return those that belong in the gap and the end of the last one.
 
     `offered` must continue from `at`, which is `hole.before` on the first call. Records past the gap are ignored. The
@@ -53,11 +53,11 @@ def take_missing(hole: Hole, at: RecordEnd, offered: bytes) -> tuple[list[Record
     return missing, RecordEnd(last.last_seq, last.term, last.checksum)
 
 
-class Filler:
+class GapFiller:
     """Writes the drafts that fill one gap and swaps them in.
 
-    `end` is the end of the last record written, initially that of the last record before the gap. `strays` are the
-    files inside the gap, which contain nothing usable.
+    `end` is the end of the last record written, initially that of the last record before the gap. `unusable_files` are
+    the files inside the gap, which contain nothing usable.
 
     `take` may raise DoesNotFit. All other exceptions come from the disk. Call `discard` after any exception.
     """
@@ -76,7 +76,7 @@ class Filler:
         self._right_file = by_path[gap.right.path]
         self._is_within_one = gap.left is not None and gap.left.path == gap.right.path
         self._has_begun_right = False
-        self.strays = [
+        self.unusable_files = [
             segment.path
             for segment in segments
             if (gap.left is None or segment.path > gap.left.path) and segment.path < gap.right.path
@@ -95,7 +95,7 @@ class Filler:
             self._begin(left.path.name).copy(left.path, 0, left.end)
 
     def take(self, records: Sequence[Record]) -> None:
-        """Write the next records of the gap, as returned by `take_missing`. Raises DoesNotFit."""
+        """Write the next records of the gap, as returned by `select_missing_records`. Raises DoesNotFit."""
         for record in records:
             self._place(record)
             self.end = RecordEnd(record.last_seq, record.term, record.checksum)
@@ -112,7 +112,7 @@ class Filler:
 
     def publish(self) -> None:
         """Replace the segment files with the drafts, in the order that the module docstring describes."""
-        move_segments(self._files, self.strays)
+        move_segments(self._files, self.unusable_files)
         for draft in self.drafts:
             draft.publish()
 

@@ -78,7 +78,7 @@ def resolve(segments: Sequence[SegmentRuns], mark: RecordEnd | None, base: Recor
     breaks = _Breaks(segments, reasons, base)
     # A record's commit index never points past the record itself.
     commit_seq = max((run.commit_seq for run in chosen), default=0)
-    picture = LogLayout(base)
+    layout = LogLayout(base)
     last: Run | None = None
     for number, run in enumerate(chosen):
         if (
@@ -90,29 +90,29 @@ def resolve(segments: Sequence[SegmentRuns], mark: RecordEnd | None, base: Recor
         place = breaks.after(last)
         if (
             place is not None
-            and _may_be_torn(place, picture.end, mark)
-            and not _was_whole(place, chosen[-1], is_committed=commit_seq > picture.end.seq)
+            and _may_be_torn(place, layout.end, mark)
+            and not _was_fully_written(place, chosen[-1], is_committed=commit_seq > layout.end.seq)
         ):
-            picture.tail, picture.is_torn = place, True
-            return picture
+            layout.tail, layout.is_torn = place, True
+            return layout
         if place is not None:
             path, offset, problem = place
-            first_seq, last_seq = picture.end.seq + 1, run.first_seq - 1
+            first_seq, last_seq = layout.end.seq + 1, run.first_seq - 1
             what = problem.check, FAILURE, path, offset, first_seq, last_seq, problem.reason
-            hole = Hole(*what, before=picture.end, next_prev_checksum=run.prev_checksum, next_term=run.first_term)
-            picture.breaks.append(Break(hole, last, run))
-        picture.kept.append(run)
+            hole = Hole(*what, before=layout.end, next_prev_checksum=run.prev_checksum, next_term=run.first_term)
+            layout.breaks.append(Break(hole, last, run))
+        layout.kept.append(run)
         last = run
-    picture.tail = breaks.after(last)
-    picture.is_torn = picture.tail is not None and _may_be_torn(picture.tail, picture.end, mark)
-    return picture
+    layout.tail = breaks.after(last)
+    layout.is_torn = layout.tail is not None and _may_be_torn(layout.tail, layout.end, mark)
+    return layout
 
 
 def _may_be_torn(place: Place, end: RecordEnd, mark: RecordEnd | None) -> bool:
     return place[2].may_be_torn and mark is not None and end.seq >= mark.seq
 
 
-def _was_whole(place: Place, last: Run, *, is_committed: bool) -> bool:
+def _was_fully_written(place: Place, last: Run, *, is_committed: bool) -> bool:
     """Whether the data at `place` was once completely written, which rules out a torn write.
 
     `last` is the last run of the log, and `is_committed` means that a later record shows the data as committed. Only
@@ -155,7 +155,7 @@ def _choose(runs: Sequence[Run], base: RecordEnd) -> tuple[list[Run], dict[tuple
                 if is_same and not (is_longer and run.first_seq <= rivals[0].first_seq):
                     # This run repeats records that are already kept. Keep only the part after the duplicates.
                     drop(run, _SAME_SEQS)
-                    run = run.without_front(last.last_seq, last.last_term) if run.last_seq > last.last_seq else None
+                    run = run.suffix_after(last.last_seq, last.last_term) if run.last_seq > last.last_seq else None
                 elif is_longer or is_continued:
                     del kept[-len(rivals) :]
                     for rival in rivals:

@@ -22,7 +22,7 @@ from kvnode.log.record import encode_header
 from kvnode.log.segment import header_after, segment_name, written_size
 
 
-def take_right_away(files: Files, directory: Path, identity: Identity, reason: str) -> Identity:
+def revoke_vote(files: Files, directory: Path, identity: Identity, reason: str) -> Identity:
     """Durably make the node a non-voter. An earlier reason is kept until the node has resynced."""
     taken = replace(identity, may_vote=False, set_aside=identity.set_aside or reason)
     replace_durably(files, directory / identities.NAME, encode_identity(taken))
@@ -34,7 +34,7 @@ def save_mark(files: Files, directory: Path, mark: RecordEnd) -> None:
     replace_durably(files, directory / marks.NAME, encode_mark(mark))
 
 
-def cut_off(
+def truncate_log(
     files: Files,
     directory: Path,
     identity: Identity,

@@ -105,7 +105,7 @@ class Run(Segment):
         self.checksums.append(head.checksum)
         self.last_checksum, self.last_term = head.checksum, head.term
 
-    def without_front(self, seq: int, term: int) -> Run:
+    def suffix_after(self, seq: int, term: int) -> Run:
         """Return the part of this run after `seq`, which must be the end of one of its records and have term `term`."""
         position = bisect_left(self.last_seqs, seq)
         end = self.ends[position]
@@ -252,7 +252,7 @@ def _read_records(
             on_record = None
             kind = _kind(bad, window.announced(offset))
             place = window.find_after(offset, low_seq, high_seq)
-            is_unwritten = place is not None and bad.may_be_torn and window.has_old_sector(offset, place[0])
+            is_unwritten = place is not None and bad.may_be_torn and window.has_unwritten_sector(offset, place[0])
             found.problems.setdefault(offset, Problem("records", bad.reason, kind, bad.may_be_torn, is_unwritten))
             if place is None:
                 return
@@ -277,10 +277,10 @@ def _read_records(
             run.add(record, offset)
             last_seq, last_term, last_checksum = record.last_seq, record.term, record.checksum
             if on_record is not None:
-                _hand_on(record, found.path, on_record)
+                _deliver(record, found.path, on_record)
 
 
-def _hand_on(record: Record, path: Path, on_record: Callable[[Record], None]) -> None:
+def _deliver(record: Record, path: Path, on_record: Callable[[Record], None]) -> None:
     try:
         on_record(record)
     except InvariantError as error:  # The callback rejected a record, so the cause is in this file.

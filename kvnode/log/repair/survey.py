@@ -19,11 +19,11 @@ from kvnode.log import identity as identities
 from kvnode.log import mark as marks
 from kvnode.log.damage import FAILURE, WARNING, Damage, Hole
 from kvnode.log.directory import (
+    check_file_types,
     owners,
     read_hard_state,
     read_identity,
     read_mark,
-    refuse_strange_kinds,
     segment_paths,
 )
 from kvnode.log.errors import LogError
@@ -71,31 +71,31 @@ class Survey:
     mark: RecordEnd | None
     origin: Origin
     segments: list[SegmentRuns]
-    picture: LogLayout
+    layout: LogLayout
     tail: Damage | None
     findings: list[Damage]
 
     @property
     def holes(self) -> list[Hole]:
-        return [each.hole for each in self.picture.breaks]
+        return [each.hole for each in self.layout.breaks]
 
     @property
     def end(self) -> RecordEnd:
         """The end of the last valid record."""
-        return self.picture.end
+        return self.layout.end
 
     @property
     def last_seq(self) -> int:
-        return self.picture.end.seq
+        return self.layout.end.seq
 
     @property
     def torn(self) -> Damage | None:
         """The torn write at the end of the log, if any. A torn write loses no durable records."""
-        return self.tail if self.picture.is_torn else None
+        return self.tail if self.layout.is_torn else None
 
     @property
     def tail_damage(self) -> Damage | None:
-        return None if self.picture.is_torn else self.tail
+        return None if self.layout.is_torn else self.tail
 
     @property
     def forgotten(self) -> list[Damage]:
@@ -141,20 +141,20 @@ def survey(
     try:
         if files.kind(directory) not in ("directory", "link"):
             raise LogError(f"{directory} is not a directory.")
-        refuse_strange_kinds(files, directory)
+        check_file_types(files, directory)
         # Read the durable marker before the segments, so that on a running node it cannot be ahead of them.
-        notes = Notes(files, directory)
+        notes = MetadataFiles(files, directory)
         whose = notes.whose(cluster_id, node_id)
         if notes.identity is not None:
             wanted = notes.identity.members if members is None else tuple(sorted(members))
             refuse_foreign(directory, notes.identity, Identity(*whose, wanted, may_vote=False))
         origin = find_origin(files, directory, whose)
-        return judge(notes, origin, read_segments(files, directory, whose, origin, progress))
+        return build_survey(notes, origin, read_segments(files, directory, whose, origin, progress))
     except OSError as error:
         raise LogError(f"cannot read {error.filename or directory}: {error.strerror or error}.") from error
 
 
-class Notes:
+class MetadataFiles:
     """The contents of the metadata files, and any problems found in them."""
 
     def __init__(self, files: Files, directory: Path) -> None:
@@ -187,30 +187,30 @@ class Notes:
         return cluster_id or found[0], node_id or found[1]
 
 
-def judge(notes: Notes, origin: Origin, segments: list[SegmentRuns]) -> Survey:
+def build_survey(notes: MetadataFiles, origin: Origin, segments: list[SegmentRuns]) -> Survey:
     """Check the metadata files and the segments against each other, and combine all findings into a Survey."""
     directory, mark, hard_state = notes.directory, notes.mark, notes.hard_state
-    picture = resolve(segments, mark, origin.base)
-    tail = _judge_tail(directory, segments, picture, mark)
-    if mark is not None and _is_another(mark, picture.kept):
+    layout = resolve(segments, mark, origin.base)
+    tail = _judge_tail(directory, segments, layout, mark)
+    if mark is not None and _contradicts_marker(mark, layout.kept):
         notes.find(marks.NAME, f"the durable marker does not match the log's record at seq {mark.seq}")
     # A term is saved in the hard state before any record of that term is appended to the log.
-    if hard_state is not None and picture.end.term > hard_state.term:
-        text = f"the hard state (term {hard_state.term}) is older than the log (term {picture.end.term})"
+    if hard_state is not None and layout.end.term > hard_state.term:
+        text = f"the hard state (term {hard_state.term}) is older than the log (term {layout.end.term})"
         notes.find(hard_states.NAME, text + _UNKNOWN[hard_states.NAME])
-    holes = [each.hole for each in picture.breaks]
+    holes = [each.hole for each in layout.breaks]
     findings = [*notes.findings, *origin.findings, *holes, *([] if tail is None else [tail])]
-    return Survey(directory, notes.identity, hard_state, mark, origin, segments, picture, tail, findings)
+    return Survey(directory, notes.identity, hard_state, mark, origin, segments, layout, tail, findings)
 
 
 def _judge_tail(
-    directory: Path, segments: Sequence[SegmentRuns], picture: LogLayout, mark: RecordEnd | None
+    directory: Path, segments: Sequence[SegmentRuns], layout: LogLayout, mark: RecordEnd | None
 ) -> Damage | None:
-    next_seq = picture.end.seq + 1
+    next_seq = layout.end.seq + 1
     durable_seq = mark.seq if mark is not None and mark.seq >= next_seq else None
-    if picture.tail is not None:
-        path, offset, problem = picture.tail
-        if not picture.is_torn:
+    if layout.tail is not None:
+        path, offset, problem = layout.tail
+        if not layout.is_torn:
             return Damage(problem.check, FAILURE, path, offset, next_seq, durable_seq, problem.reason)
         runs = next(segment.runs for segment in segments if segment.path == path)
         more = ", and valid records follow" if any(run.begin > offset for run in runs) else ""
@@ -260,7 +260,7 @@ def read_segments(
     return segments
 
 
-def _is_another(mark: RecordEnd, kept: Sequence[Run]) -> bool:
+def _contradicts_marker(mark: RecordEnd, kept: Sequence[Run]) -> bool:
     """Whether the log covers the seq of the durable marker but has no record with the marker's checksum there."""
     position = bisect_right(kept, mark.seq, key=lambda run: run.first_seq) - 1
     if position < 0 or mark.seq > kept[position].last_seq:

@@ -67,7 +67,7 @@ class Listing:
         return max(bisect_right(self.segments, seq, key=lambda segment: segment.first_seq) - 1, 0)
 
 
-def look_at(path: Path | str, files: Files = REAL) -> Listing:
+def list_log(path: Path | str, files: Files = REAL) -> Listing:
     """List the log at `path`. Raises LogError if the path is unreadable or is not a log."""
     path = Path(path)
     try:
@@ -98,14 +98,14 @@ def _look_at_directory(files: Files, path: Path) -> Listing:
     for name in files.listdir(path):
         if first_seq_of(name) is not None:
             with suppress(FileNotFoundError):  # A concurrent truncation or compaction removed the segment.
-                segments.append(_size_up(files, path / name))
+                segments.append(_list_segment(files, path / name))
     if not segments:
         raise LogError(f"{path} is not a kvnode data directory: {_describe_directory(files, path)}.")
     is_whole = not checkpoint_seqs(files, path)
     return Listing(path, True, _whose(files, path), mark, tuple(segments), is_whole)
 
 
-def _size_up(files: Files, path: Path) -> SegmentFile:
+def _list_segment(files: Files, path: Path) -> SegmentFile:
     if files.kind(path) not in ("file", None):
         raise LogError(f"cannot read {path}: not a regular file.")
     fd = files.open_read(path)

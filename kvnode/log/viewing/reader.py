@@ -1,6 +1,6 @@
 """Reads the log of a running or stopped node without locking it. Continues past corruption and uses bounded memory.
 
-    for item in Reader(look_at("data/A")):
+    for item in Reader(list_log("data/A")):
         ...
 
 Each item is a valid record (`Found`), a corrupt or missing range between records (`Fault`), or a notice that a
@@ -26,7 +26,7 @@ from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode, why_not_next
 from kvnode.log.repair.runs import Problem, Run, SegmentRuns, read_runs
 from kvnode.log.segment import read_header, refuse_newer, why_header_is_wrong, written_size
-from kvnode.log.viewing.listing import Listing, look_at, read_mark
+from kvnode.log.viewing.listing import Listing, list_log, read_mark
 from kvnode.log.window import Window
 
 PLACES_MAX = 4096
@@ -104,7 +104,7 @@ class Reader:
         self._mark = log.mark
         # The most recently read records, used to find out how far back a truncation went.
         self._places: deque[_Place] = deque(maxlen=PLACES_MAX)
-        self._doubted: object = None
+        self._last_failed_position: object = None
         self._runs: SegmentRuns | None = None
         """The scan of the last corrupt segment. It is cached because one segment may have many corrupt ranges."""
         self._begin()
@@ -129,7 +129,7 @@ class Reader:
         """Yield the items that became durable since the last read. `mark` is a freshly read durable marker."""
         self._mark = mark
         if mark.seq <= self.end.seq and mark != self.end:
-            yield from self._look_again(mark.seq)
+            yield from self._refresh_listing(mark.seq)
         yield from self._read(mark.seq)
 
     def _begin(self) -> None:
@@ -151,11 +151,11 @@ class Reader:
             if is_all:
                 return
             doubt = self.end, self.log.segments[self._position].path, self._offset
-            if doubt == self._doubted:
-                yield from self._pass_by()
+            if doubt == self._last_failed_position:
+                yield from self._skip_fault()
             else:
-                self._doubted = doubt
-                yield from self._look_again(to_seq)
+                self._last_failed_position = doubt
+                yield from self._refresh_listing(to_seq)
 
     def _read_backup(self, backup: Backup) -> Iterator[Item]:
         """Read the records between a backup's checkpoint and its trailer, skipping over corrupt ranges."""
@@ -239,13 +239,13 @@ class Reader:
         self.end, self._is_chained = before, True
         return start
 
-    def _look_again(self, to_seq: int) -> Iterator[Replaced]:
+    def _refresh_listing(self, to_seq: int) -> Iterator[Replaced]:
         """List the directory again. If the log was truncated, go back to the last record that is still present."""
         is_cut = False
-        while self._places and not self._stands(self._places[-1], to_seq):
+        while self._places and not self._is_still_present(self._places[-1], to_seq):
             self._places.pop()
             is_cut = True
-        seen, self.log = self.log, look_at(self.log.path, self._files)
+        seen, self.log = self.log, list_log(self.log.path, self._files)
         self._mark = self.log.mark
         if is_cut or [segment.path for segment in seen.segments] != [segment.path for segment in self.log.segments]:
             self._go_back()
@@ -260,7 +260,7 @@ class Reader:
         self._position, self._offset = self.log.position_of(last.end.seq), last.offset + last.size
         self.end, self._is_chained = last.end, True
 
-    def _stands(self, place: _Place, to_seq: int) -> bool:
+    def _is_still_present(self, place: _Place, to_seq: int) -> bool:
         """Whether a record that was read earlier is still at the same location and does not end after `to_seq`."""
         if place.end.seq > to_seq:
             return False
@@ -273,7 +273,7 @@ class Reader:
         except (OSError, BadRecord):
             return False
 
-    def _pass_by(self) -> Iterator[Fault]:
+    def _skip_fault(self) -> Iterator[Fault]:
         """Skip the fault at the current position, and yield it if it affects the requested range."""
         segment, *following = self.log.segments[self._position : self._position + 2]
         high_seq = following[0].first_seq - 1 if following else SEQ_MAX
@@ -333,7 +333,7 @@ def _after(end: RecordEnd, run: Run) -> Run | None:
     if run.first_seq > end.seq:
         return run
     is_same = run.last_seq > end.seq and run.checksum_at(end.seq) == end.checksum
-    return run.without_front(end.seq, end.term) if is_same else None
+    return run.suffix_after(end.seq, end.term) if is_same else None
 
 
 def find_last_seq(log: Listing, files: Files = REAL) -> int:
@@ -356,7 +356,7 @@ def follow(reader: Reader, wait: Callable[[], None], to_seq: int | None = None) 
     while to_seq is None or reader.end.seq < to_seq:
         mark = read_mark(reader.log.path)
         if mark is None:
-            look_at(reader.log.path)  # Raises if the log is gone. Otherwise the marker is mid-write or missing.
+            list_log(reader.log.path)  # Raises if the log is gone. Otherwise the marker is mid-write or missing.
         else:
             yield from reader.read_on(mark)
         wait()

@@ -76,11 +76,13 @@ class Checkpoints:
         self._is_wanted = self._has_freed = False
         self._logged = 0, 0
         self._logged_ms = -inf
-        self._given_up_seq = self._failed_seq = 0
+        self._attempted_seq = self._failed_seq = 0
         self._check_pause_ms = max(CHECK_PAUSE_MS_MIN, config.scrub_pause_ms) if config.scrub_bytes_per_second else inf
         self._check_due_ms = turn.now_ms  # Startup verifies only the checkpoint that it loads.
         self._fold_due_ms = -inf
-        self._is_at_front = self._is_forgetting = False  # Only one operation at a time reads or compacts the old log.
+        self._is_retained_log_busy = self._is_compacting = (
+            False  # Only one operation at a time reads or compacts the old log.
+        )
         self._verified: list[int] = []  # The result of the last job, until retention has used it.
         self._restore_points = recovered.restore_points if recovered.commit_seq else []
         self._awaits_first_record = not recovered.commit_seq
@@ -168,7 +170,7 @@ class Checkpoints:
 
     def _is_due(self) -> bool:
         raft, leader = self._raft, self._raft.leading
-        if leader is None or not leader.has_committed or leader.is_handing_over:
+        if leader is None or not leader.has_committed or leader.is_transferring:
             return False
         term, logged_seq = self._logged
         if term != raft.term:
@@ -195,26 +197,26 @@ class Checkpoints:
 
         Compaction comes first, because under load a checkpoint is always due. The two never overlap, because a job
         reads files that compaction may delete."""
-        self._sweep_front()
-        if not self._verified and not self._is_forgetting and not self.is_folding:
+        self._sweep_retained_log()
+        if not self._verified and not self._is_compacting and not self.is_folding:
             self._maybe_start_job()
             self._maybe_ask_early()
         self._update_bytes_needed()
 
-    def _sweep_front(self) -> None:
+    def _sweep_retained_log(self) -> None:
         turn, raft = self._turn, self._raft
-        if self._is_at_front:
+        if self._is_retained_log_busy:
             return
         if self._verified:
-            self._is_at_front = self._is_forgetting = True
+            self._is_retained_log_busy = self._is_compacting = True
             verified, self._verified = self._verified, []
             kept = verified, self._config.retain_bytes, self._records.given_seq()
             turn.outputs.disk.append(CompactLog(*kept, self._may_free_space, self._is_out_of_space()))
         elif not self._has_read_history:
-            self._is_at_front = True
+            self._is_retained_log_busy = True
             turn.outputs.reads.append(ReadHistory())
         elif self._awaits_first_record and raft.commit_seq and raft.durable_seq:
-            self._is_at_front, self._awaits_first_record = True, False
+            self._is_retained_log_busy, self._awaits_first_record = True, False
             turn.outputs.reads.append(ReadFirstRestorePoint())
 
     def _maybe_start_job(self) -> None:
@@ -224,8 +226,8 @@ class Checkpoints:
         lacks_space = self._is_out_of_space() or self._space.history_to_delete > 0
         if has_history and lacks_space and now_ms >= self._free_space_due_ms:
             seq, self._free_space_due_ms = self.seq, inf
-        elif max(self.seq, self._given_up_seq) < seq <= self._raft.durable_seq and now_ms >= self._fold_due_ms:
-            self._given_up_seq = seq  # Reset after a transient failure, or when the segment is sealed.
+        elif max(self.seq, self._attempted_seq) < seq <= self._raft.durable_seq and now_ms >= self._fold_due_ms:
+            self._attempted_seq = seq  # Reset after a transient failure, or when the segment is sealed.
         elif self.seq and now_ms >= self._check_due_ms:
             seq = self.seq
         else:
@@ -236,7 +238,7 @@ class Checkpoints:
         self._turn.outputs.folds += (MakeCheckpoint(seq),)
 
     def on_sealed(self) -> None:
-        self._given_up_seq = 0
+        self._attempted_seq = 0
 
     def on_made(self, made: Checkpoint, verified: list[int], repaired: list[str], lost: list[str]) -> None:
         """Handle a successful job. `repaired` and `lost` describe the corrupt checkpoints that it found."""
@@ -279,7 +281,7 @@ class Checkpoints:
             if cause == job.CORRUPT and self._raft.peers:
                 self._records.receiving.begin(seq, "that of this node is damaged")
         elif cause != job.UNSEALED:
-            self._failed_seq, self._given_up_seq = seq, 0
+            self._failed_seq, self._attempted_seq = seq, 0
             self._fold_due_ms = now_ms + FOLD_AGAIN_MS
             if cause == job.CORRUPT:
                 self._check_due_ms = now_ms  # The previous checkpoint may be the corrupt input.
@@ -329,7 +331,7 @@ class Checkpoints:
         """Ask for a checkpoint before the log leaves no space for one."""
         logged_seq = self._logged[1] if self._logged[0] == self._raft.term else 0
         is_pending = self.is_folding or max(logged_seq, self._applier.checkpoint_seq) > max(
-            self.seq, self._given_up_seq
+            self.seq, self._attempted_seq
         )
         if is_pending or self._space.seq != self.seq or not self._space.needs_checkpoint or self._raft.leader is None:
             return
@@ -345,11 +347,11 @@ class Checkpoints:
     # The retained log
 
     def on_first_restore_point(self, points: list[RestorePoint]) -> None:
-        self._is_at_front = False
+        self._is_retained_log_busy = False
         self._restore_points = points
 
     def on_forgotten(self, base: RecordEnd, points: list[RestorePoint]) -> None:
-        self._is_at_front = self._is_forgetting = self._awaits_first_record = False
+        self._is_retained_log_busy = self._is_compacting = self._awaits_first_record = False
         if points != self._restore_points or base.seq > self._raft.index.base_seq:
             self._free_space_due_ms = -inf  # If nothing has changed, another attempt would be useless for now.
             if self._unfit_bytes is not None:
@@ -370,7 +372,7 @@ class Checkpoints:
 
     def on_history(self, found: Run | bool, base: RecordEnd, reason: str) -> None:
         """Add a segment of the retained log to the index. `base` is the end of the record before that segment."""
-        self._is_at_front = False
+        self._is_retained_log_busy = False
         if isinstance(found, Run):
             columns = found.last_seqs, found.checksums, list(found.sizes()), found.terms
             self._raft.index.prepend(*columns, (base.seq, base.term, base.checksum))

@@ -30,11 +30,11 @@ from kvnode.log.checkpoint import (
     write_state,
 )
 from kvnode.log.errors import LogError
-from kvnode.log.files import Files, make_directories, settle_file
+from kvnode.log.files import Files, make_directories, sync_and_evict
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.log.space import SPILL_BYTES
-from kvnode.log.viewing.listing import Listing, look_at
+from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.packing import Packing
 from kvnode.store.effects import Entry
@@ -53,7 +53,7 @@ class FoldError(LogError):
 
 def read_from_disk(files: Files, path: Path, rest: Rest) -> Checkpoint:
     """Read a checkpoint from the disk itself, bypassing the page cache."""
-    settle_file(files, path)
+    sync_and_evict(files, path)
     return read_checkpoint(files, path, lambda _: rest())
 
 
@@ -93,7 +93,7 @@ class _Fold:
         files, path = self._files, checkpoint_path(self._directory, self._to_seq)
         folding = Folding(files, path, self._rest)
         try:
-            log = look_at(self._directory, files)
+            log = list_log(self._directory, files)
             end, time_ms = self._read_log(log, from_seq, folding)
             before = self._entries(checkpoint_path(self._directory, from_seq)) if from_seq else iter(())
             if is_dry_run:

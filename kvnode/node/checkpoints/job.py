@@ -77,7 +77,7 @@ def _verify_or_make(files: Files, directory: Path, seq: int, rest: Rest, repaire
     try:
         made = _make(files, directory, seq, rest)
     except DoesNotFitError as error:
-        if not 0 < error.size <= files.room_left(directory)[0] + file_size(files, path):
+        if not 0 < error.size <= files.disk_space(directory)[0] + file_size(files, path):
             raise
         # Computing the size has verified everything that the corrupt file is rebuilt from.
         files.unlink(path)

@@ -95,7 +95,7 @@ class CheckpointReceiver:
 
     def on_piece_saved(self, seq: int, offset: int, bad: str) -> None:
         if bad:
-            fields: dict[str, object] = {"member": self.fetcher.pass_over(), "reason": bad}
+            fields: dict[str, object] = {"member": self.fetcher.skip_member(), "reason": bad}
             self._turn.log_event("error", "a checkpoint that came is damaged: fetching it again", fields)
             self._begin_with_the_newest(PAUSE_MS)
             return
@@ -106,7 +106,7 @@ class CheckpointReceiver:
 # The sending side
 
 
-def reading_of(link_id: int, asked: FetchCheckpoint) -> ReadCheckpoint:
+def read_op_for(link_id: int, asked: FetchCheckpoint) -> ReadCheckpoint:
     return ReadCheckpoint(link_id, asked.token, asked.seq, asked.offset, min(asked.bytes_max, FETCH_BYTES_MAX))
 
 

@@ -71,8 +71,8 @@ class Difference:
     """A mismatch between the logs of this leader and `member`, and the state of its investigation.
 
     The mismatch was seen at `seq`, the end of one of the member's records. `answers` holds each member's checksums at
-    `seqs`. The two logs are equal up to `equal_seq` and diverge at or before `parted_seq`. Both are record ends in the
-    leader's log, and are 0 until `member` has answered.
+    `seqs`. The two logs are equal up to `equal_seq` and diverge at or before `diverged_seq`. Both are record ends in
+    the leader's log, and are 0 until `member` has answered.
     """
 
     member: str
@@ -85,13 +85,13 @@ class Difference:
     end_seq: int = 0
     """The leader's commit index when it asked. A member that matches here also matches in its compacted prefix."""
     equal_seq: int = 0
-    parted_seq: int = 0
-    is_told: bool = False
+    diverged_seq: int = 0
+    is_ordered: bool = False
 
     def answer_at(self, peer: str, seq: int) -> int | None:
         return self.answers[peer].checksums[self.seqs.index(seq)]
 
-    def holds_by_its_end(self, peer: str, seq: int, end_checksum: int | None) -> bool:
+    def matches_at_later_seq(self, peer: str, seq: int, end_checksum: int | None) -> bool:
         """Whether `peer` had the leader's record at `seq` before it compacted that part of its log.
 
         Safety: Only a matching checksum at a later seq proves this, because checksums are chained. A member that merely
@@ -113,7 +113,7 @@ class DivergenceDetector:
 
     def told(self) -> str:
         """Return the INFO value that lists each diverged member as `member@seq`, with the first seq that may differ."""
-        found = [each for each in self._differences.values() if each.parted_seq]
+        found = [each for each in self._differences.values() if each.diverged_seq]
         return ",".join(f"{each.member}@{each.equal_seq + 1}" for each in found)
 
     def on_message(self, peer: str, message: ComparingMessage) -> None:
@@ -168,7 +168,7 @@ class DivergenceDetector:
     def _ask(self, difference: Difference) -> None:
         difference.asked_ms = self._turn.now_ms
         difference.answers = {}
-        difference.is_told = False
+        difference.is_ordered = False
         difference.seqs = [difference.seq, *self.raft.index.ends_back_from(difference.seq, COMPARED_SEQS_MAX - 2)]
         difference.end_seq = self.raft.commit_seq
         self._nonce += 1
@@ -184,32 +184,32 @@ class DivergenceDetector:
         if difference is None or len(answer.checksums) != len(difference.seqs) + 1:
             return  # stale answer
         difference.answers[peer] = answer
-        if peer == difference.member and not self._find_parting(difference, answer):
+        if peer == difference.member and not self._locate_divergence(difference, answer):
             del self._differences[peer]  # The member's log has been repaired or replaced.
         else:
             self._conclude(difference)
 
-    def _find_parting(self, difference: Difference, answer: CompareAnswer) -> bool:
-        """Set `equal_seq` and `parted_seq` from the member's answer. Return False if its log has not diverged."""
+    def _locate_divergence(self, difference: Difference, answer: CompareAnswer) -> bool:
+        """Set `equal_seq` and `diverged_seq` from the member's answer. Return False if its log has not diverged."""
         leader = self.raft.leading
         if leader is None or leader.progress[difference.member].streaming:
             return False  # Normal replication to the member has resumed.
         if answer.checksums[0] in (None, self._checksum_at(difference.seq)):
             return False
-        difference.equal_seq = difference.parted_seq = 0
+        difference.equal_seq = difference.diverged_seq = 0
         for seq, checksum in zip(difference.seqs[1:], answer.checksums[1:-1], strict=True):  # newest first
             if checksum == self._checksum_at(seq):
                 difference.equal_seq = seq
                 break
-            difference.parted_seq = seq
-        return difference.parted_seq > 0
+            difference.diverged_seq = seq
+        return difference.diverged_seq > 0
 
     # Leader side: deciding which log is correct
 
     def _conclude(self, difference: Difference, *, is_late: bool = False) -> None:
         """Reach a verdict if the answers so far allow one. `is_late` means that the wait for answers has timed out."""
         raft, leader, member = self.raft, self.raft.leading, difference.member
-        if leader is None or difference.is_told or member not in difference.answers:
+        if leader is None or difference.is_ordered or member not in difference.answers:
             return
         right, holders = self._majority(difference)
         names = ", ".join(holders)
@@ -224,9 +224,9 @@ class DivergenceDetector:
                     " (see docs/TROUBLESHOOTING.md)",
                 )
         elif raft.id in holders:
-            if leader.has_committed and difference.parted_seq <= raft.commit_seq:
+            if leader.has_committed and difference.diverged_seq <= raft.commit_seq:
                 self._note(difference, f"{member} has diverged from the quorum ({names}) and will resync automatically")
-                difference.is_told = True
+                difference.is_ordered = True
                 self._order(difference, reason)
             elif is_late:
                 self._note(difference, f"{member} has diverged from the quorum ({names}); waiting for a commit")
@@ -240,14 +240,16 @@ class DivergenceDetector:
 
     def _majority(self, difference: Difference) -> tuple[int | None, list[str]]:
         """Return the checksum on which a quorum of voters agrees and the ids of those voters, or (None, [])."""
-        for seq in (difference.parted_seq, difference.seq):
+        for seq in (difference.diverged_seq, difference.seq):
             holders: dict[int, list[str]] = {}
             mine = self._checksum_at(seq)
             if mine is not None and self.raft.may_vote:
                 holders[mine] = [self.raft.id]
             for peer, answer in difference.answers.items():
                 checksum = difference.answer_at(peer, seq)
-                if checksum is None and difference.holds_by_its_end(peer, seq, self._checksum_at(difference.end_seq)):
+                if checksum is None and difference.matches_at_later_seq(
+                    peer, seq, self._checksum_at(difference.end_seq)
+                ):
                     checksum = mine
                 if checksum is not None and answer.voting:
                     holders.setdefault(checksum, []).append(peer)
@@ -259,14 +261,14 @@ class DivergenceDetector:
     def _order(self, difference: Difference, reason: str) -> None:
         index, after_seq, seq = self.raft.index, difference.equal_seq, difference.seq
         if not index.ends_at(seq):
-            seq = difference.parted_seq
+            seq = difference.diverged_seq
         places = (after_seq, self._checksum_at(after_seq) or 0, seq, index.checksum_at(seq))
         self._peers.send(difference.member, StandAside(self.raft.term, *places, reason))
 
     def _note(self, difference: Difference, verdict: str) -> None:
         """Write the verdict to the server log. An unchanged line is repeated at most every `REPEAT_MS`."""
-        known = {self.raft.id: self._checksum_at(difference.parted_seq)}
-        known |= {peer: difference.answer_at(peer, difference.parted_seq) for peer in difference.answers}
+        known = {self.raft.id: self._checksum_at(difference.diverged_seq)}
+        known |= {peer: difference.answer_at(peer, difference.diverged_seq) for peer in difference.answers}
         checksums = " ".join(
             f"{member}={'none' if known[member] is None else f'{known[member]:08x}'}" for member in sorted(known)
         )
@@ -278,7 +280,7 @@ class DivergenceDetector:
         fields: dict[str, object] = {
             "member": difference.member,
             "seq": difference.equal_seq + 1,
-            "record_ends_at": difference.parted_seq,
+            "record_ends_at": difference.diverged_seq,
             "checksums": checksums,
             "verdict": verdict,
         }
@@ -290,15 +292,15 @@ class DivergenceDetector:
         heartbeat_ms, now_ms = self.raft.options.heartbeat_ms, self._turn.now_ms
         if self.raft.leading is not None:
             for progress in self.raft.leading.progress.values():
-                if progress.stray_seq:
-                    self.on_difference(progress.peer, progress.stray_seq)
+                if progress.diverged_seq:
+                    self.on_difference(progress.peer, progress.diverged_seq)
         for difference in list(self._differences.values()):
             if now_ms - difference.seen_ms >= FORGET_HEARTBEATS * heartbeat_ms:
                 del self._differences[difference.member]
                 continue
             is_late = now_ms - difference.asked_ms >= ASK_AGAIN_HEARTBEATS * heartbeat_ms
             self._conclude(difference, is_late=is_late)
-            if is_late and difference.is_told:
+            if is_late and difference.is_ordered:
                 del self._differences[difference.member]  # The order was lost or the log changed. Start over.
             elif is_late:
                 self._ask(difference)

@@ -56,7 +56,7 @@ class RecordFetcher:
         self._token = first_token
         self._round = 0
         self._question: Question | None = None
-        self._favourite = ""
+        self._preferred_peer = ""
         self._left: list[str] = []
         self._asked = ""
         self._asked_until_ms = inf
@@ -68,9 +68,9 @@ class RecordFetcher:
         self._question = question
         self._begin_round(without)
 
-    def pass_over(self) -> str:
+    def skip_member(self) -> str:
         """Move the peer that supplied the last data, which proved invalid, to the end of the order. Return its id."""
-        peer, self._favourite = self._favourite, ""
+        peer, self._preferred_peer = self._preferred_peer, ""
         self._peers = tuple(sorted(self._peers, key=lambda each: each == peer))
         return peer
 
@@ -97,7 +97,7 @@ class RecordFetcher:
             return
         self._asked = ""
         self._asked_until_ms = inf
-        self._favourite = peer
+        self._preferred_peer = peer
         misfit = self._asker.on_records(peer, answer)
         if misfit is not None:
             self._refuse(peer, misfit, answer.leads)
@@ -111,7 +111,7 @@ class RecordFetcher:
         self._round_due_ms = inf
         self._answers = {}
         asked = [peer for peer in self._peers if peer not in without]
-        self._left = sorted(asked, key=lambda peer: peer != self._favourite)
+        self._left = sorted(asked, key=lambda peer: peer != self._preferred_peer)
         self._ask_next()
 
     def _ask_next(self) -> None:

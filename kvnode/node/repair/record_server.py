@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, reading_of
+from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
 from kvnode.node.links import Link, Message
 from kvnode.node.peers import Peers
@@ -14,9 +14,9 @@ from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.turn import Turn
 from kvnode.node.wire import CheckpointPiece, Fetch, FetchCheckpoint, Fetched
 
-GIVEN_MS: Final = 60_000.0
+PIN_IDLE_MS: Final = 60_000.0
 """How long a checkpoint stays pinned after the last request for it."""
-GIVEN_MS_MAX: Final = 3_600_000.0
+PIN_MS_MAX: Final = 3_600_000.0
 
 
 class RecordServer:
@@ -39,7 +39,7 @@ class RecordServer:
         elif isinstance(message, Fetch):
             self._on_fetch(link, message)
         elif isinstance(message, FetchCheckpoint):
-            self._turn.outputs.reads.append(reading_of(link.id, message))
+            self._turn.outputs.reads.append(read_op_for(link.id, message))
 
     def on_gone(self, link: Link) -> None:
         self._scrubbing.fetcher.on_gone(link)
@@ -92,5 +92,5 @@ class RecordServer:
         A checkpoint is pinned while a peer fetches it and briefly afterward, because the peer needs the log after it.
         """
         now_ms = self._turn.now_ms
-        is_given = now_ms - self._given_ms < GIVEN_MS and now_ms - self._given_since_ms < GIVEN_MS_MAX
+        is_given = now_ms - self._given_ms < PIN_IDLE_MS and now_ms - self._given_since_ms < PIN_MS_MAX
         return self._given_seq if is_given else 0

@@ -31,11 +31,21 @@ from kvnode.log.damage import Hole
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
-from kvnode.log.repair.filler import take_missing
-from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, reading_of
+from kvnode.log.repair.filler import select_missing_records
+from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility
-from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, Event, FetchFromDamaged, GiveUp, HealHole, Outputs
+from kvnode.node.disk_ops import (
+    BEHIND,
+    DAMAGED,
+    DIFFERS,
+    ENDS,
+    Event,
+    FetchFromDamaged,
+    Outputs,
+    RepairGap,
+    TruncateAtGap,
+)
 from kvnode.node.links import Link, Links, Message
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
 from kvnode.node.turn import Turn
@@ -99,8 +109,8 @@ class RepairMode:
         self._told: dict[str, str] | None = None
         # Includes peers that have since disconnected. If no member has the records, they cannot have obtained them.
         self._refusals: dict[str, str] = {}
-        self._givers: set[str] = set()  # peers that supplied records in this attempt at the gap
-        self._astray: set[str] = set()  # peers to skip because their records did not complete the gap
+        self._suppliers: set[str] = set()  # peers that supplied records in this attempt at the gap
+        self._excluded_peers: set[str] = set()  # peers to skip because their records did not complete the gap
         self._given_by: set[str] = set()
         self._entries = self._bytes = 0
         clocks = Clocks(turn)
@@ -115,7 +125,7 @@ class RepairMode:
         self._receiving = CheckpointReceiver(turn, self._links, self._peers, random.getrandbits(48))
         self.on_part_found, self.on_piece_saved = self._receiving.on_part_found, self._receiving.on_piece_saved
         self._began_ms = now_ms
-        self._go_on()
+        self._repair_next_gap()
 
     def __repr__(self) -> str:
         return f"RepairMode holes={len(self._holes)} at={self._at.seq}"
@@ -147,7 +157,7 @@ class RepairMode:
 
     # Filling the gaps in order
 
-    def _go_on(self) -> None:
+    def _repair_next_gap(self) -> None:
         if not self._holes:
             fields: dict[str, object] = {"entries": self._entries, "bytes": self._bytes}
             fields["from_members"] = ",".join(sorted(self._given_by))
@@ -156,7 +166,7 @@ class RepairMode:
             return
         hole = self._holes[0]
         self._refusals = {}
-        self._astray = set()
+        self._excluded_peers = set()
         self._lost_since_ms = None
         if hole.first_seq > hole.last_seq:
             self._write([])  # No entries are missing, so there is nothing to fetch.
@@ -165,33 +175,33 @@ class RepairMode:
 
     def _begin_hole(self) -> None:
         self._at = self._holes[0].before
-        self._givers = set()
+        self._suppliers = set()
         self._ask()
 
-    def _begin_hole_without_givers(self) -> None:
-        self._astray |= self._givers
-        self._refusals.update(dict.fromkeys(self._givers, DIFFERS))
+    def _restart_without_suppliers(self) -> None:
+        self._excluded_peers |= self._suppliers
+        self._refusals.update(dict.fromkeys(self._suppliers, DIFFERS))
         self._begin_hole()
 
     def _ask(self) -> None:
-        self._fetcher.ask(records_after(self._at.seq, self._at.checksum), without=frozenset(self._astray))
+        self._fetcher.ask(records_after(self._at.seq, self._at.checksum), without=frozenset(self._excluded_peers))
 
     def _write(self, records: list[Record]) -> None:
         self._fetcher.stop()
         self._is_writing = True
         is_first = not records or records[0].first_seq == self._holes[0].first_seq
-        self.present.outputs.disk.append(HealHole(records, is_first))
+        self.present.outputs.disk.append(RepairGap(records, is_first))
 
     def on_records(self, peer: str, answer: Answer) -> str | None:
         before = self._at.seq
         try:
-            missing, self._at = take_missing(self._holes[0], self._at, answer.records)
+            missing, self._at = select_missing_records(self._holes[0], self._at, answer.records)
         except DoesNotFit as misfit:
             return DAMAGED if misfit.side == "within" else DIFFERS
         self._entries += self._at.seq - before
         self._bytes += sum(record.size for record in missing)
         self._given_by.add(peer)
-        self._givers.add(peer)
+        self._suppliers.add(peer)
         self._refusals.pop(peer, None)
         self._write(missing)
         return None
@@ -199,8 +209,8 @@ class RepairMode:
     def on_refused(self, peer: str, why: str, leads: bool) -> None:
         if not leads or why not in (ENDS, DIFFERS):
             return
-        if self._givers - {peer}:
-            self._begin_hole_without_givers()
+        if self._suppliers - {peer}:
+            self._restart_without_suppliers()
         else:
             self._give_up(
                 f"leader {peer} does not have the missing records starting at seq {self._holes[0].first_seq}, "
@@ -208,15 +218,15 @@ class RepairMode:
             )
 
     def on_round_over(self, answers: dict[str, str]) -> None:
-        if self._givers:
-            self._begin_hole_without_givers()
+        if self._suppliers:
+            self._restart_without_suppliers()
             return
         if BEHIND in answers.values():
             self._fetcher.stop()
             # A peer has compacted the missing records. The reason is part of a server log event, so do not reword it.
             self._receiving.begin(self._holes[0].before.seq + 1, "the logs of others begin later")
             return
-        self._astray = set()  # Their logs may have changed, so ask them again.
+        self._excluded_peers = set()  # Their logs may have changed, so ask them again.
         hole = self._holes[0]
         self._refusals.update(answers)
         answers = self._refusals
@@ -245,7 +255,7 @@ class RepairMode:
         self._fetcher.stop()
         self._is_writing = True
         self.present.log_event("warning", "records cut off: they are no committed history", {"reason": reason})
-        self.present.outputs.disk.append(GiveUp(reason))
+        self.present.outputs.disk.append(TruncateAtGap(reason))
 
     # Disk events
 
@@ -256,7 +266,7 @@ class RepairMode:
             if self._is_full:
                 self._is_full = False
                 self.present.log_event("info", "the disk has room again", {})
-            self._go_on()
+            self._repair_next_gap()
         else:
             self._ask()
 
@@ -272,7 +282,7 @@ class RepairMode:
         elif is_same:
             self._begin_hole()
         else:
-            self._go_on()
+            self._repair_next_gap()
 
     def on_disk_full(self, text: str) -> None:
         """Report a full disk, once until the next gap is filled.
@@ -316,7 +326,7 @@ class RepairMode:
         elif isinstance(message, CheckpointPiece):
             self._receiving.fetcher.on_fetched(link.peer, message)
         elif isinstance(message, FetchCheckpoint):
-            self.present.outputs.reads.append(reading_of(link.id, message))
+            self.present.outputs.reads.append(read_op_for(link.id, message))
         elif isinstance(message, Fetch):
             place = (message.after_seq, message.after_checksum)
             bytes_max = min(message.bytes_max, FETCH_BYTES_MAX)

@@ -22,7 +22,7 @@ from kvnode.config import Config
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, split
 from kvnode.log.repair.scrub import BadRange
-from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS, HealRecords, ScrubRecords
+from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS, RepairRecords, ScrubRecords
 from kvnode.node.peers import Peers
 from kvnode.node.repair.record_fetcher import PAUSE_MS, Answer, RecordFetcher, records_after
 from kvnode.node.tail import Tail
@@ -97,11 +97,11 @@ class Scrubber:
         if self._is_reading or self._turn.now_ms < self._look_due_ms:
             return
         if self._suspects:
-            self._look(self._suspects.popleft())
+            self._scrub_after(self._suspects.popleft())
         elif self._turn.now_ms >= self._due_ms:
-            self._look(self.at_seq)
+            self._scrub_after(self.at_seq)
 
-    def _look(self, after_seq: int) -> None:
+    def _scrub_after(self, after_seq: int) -> None:
         index = self.raft.index
         expected = []
         is_pass = after_seq == self.at_seq and self._turn.now_ms >= self._due_ms
@@ -157,14 +157,14 @@ class Scrubber:
 
     def _found(self, found: BadRange) -> None:
         after_seq, last_seq, reason = found
-        bad = _Bad(after_seq, last_seq, self._evidence(after_seq, last_seq))
+        bad = _Bad(after_seq, last_seq, self._expected_checksum(after_seq, last_seq))
         if bad.evidence is None or bad in self._bad:
             return
         self.found += 1
         self._bad.append(bad)
         fields: dict[str, object] = {"from_seq": after_seq + 1, "to_seq": last_seq, "reason": reason}
         self._turn.log_event("error", "damage in the log: it is healed while this node serves", fields)
-        if self.raft.leading is not None and not self.raft.leading.is_handing_over:
+        if self.raft.leading is not None and not self.raft.leading.is_transferring:
             successor = self.raft.transfer()
             if successor is not None:
                 self._turn.log_event(
@@ -175,13 +175,13 @@ class Scrubber:
         bad, raft = self._only_here, self.raft
         if bad is not None and (bad not in self._bad or self._is_outdated(bad) or bad.last_seq <= raft.commit_seq):
             bad = self._only_here = None
-        raft.is_unfit = bad is not None
-        if raft.is_unfit and raft.leading is not None and not raft.leading.is_handing_over:
+        raft.has_unrepairable_record = bad is not None
+        if raft.has_unrepairable_record and raft.leading is not None and not raft.leading.is_transferring:
             because = "the log has corrupt records that no peer can supply, so this leader cannot replicate it"
             self._turn.log_event("warning", "stepping down", {"because": because})
             raft.step_down()
 
-    def _evidence(self, after_seq: int, last_seq: int) -> int | None:
+    def _expected_checksum(self, after_seq: int, last_seq: int) -> int | None:
         """Return the checksum at `last_seq`, or None if the range is not in the log or is not fully durable."""
         index = self.raft.index
         if last_seq > self.raft.durable_seq or not index.ends_at(after_seq) or not index.ends_at(last_seq):
@@ -192,7 +192,7 @@ class Scrubber:
 
     def _is_outdated(self, bad: _Bad) -> bool:
         """Whether the range has been removed from the log, and possibly replaced, since it was found."""
-        return self._evidence(bad.after_seq, bad.last_seq) != bad.evidence
+        return self._expected_checksum(bad.after_seq, bad.last_seq) != bad.evidence
 
     def _heal_next(self) -> None:
         bad = self._bad[0]
@@ -212,7 +212,7 @@ class Scrubber:
         bad, index = self._bad[0], self.raft.index
         self.fetcher.stop()
         before = RecordEnd(bad.after_seq, index.term_at(bad.after_seq), index.checksum_at(bad.after_seq))
-        self._turn.outputs.disk.append(HealRecords(before, bad.last_seq, data))
+        self._turn.outputs.disk.append(RepairRecords(before, bad.last_seq, data))
 
     def on_records(self, peer: str, answer: Answer) -> str | None:
         bad, index = self._bad[0], self.raft.index

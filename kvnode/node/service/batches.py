@@ -28,7 +28,7 @@ LARGE_BATCH_BYTES: Final = 32 * 1024
 with building the next batch. This gained 5% with 50 clients and pipelines of 16. A threshold of 8 KiB was a loss."""
 LINGER_MS: Final = 2.0
 """Maximum time a batch waits for more writes before it is proposed."""
-HOPE_PAUSE_MAX: Final = 64
+BACKOFF_BATCHES_MAX: Final = 64
 """Maximum number of batches that skip the delay after it has timed out. The backoff grows up to this limit. A much
 higher limit would keep batches small for a long time after one brief pause by the clients."""
 
@@ -53,13 +53,13 @@ class GroupCommitDelay:
             self._expected = (answered + waiting) * 3 // 4
             self._until_ms = self._turn.now_ms + LINGER_MS
 
-    def is_awaited(self, pending_replies: int, *, is_large: bool) -> bool:
+    def should_wait(self, pending_replies: int, *, is_large: bool) -> bool:
         """Whether a batch with this many pending replies should keep waiting. If not, end the delay."""
         if pending_replies < self._expected and not is_large:
             if self._turn.now_ms < self._until_ms:
                 return True
             # The clients did not send their next commands in time, so back off.
-            self._pause = min(2 * self._pause + 8, HOPE_PAUSE_MAX)
+            self._pause = min(2 * self._pause + 8, BACKOFF_BATCHES_MAX)
             self._backoff_batches = self._pause
         elif self._expected:
             self._pause = 0
@@ -94,7 +94,7 @@ class Batches:
         self._delay = GroupCommitDelay(self._turn)
         self._uncommitted_bytes_max = sessions.config.uncommitted_bytes_max
         self._logged: deque[CommitWaiters] = deque()
-        self._in_doubt: list[CommitWaiters] = []
+        self._outcome_unknown: list[CommitWaiters] = []
 
     def add(self, pending: PendingReply, seen: int) -> None:
         """Make `pending` wait until seq `seen` is committed. `OPEN` stands for the open batch."""
@@ -116,7 +116,7 @@ class Batches:
         if leader is not None and leader.has_named_successor:
             self._delay.forget()
             return  # keep the batch unlogged so that its commands can be retried on the next leader
-        if not self._delay.is_awaited(len(self.open.pending_replies), is_large=is_large):
+        if not self._delay.should_wait(len(self.open.pending_replies), is_large=is_large):
             self.propose()
 
     def deadline_ms(self) -> float:
@@ -138,7 +138,7 @@ class Batches:
         self.open_bytes = 0
         self._logged.append(waiters)
         raft.propose(record)
-        self._note_room()
+        self._update_uncommitted_limit()
 
     def roll_back(self) -> None:
         """Undo the open batch and requeue its commands.
@@ -155,7 +155,7 @@ class Batches:
                 if pending.conditions and pending.waiters
             )
             newest_seq = max(logged, default=self._raft.commit_seq)
-            session.told_seq = min(session.told_seq, newest_seq)
+            session.reported_seq = min(session.reported_seq, newest_seq)
             session.last_write_seq = min(session.last_write_seq, newest_seq)
 
     def propose_alone(self, entry: Entry) -> None:
@@ -167,7 +167,7 @@ class Batches:
         self._evaluation.effects.append(entry)
         self.propose()
 
-    def _note_room(self) -> None:
+    def _update_uncommitted_limit(self) -> None:
         """Update `below_uncommitted_limit`. While it is False, writes wait and are refused when they time out."""
         index = self._raft.index
         uncommitted = index.bytes_until(index.last_seq) - index.bytes_until(self._raft.commit_seq)
@@ -187,14 +187,14 @@ class Batches:
         answered = 0
         while logged and logged[0].last_seq <= commit_seq:
             answered += len(logged[0].pending_replies)
-            self._fulfil(logged.popleft())
+            self._release_waiters(logged.popleft())
         if answered:
             self._delay.expect(answered, len(self.open.pending_replies))
-        if self._in_doubt:
-            self._resolve_in_doubt()
-        self._note_room()
+        if self._outcome_unknown:
+            self._resolve_unknown_outcomes()
+        self._update_uncommitted_limit()
 
-    def _fulfil(self, waiters: CommitWaiters) -> None:
+    def _release_waiters(self, waiters: CommitWaiters) -> None:
         sessions = self._sessions
         for pending in waiters.pending_replies:
             pending.waiters = None
@@ -204,20 +204,20 @@ class Batches:
                     sessions.release(pending.session)
         waiters.pending_replies.clear()  # break the reference cycle, so that no garbage collection is needed
 
-    def _resolve_in_doubt(self) -> None:
+    def _resolve_unknown_outcomes(self) -> None:
         index, commit_seq = self._raft.index, self._raft.commit_seq
         commit_term = index.term_at(commit_seq)
         unknown: list[CommitWaiters] = []
         lost: list[CommitWaiters] = []
-        for waiters in self._in_doubt:
+        for waiters in self._outcome_unknown:
             is_in_log = waiters.last_seq <= index.last_seq and index.has(waiters.last_seq, waiters.term)
             if is_in_log and waiters.last_seq <= commit_seq:
-                self._fulfil(waiters)
+                self._release_waiters(waiters)
             elif not is_in_log and commit_term > waiters.term:
                 lost.append(waiters)  # terms never decrease along a log, so this record can never commit
             else:
                 unknown.append(waiters)
-        self._in_doubt = unknown
+        self._outcome_unknown = unknown
         self._run_lost_again(lost)
 
     def _run_lost_again(self, lost: list[CommitWaiters]) -> Iterable[Session]:
@@ -245,12 +245,12 @@ class Batches:
         self._delay.forget()
         open_waiters, self.open = self.open, CommitWaiters()
         self.open_bytes = 0
-        self._in_doubt += self._logged
+        self._outcome_unknown += self._logged
         self._logged.clear()
         for session in self._sessions.all():
-            self._sort_out(session, open_waiters)
+            self._retry_or_keep_replies(session, open_waiters)
 
-    def _sort_out(self, session: Session, open_waiters: CommitWaiters) -> None:
+    def _retry_or_keep_replies(self, session: Session, open_waiters: CommitWaiters) -> None:
         """Decide which of a session's pending replies to retry and which to keep after losing leadership.
 
         Safety: Everything after the newest logged reply was not logged, so it is retried even if its reply is ready.
@@ -258,7 +258,7 @@ class Batches:
         Safety: An unconfirmed read that precedes a logged reply must wait for that reply's record. The read was
         evaluated first, so if that record commits, the read's result was valid just before it. The commit of a record
         that the read merely saw is not enough, because a newer leader may have committed more before the read began."""
-        session.told_seq = 0
+        session.reported_seq = 0
         pending_replies = session.pending_replies
         kept = len(pending_replies)
         while kept and not (
@@ -284,7 +284,7 @@ class Batches:
     def expire(self) -> None:
         """Fail the requests that timed out while their records were neither committed nor known to be lost."""
         now_ms = self._turn.now_ms
-        for waiters in (*self._logged, *self._in_doubt, self.open):
+        for waiters in (*self._logged, *self._outcome_unknown, self.open):
             if waiters.deadline_ms > now_ms:
                 continue
             waiters.deadline_ms = inf
@@ -293,6 +293,8 @@ class Batches:
                     self._sessions.answer_unknown(pending)
                 else:
                     waiters.deadline_ms = min(waiters.deadline_ms, pending.deadline_ms)
-        self._in_doubt = [
-            waiters for waiters in self._in_doubt if any(pending.conditions for pending in waiters.pending_replies)
+        self._outcome_unknown = [
+            waiters
+            for waiters in self._outcome_unknown
+            if any(pending.conditions for pending in waiters.pending_replies)
         ]

@@ -23,7 +23,7 @@ from kvnode.node.forwarded_scripts import ForwardedScripts
 from kvnode.node.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
-from kvnode.node.service.transactions import COMMANDS as OF_TRANSACTIONS
+from kvnode.node.service.transactions import COMMANDS as TRANSACTION_COMMANDS
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import Command, PendingReply, RemoteSession, RequestBatch, Session
@@ -91,7 +91,7 @@ class FollowerService:
                 reply = CommandError(command.text) if isinstance(command, Refused) else error
                 self._sessions.answer(self._sessions.start(session, batch), reply)
                 continue
-            if spec.name in OF_TRANSACTIONS and spec.kind is Kind.SESSION:
+            if spec.name in TRANSACTION_COMMANDS and spec.kind is Kind.SESSION:
                 self._transactions.run(session, batch)
                 continue
             if self.raft.divergence is not None and (spec.kind is not Kind.SESSION or spec.name == "WAIT"):
@@ -120,7 +120,7 @@ class FollowerService:
         if spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command):
             return self._read(session, batch)
         if self.raft.leading:
-            return self._lead_for_reads(session, batch, spec)
+            return self._run_on_read_only_leader(session, batch, spec)
         leader = self.raft.leader
         if leader is None or not self._peers.can_forward_to(leader):
             return False
@@ -139,7 +139,7 @@ class FollowerService:
         timeout_ms = min(int(command[2][:20]), LEFT_MS_MAX)
         return self._turn.now_ms + timeout_ms + self._sessions.config.request_timeout_ms if timeout_ms else inf
 
-    def _lead_for_reads(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
+    def _run_on_read_only_leader(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Handle a command on a leader that cannot write to its log. Return False if the command should wait."""
         refusal = self._sessions.disk.refusal
         if refusal is None or spec.kind is Kind.READ:  # a read here is waiting for an expired key to be deleted

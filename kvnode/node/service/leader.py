@@ -22,7 +22,7 @@ from kvnode.node.service.batches import Batches
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.session_commands import MODE_COMMANDS
-from kvnode.node.service.transactions import COMMANDS as OF_TRANSACTIONS
+from kvnode.node.service.transactions import COMMANDS as TRANSACTION_COMMANDS
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import (
@@ -43,7 +43,7 @@ from kvnode.store.commands.table import GET, SET, resolve
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.evaluation import OPEN, NotYet, TakesLong
 
-FREE_ROOM: Final = frozenset(("DEL", "UNLINK", "HDEL", "FLUSHALL", "FLUSHDB"))
+ALLOWED_WHEN_DISK_FULL: Final = frozenset(("DEL", "UNLINK", "HDEL", "FLUSHALL", "FLUSHDB"))
 """Commands that are accepted even when the disk is full."""
 
 EXPIRED_KEYS_MAX: Final = 100
@@ -89,7 +89,7 @@ class LeaderService:
         self._wide_ended_in = 0  # the turn in which the last large write finished
         self._has_freed = False
         self._takes_long = False  # whether the next command was started and must be rerun in slices
-        self.halfway: Reading | None = None
+        self.large_write: Reading | None = None
         """The large write in progress, if any. Safety: Until it ends, nothing else is evaluated and nothing is logged,
         because that would expose a partial write."""
 
@@ -108,9 +108,9 @@ class LeaderService:
             leader is not None
             and leader.has_committed
             and self._sessions.applier.applied_seq >= leader.noop_seq
-            and not leader.is_handing_over
+            and not leader.is_transferring
             and self._time.is_confirmed
-            and self.halfway is None
+            and self.large_write is None
             and not self.evaluation.is_rolling_back
         )
 
@@ -118,7 +118,11 @@ class LeaderService:
         """Run a command that frees space although the disk is full. Return False if it is not one or cannot run now.
 
         Its record is small enough for the reserved disk space (see runtime/log_writer.py)."""
-        if spec.name not in FREE_ROOM or spec.is_wide(batch.commands[batch.position]) or not self._can_evaluate():
+        if (
+            spec.name not in ALLOWED_WHEN_DISK_FULL
+            or spec.is_wide(batch.commands[batch.position])
+            or not self._can_evaluate()
+        ):
             return False
         if not self._run_data_commands(session, batch, 1):
             return False  # too much of the log is uncommitted
@@ -282,15 +286,15 @@ class LeaderService:
         evaluation = self.evaluation
         last_seq = self.raft.index.last_seq + len(evaluation.effects)
         if wrote or evaluation.seen == OPEN:
-            session.told_seq = last_seq
-        elif session.told_seq > self.raft.index.last_seq:
+            session.reported_seq = last_seq
+        elif session.reported_seq > self.raft.index.last_seq:
             evaluation.seen = OPEN
-            session.told_seq = last_seq
+            session.reported_seq = last_seq
         else:
             # Safety: The reported seq could still be lost, so wait for its commit as if the read had seen it.
-            evaluation.seen = max(evaluation.seen, session.told_seq)
-            session.told_seq = max(evaluation.seen, self.raft.commit_seq)
-        return session.told_seq
+            evaluation.seen = max(evaluation.seen, session.reported_seq)
+            session.reported_seq = max(evaluation.seen, self.raft.commit_seq)
+        return session.reported_seq
 
     def _await_conditions(self, pending: PendingReply, wrote: bool, reads: bool) -> None:
         """Safety: Hold the reply until the data that it depends on is committed and leadership is confirmed."""
@@ -319,7 +323,7 @@ class LeaderService:
             return True
         if spec.name in MODE_COMMANDS and session.pending_replies:
             return False
-        if spec.name in OF_TRANSACTIONS and spec.kind is SESSION:
+        if spec.name in TRANSACTION_COMMANDS and spec.kind is SESSION:
             return self._transactions.run(session, batch)
         if spec.kind is SESSION and spec.name != "WAIT":
             self._session_commands.run(session, batch, spec)
@@ -361,22 +365,22 @@ class LeaderService:
         turn, evaluation = self._turn, self.evaluation
         while self._wide:
             pending = self._wide[0]
-            if self.halfway is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
+            if self.large_write is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
                 return
             turn.outputs.wants_turn = True
-            if self.halfway is None:
+            if self.large_write is None:
                 if self._wide_ended_in == turn.number:
                     return  # let the commands that waited for the previous large write run first
                 if evaluation.effects:
                     self._batches.propose()
                 evaluation.seen = 0
                 evaluation.caller_scripts = pending.session.scripts
-                self.halfway = self._slow_log.timed(pending.session, pending.commands[0], self._slices_of(pending))
+                self.large_write = self._slow_log.timed(pending.session, pending.commands[0], self._slices_of(pending))
             if not turn.has_time():
                 return
             turn.budget -= SLICE_COST
             try:
-                next(self.halfway)
+                next(self.large_write)
             except StopIteration as stop:
                 self._finish_wide(pending, stop.value)
             except CommandError as error:
@@ -392,7 +396,7 @@ class LeaderService:
     def _finish_wide(self, pending: PendingReply, reply: Reply) -> None:
         del self._wide[0]
         self._wide_ended_in = self._turn.number
-        self.halfway = None
+        self.large_write = None
         session, evaluation = pending.session, self.evaluation
         wrote = evaluation.finish(0)
         pending.skips_reply = session.skips_reply
@@ -407,29 +411,29 @@ class LeaderService:
 
     def expire(self) -> None:
         """If the oldest queued large write times out before starting, return all queued ones to their sessions."""
-        if self._wide and self.halfway is None and self._wide[0].deadline_ms <= self._turn.now_ms:
-            self._take_back_wide()  # each is then refused or retried
+        if self._wide and self.large_write is None and self._wide[0].deadline_ms <= self._turn.now_ms:
+            self._requeue_wide()  # each is then refused or retried
 
-    def _take_back_wide(self) -> None:
+    def _requeue_wide(self) -> None:
         """Return all queued large writes to their sessions. None has been logged, so they are safe to retry."""
         wide, self._wide = self._wide, []
-        self.halfway = None
+        self.large_write = None
         for pending in wide:
             self._sessions.run_again(pending)
 
     # The open batch
 
     def maybe_propose(self) -> None:
-        if self.halfway is None:
+        if self.large_write is None:
             self._batches.maybe_propose()
 
     def roll_back(self) -> None:
         """Undo and retry all commands that have not been logged. Large writes are newest, so they are requeued first.
 
         Safety: A command that was never logged cannot take effect, so the retry cannot apply it twice."""
-        self._take_back_wide()
+        self._requeue_wide()
         self._batches.roll_back()
 
     def lose_leadership(self) -> None:
-        self._take_back_wide()
+        self._requeue_wide()
         self._batches.lose_leadership()

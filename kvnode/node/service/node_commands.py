@@ -36,8 +36,10 @@ class NodeCommands(SessionCommands):
         sessions.applier.keyspace.on_script_flush = self._scripts.flush
         self.script_commands = ScriptCommands(sessions)
 
-    def here(self) -> CommandContext:
-        return CommandContext(self._sessions.config, self._turn.now_ms, self._turn.wall_ms, self._status.standing())
+    def context(self) -> CommandContext:
+        return CommandContext(
+            self._sessions.config, self._turn.now_ms, self._turn.wall_ms, self._status.replication_info()
+        )
 
     def sessions(self) -> Mapping[int, Session]:
         return self._sessions.clients

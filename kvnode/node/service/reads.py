@@ -14,7 +14,7 @@ from itertools import count
 from typing import Any, Final
 
 from kvnode.net.replies import encode_in_slices
-from kvnode.node.applying import LateApplier
+from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.sessions.session import (
     COPY_COST_SHIFT,
@@ -49,7 +49,7 @@ class Ticket:
 class Reads:
     """Queues waiting reads and evaluates the deferred ones against `committed`, a view of the committed state."""
 
-    def __init__(self, sessions: Sessions, late_applier: LateApplier, slow_log: SlowLog, time: ClusterTime) -> None:
+    def __init__(self, sessions: Sessions, late_applier: DeferredApplier, slow_log: SlowLog, time: ClusterTime) -> None:
         applier = late_applier.applier
         self.committed = Committed(applier.keyspace, applier.evaluation.layers)
         self._local = Committed(applier.keyspace, applier.evaluation.layers, hides_past=True)

@@ -46,7 +46,7 @@ class Scheduler:
         Hold it while this leader may still serve it. Otherwise report its remaining commands as not run."""
         leader = self._raft.leading
         is_late = session.batch is not None and session.batch.deadline_ms <= self._sessions.turn.now_ms
-        if self._is_current(session) and leader and not leader.is_handing_over and not is_late:
+        if self._is_current(session) and leader and not leader.is_transferring and not is_late:
             self._following.run(session)  # refuses the writes or makes the session wait
         elif not session.pending_replies:
             self._sessions.finish(session)

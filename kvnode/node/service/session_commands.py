@@ -45,7 +45,7 @@ class CommandContext:
     config: Config
     now_ms: float
     wall_ms: float
-    standing: info.ReplicationInfo
+    replication_info: info.ReplicationInfo
 
 
 class SessionCommands(ABC):
@@ -55,7 +55,7 @@ class SessionCommands(ABC):
     (runtime/loading.py)."""
 
     @abstractmethod
-    def here(self) -> CommandContext: ...
+    def context(self) -> CommandContext: ...
 
     @abstractmethod
     def sessions(self) -> Mapping[int, Session]:
@@ -125,7 +125,7 @@ class SessionCommands(ABC):
             b"proto": protocol,
             b"id": session.id,
             b"mode": b"standalone",
-            b"role": b"master" if self.here().standing.is_master else b"replica",
+            b"role": b"master" if self.context().replication_info.is_master else b"replica",
             b"modules": [],
         }
 
@@ -172,7 +172,7 @@ class SessionCommands(ABC):
 
     def _client_list(self, session: Session, args: Command) -> Reading:
         """CLIENT LIST [TYPE type] [ID id ...]. Redis 7.0 accepts only one of the two filters."""
-        here, options = self.here(), args[2:]
+        context, options = self.context(), args[2:]
         chosen = list(self.sessions().values())
         if len(options) > 1 and _word(options[0]) == b"TYPE":
             chosen = chosen if _is_normal(options[1]) else []
@@ -184,13 +184,13 @@ class SessionCommands(ABC):
             raise syntax_error()
         lines: list[str] = []
         for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
-            lines += [_describe(each, here) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
+            lines += [_describe(each, context) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
             yield
         return Verbatim("".join(lines))
 
     def _client_kill(self, session: Session, args: Command) -> Reading:
         """CLIENT KILL address, or CLIENT KILL filter value [filter value ...]. A client must match every filter."""
-        here, is_old = self.here(), len(args) == 3
+        context, is_old = self.context(), len(args) == 3
         options = [b"ADDR", args[2], b"SKIPME", b"NO"] if is_old else args[2:]
         if len(options) % 2:
             raise syntax_error()
@@ -198,7 +198,7 @@ class SessionCommands(ABC):
         wanted |= {_word(option): value for option, value in zip(options[::2], options[1::2], strict=True)}
         chosen = list(self.sessions().values())
         for option, value in wanted.items():
-            chosen = _chosen(chosen, option, value, session, here)
+            chosen = _chosen(chosen, option, value, session, context)
         for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
             for each in chosen[begin : begin + SESSIONS_PER_SLICE]:
                 self.close_when_answered(each)
@@ -212,12 +212,12 @@ class SessionCommands(ABC):
     # The process
 
     def _config_get(self, session: Session, args: Command) -> Reply:
-        here = self.here()
-        size, limit = sum(map(len, args[2:])), here.config.pattern_bytes_max
+        context = self.context()
+        size, limit = sum(map(len, args[2:])), context.config.pattern_bytes_max
         if size > limit:
             text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
             raise CommandError(text)
-        settings = info.settings(here.config)
+        settings = info.settings(context.config)
         wanted = {pattern.lower() for pattern in args[2:]}
         matches = [matcher(pattern) for pattern in wanted - settings.keys()]
         return {
@@ -228,7 +228,7 @@ class SessionCommands(ABC):
         """CONFIG SET. An immutable setting is accepted only if the new value equals its current value."""
         if len(args) % 2:
             raise CommandError("ERR wrong number of arguments for 'config|set' command")
-        config = self.here().config
+        config = self.context().config
         settings = info.settings(config)
         wanted: dict[str, str] = {}
         for name, value in zip(args[2::2], args[3::2], strict=True):
@@ -261,7 +261,7 @@ class SessionCommands(ABC):
         return Verbatim(info.text(self.sections(wanted), wanted))
 
     def _time(self, session: Session, args: Command) -> Reply:
-        seconds, microseconds = divmod(int(self.here().wall_ms * 1000), 1_000_000)
+        seconds, microseconds = divmod(int(self.context().wall_ms * 1000), 1_000_000)
         return [b"%d" % seconds, b"%d" % microseconds]
 
     handlers: ClassVar[dict[str, Handler]] = {
@@ -275,7 +275,7 @@ class SessionCommands(ABC):
         "HELLO": _hello,
         "CLIENT|GETNAME": lambda self, session, args: session.name or None,
         "CLIENT|ID": lambda self, session, args: session.id,
-        "CLIENT|INFO": lambda self, session, args: Verbatim(_describe(session, self.here())),
+        "CLIENT|INFO": lambda self, session, args: Verbatim(_describe(session, self.context())),
         "CLIENT|KILL": _client_kill,
         "CLIENT|LIST": _client_list,
         "CLIENT|NO-EVICT": _accept_on_off,
@@ -289,13 +289,13 @@ class SessionCommands(ABC):
         "INFO": _info,
         "READONLY": _read_mode,
         "READWRITE": _read_mode,
-        "ROLE": lambda self, session, args: info.role(self.here().standing),
+        "ROLE": lambda self, session, args: info.role(self.context().replication_info),
         "TIME": _time,
         "UNWATCH": lambda self, session, args: OK,
     }
 
 
-def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here: CommandContext) -> list[Session]:
+def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, context: CommandContext) -> list[Session]:
     """Return the sessions in `among` that match one CLIENT KILL filter."""
     match option:
         case b"ID":
@@ -309,7 +309,7 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here
             address = value.decode("utf-8", "surrogateescape")
             return [each for each in among if each.address == address]
         case b"LADDR":
-            return among if value == here.config.me.client_address.encode() else []
+            return among if value == context.config.me.client_address.encode() else []
         case b"USER":
             if value != b"default":
                 raise CommandError(f"ERR No such user '{printable(value)}'")
@@ -318,20 +318,20 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, here
             age_s = _number(value, "ERR maxage is not an integer or out of range")
             if age_s < 1:
                 raise CommandError("ERR maxage should be greater than 0")
-            return [each for each in among if here.now_ms - each.started_ms >= age_s * 1000]
+            return [each for each in among if context.now_ms - each.started_ms >= age_s * 1000]
         case b"SKIPME" if _word(value) in (b"YES", b"NO"):
             return [each for each in among if each is not me] if _word(value) == b"YES" else among
         case _:
             raise syntax_error()
 
 
-def _describe(session: Session, here: CommandContext) -> str:
+def _describe(session: Session, context: CommandContext) -> str:
     """Return one line of CLIENT LIST, with the supported Redis 7.0 fields in Redis's order."""
     library = session.library
-    age_s, idle_s = (int((here.now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
+    age_s, idle_s = (int((context.now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
     unanswered = session.queued_bytes + session.requests.buffered_bytes
     return (
-        f"id={session.id} addr={session.address} laddr={here.config.me.client_address} name={session.name.decode()} "
+        f"id={session.id} addr={session.address} laddr={context.config.me.client_address} name={session.name.decode()} "
         f"age={age_s} idle={idle_s} flags={'r' if session.is_readonly else 'N'} "
         f"db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
         f"omem=0 tot-mem={unanswered + session.pending_bytes} events={'w' if session.is_backed_up else 'r'} "

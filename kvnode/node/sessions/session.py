@@ -126,7 +126,7 @@ class Session:
         self.is_gone = False
         self.pipelines = False  # the client has sent commands before earlier ones were answered
         self.last_write_seq = 0
-        self.told_seq = 0  # the highest seq reported in a reply during this leader's term
+        self.reported_seq = 0  # the highest seq reported in a reply during this leader's term
         self.name = b""
         self.library: dict[bytes, bytes] = {}
         self.scripts = RecentScripts()

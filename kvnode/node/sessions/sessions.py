@@ -180,7 +180,7 @@ class Sessions:
                 if session.is_ending:
                     self.turn.outputs.client_closes.append(session.id)
                 elif self.is_draining and not session.pipelines:
-                    self.turn.outputs.client_ends += (session.id,)
+                    self.turn.outputs.client_idle_closes += (session.id,)
 
     def answer(self, pending: PendingReply, reply: Reply) -> None:
         """Complete a pending reply that has a single command."""
@@ -212,7 +212,7 @@ class Sessions:
 
         Safety: Writes get -UNKNOWN, because they may still take effect. Only the other commands, which change nothing,
         are reported as not applied."""
-        pending.session.told_seq = 0  # the client never received that seq
+        pending.session.reported_seq = 0  # the client never received that seq
         self._answer_all(pending, lambda command: UNKNOWN if may_write(command) else NO_LEADER)
 
     def answer_refused(self, pending: PendingReply, error: str = NO_LEADER) -> None:
@@ -236,7 +236,7 @@ class Sessions:
         self.answer(self.start(session, batch), reply)
         return True
 
-    def answer_for_good(self, session: Session, refusal: str) -> None:
+    def fail_all_commands(self, session: Session, refusal: str) -> None:
         """Fail all of a session's commands because this node will run no more of them."""
         for pending in list(session.pending_replies):
             self.answer_unknown(pending)
@@ -265,7 +265,7 @@ class Sessions:
     def is_draining(self) -> bool:
         return self.drains_since_ms < inf
 
-    def has_drained_long(self) -> bool:
+    def is_drain_period_over(self) -> bool:
         """Whether the shutdown grace period is over. After it, the node stops reading from clients."""
         return self.turn.now_ms - self.drains_since_ms >= LINGER_HEARTBEATS * self.config.heartbeat_ms
 
@@ -276,7 +276,7 @@ class Sessions:
 
     def maybe_resume(self, session: Session) -> None:
         """Resume reading from a paused client once its queue is below the limit."""
-        if session.is_paused and session.queued_bytes < self.queue_bytes_max and not self.has_drained_long():
+        if session.is_paused and session.queued_bytes < self.queue_bytes_max and not self.is_drain_period_over():
             session.is_paused = False
             self.turn.outputs.client_resumes += (session.id,)
 
@@ -287,7 +287,7 @@ class Sessions:
 
         A client that does not pipeline is disconnected along with its next reply, so it sees the close before it sends
         another command. Other clients are disconnected when the node exits."""
-        self.raft.is_leaving = True
+        self.raft.is_shutting_down = True
         self.drains_since_ms = self.turn.now_ms
         successor = self.raft.transfer()
         if successor is not None:
@@ -297,13 +297,13 @@ class Sessions:
     def are_drained(self) -> bool:
         """Whether a node that is shutting down has nothing left to do."""
         leader = self.raft.leading
-        if leader is not None and leader.is_handing_over:
+        if leader is not None and leader.is_transferring:
             return False
         # Peers that do not know the new leader yet still forward requests here. Stay up to refuse them, because a
         # broken connection would leave their outcome unknown.
         if self.turn.now_ms - self.lost_leadership_ms < LINGER_HEARTBEATS * self.config.heartbeat_ms:
             return False
-        if self.clients and not self.has_drained_long():
+        if self.clients and not self.is_drain_period_over():
             return False  # a request may still be on its way
         return all(session.is_idle for session in self.all())
 

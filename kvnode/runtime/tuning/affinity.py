@@ -27,7 +27,7 @@ CONTENDED: Final = 0.25
 """The CPU counts as contended if either thread waited for it for this fraction of a pinned period."""
 FREE_MS: Final = 200.0
 """Unpinned time after contention, or after pinning was not possible."""
-_CAN_NOT: Final = (OSError, ValueError)
+_PINNING_ERRORS: Final = (OSError, ValueError)
 """Raised if the kernel refuses a call or /proc lacks the scheduler statistics."""
 
 
@@ -69,7 +69,7 @@ class Affinity:
                 for thread in self._threads:
                     os.sched_setaffinity(thread, {self._cpu})
                 return
-        except _CAN_NOT:
+        except _PINNING_ERRORS:
             self.free()
         self._free_until_ms = now_ms + FREE_MS
 
@@ -77,7 +77,7 @@ class Affinity:
         """End the pinned period, and decide how long the threads stay unpinned."""
         try:
             waited_ms = max(now - before for now, before in zip(self._read_waited_ms(), self._waited_ms, strict=True))
-        except _CAN_NOT:
+        except _PINNING_ERRORS:
             waited_ms = inf
         self.free()
         is_contended = waited_ms >= CONTENDED * (now_ms - self._came_ms)

@@ -7,7 +7,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
-from kvnode.reply import OK, CommandError, Reply, Status, Undone
+from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status
 from kvnode.store.commands.scans import LISTS_KEYS
 from kvnode.store.commands.spec import WORDS_AT_ONCE, CommandSpec, Kind, Reading
 from kvnode.store.commands.table import find, resolve
@@ -53,7 +53,7 @@ def run(store: Evaluation, command: list[bytes], *, is_script: bool = False, may
         if reply is not OK and isinstance(reply, Generator):
             return _as_part(store, _expire_all_and_read(store, reply) if spec.name in LISTS_KEYS else reply)
         _check_changes(store)
-    except Undone:
+    except CommandAborted:
         raise
     except CommandError as error:
         return error
@@ -75,7 +75,7 @@ def _as_part(store: Evaluation, slices: Reading) -> Reading:
     part = store.begin_part()
     try:
         reply = yield from slices
-    except Undone:
+    except CommandAborted:
         raise
     except CommandError as error:
         store.take_part_back(part)
@@ -87,7 +87,7 @@ def _as_part(store: Evaluation, slices: Reading) -> Reading:
 
 def _check_changes(store: Evaluation) -> None:
     if store.bytes > CHANGED_BYTES_MAX:
-        raise Undone(f"ERR transaction or script writes too much data (the limit is {CHANGED_BYTES_MAX} bytes)")
+        raise CommandAborted(f"ERR transaction or script writes too much data (the limit is {CHANGED_BYTES_MAX} bytes)")
 
 
 def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:

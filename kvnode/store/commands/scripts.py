@@ -14,7 +14,7 @@ from collections.abc import Generator
 from typing import Final
 
 from kvnode import versions
-from kvnode.reply import OK, CommandError, Reply, Undone
+from kvnode.reply import OK, CommandAborted, CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64
 from kvnode.store.commands.spec import Arg, CommandSpec, Kind, Reading, finish
 from kvnode.store.committed import Committed
@@ -51,7 +51,7 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     part = store.begin_part()
     try:
         reply = scripts.run(sha, args[3 : 3 + count], args[3 + count :], call)
-    except Undone:
+    except CommandAborted:
         store.take_part_back(part)
         raise
     except CommandError as error:
@@ -123,7 +123,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
     loaded, sha = store.loaded_scripts(), sha_of(args[1])
     if sha not in loaded.sources:
         if not loaded.has_space_for(args[1]):
-            raise Undone(
+            raise CommandAborted(
                 f"ERR too many loaded scripts (the limit is {LOADED_SCRIPTS_MAX} scripts or {LOADED_BYTES_MAX} bytes); "
                 "remove them with SCRIPT FLUSH, or use EVAL"
             )

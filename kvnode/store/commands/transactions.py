@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, suppress
 from typing import Final
 
-from kvnode.reply import OK, CommandError, Encoded, NullArray, Pairs, Reply, Undone
+from kvnode.reply import OK, CommandAborted, CommandError, Encoded, NullArray, Pairs, Reply
 from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import Reading
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
@@ -128,7 +128,7 @@ class _Pace:
     def pause(self) -> Generator[None, None, None]:
         self._spent_s += self._stopwatch() - self._since_s
         if self._spent_s > SECONDS_MAX:
-            raise Undone(f"ERR transaction took too long and was rolled back (the limit is {SECONDS_MAX:g} s)")
+            raise CommandAborted(f"ERR transaction took too long and was rolled back (the limit is {SECONDS_MAX:g} s)")
         yield
         self._since_s = self._stopwatch()
 

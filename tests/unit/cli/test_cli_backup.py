@@ -238,7 +238,7 @@ def test_a_terminated_backup_leaves_no_files(monkeypatch):
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_an_interrupted_restore_leaves_no_files(monkeypatch, number):
-    write = restoring.write_founding_state
+    write = restoring.write_initial_checkpoint
 
     def write_then_signal(*arguments):
         write(*arguments)
@@ -246,7 +246,7 @@ def test_an_interrupted_restore_leaves_no_files(monkeypatch, number):
         assert signal.getsignal(signal.SIGTERM) is not handler  # The default action would kill pytest.
         signal.raise_signal(number)
 
-    monkeypatch.setattr(restoring, "write_founding_state", write_then_signal)
+    monkeypatch.setattr(restoring, "write_initial_checkpoint", write_then_signal)
     handler = signal.getsignal(signal.SIGTERM)
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs ignore SIGINT.
     try:

@@ -17,7 +17,7 @@ FAULT = "bad configuration: --id: 'Z' is not a member of the cluster (A, B, C)"
 def test_what_a_node_says_is_shown_and_told_at_its_end(capfd: pytest.CaptureFixture[str]) -> None:
     node = Node(MEMBER, ["--id", "Z"], "A │ ")
     assert node.process.wait(30) == 2
-    assert (node.last_words(), node.how_it_ended()) == (FAULT, "exited with code 2")
+    assert (node.last_output(), node.exit_status()) == (FAULT, "exited with code 2")
     assert capfd.readouterr().out == f"A │ kvnode: {FAULT}\n"
 
 
@@ -26,4 +26,4 @@ def test_the_last_words_of_a_silent_one_are_how_it_ended(tmp_path: Path) -> None
     node = Node(MEMBER, ["--config", str(tmp_path / "silent")])
     node.process.kill()
     node.process.wait(30)
-    assert node.last_words() == "was killed by SIGKILL"
+    assert node.last_output() == "was killed by SIGKILL"

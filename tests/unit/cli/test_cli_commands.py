@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from kvnode import __version__
 from kvnode.cli import main
 from kvnode.cli.common import describe_default
-from kvnode.config import KEYS, WITHOUT_EFFECT
+from kvnode.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
 
 DOCS = Path(__file__).parents[3] / "docs"
 DOCUMENT = "".join(path.read_text("utf-8") for path in sorted(DOCS.glob("*.md")))
@@ -37,12 +37,12 @@ def test_every_command_and_option_has_help_and_is_documented(path: str, command:
             assert parameter.help.rstrip().endswith((".", "]")), f"{path} {parameter.opts}"
 
 
-USED = [name for name, key in KEYS.items() if key.metadata["summary"] != WITHOUT_EFFECT]
+USED = [name for name, key in SETTINGS.items() if key.metadata["summary"] != WITHOUT_EFFECT]
 
 
 def test_keys_of_earlier_versions_are_accepted_and_not_shown() -> None:
     help_ = CliRunner().invoke(main, ["start", "--help"]).output
-    for name in KEYS.keys() - set(USED):
+    for name in SETTINGS.keys() - set(USED):
         option = f"--{name.replace('_', '-')}"
         assert option not in help_ + DOCUMENT
         assert f"`{name}`" not in DOCUMENT
@@ -51,12 +51,13 @@ def test_keys_of_earlier_versions_are_accepted_and_not_shown() -> None:
 
 
 @pytest.mark.parametrize("name", USED)
-def test_every_key_is_an_option_and_stands_in_the_document_with_its_default(name: str) -> None:
+def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str) -> None:
     assert f"--{name.replace('_', '-')}" in CliRunner().invoke(main, ["start", "--help"]).output
     lines = (DOCS / "CONFIGURATION.md").read_text("utf-8").splitlines()
     row = next(line for line in lines if line.startswith(f"| `{name}`"))
-    assert KEYS[name].metadata["summary"] in row
-    assert row.split("|")[2].strip() == describe_default(name, KEYS[name].default)
+    assert SETTINGS[name].metadata["summary"].lower() in row.lower()
+    assert ("†" in row) == (name in CHANGEABLE)
+    assert row.split("|")[2].strip() == describe_default(name, SETTINGS[name].default)
 
 
 def test_version() -> None:

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Reader
 from tests.unit.cli.small_logs import CLUSTER, FIRST, SHOWN, append, flip, inspect, make, open_or_make, tree
 
 
 def found(directory: Path) -> list[Found]:
-    return [item for item in Reader(look_at(directory)) if isinstance(item, Found)]
+    return [item for item in Reader(list_log(directory)) if isinstance(item, Found)]
 
 
 def titles(directory: Path) -> list[str]:

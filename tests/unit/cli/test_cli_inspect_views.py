@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from kvnode.log.record import encode
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Fault, Found, Item, Reader, Replaced
 from tests.unit.cli.small_logs import (
     CLUSTER,
@@ -34,7 +34,7 @@ def rows(text: str) -> list[dict[str, str]]:
 
 
 def checksums(path: Path) -> list[str]:
-    return [f"{item.record.checksum:08x}" for item in Reader(look_at(path)) if isinstance(item, Found)]
+    return [f"{item.record.checksum:08x}" for item in Reader(list_log(path)) if isinstance(item, Found)]
 
 
 def test_one_line_per_record(tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ def test_the_list_of_records_goes_on_after_damage(tmp_path: Path) -> None:
         append(log, ["SET", b"k", b"%d" % number])
     log.close()
     path = tmp_path / "A" / FIRST
-    offsets = [item.offset for item in Reader(look_at(path)) if isinstance(item, Found)]
+    offsets = [item.offset for item in Reader(list_log(path)) if isinstance(item, Found)]
     flip(path, offsets[1] + 20)
     flip(path, offsets[4] + 7)
     result = inspect(tmp_path / "A", "--records")
@@ -125,8 +125,8 @@ def test_the_list_of_records_goes_on_after_damage(tmp_path: Path) -> None:
 
 def test_what_is_missing_has_a_line_of_its_own(tmp_path: Path) -> None:
     make_long(tmp_path / "A")
-    second = look_at(tmp_path / "A").segments[1]
-    third = look_at(tmp_path / "A").segments[2]
+    second = list_log(tmp_path / "A").segments[1]
+    third = list_log(tmp_path / "A").segments[2]
     second.path.unlink()
     result = inspect(tmp_path / "A", "--records")
     (told,) = [line for line in result.stdout.splitlines() if line.startswith("# corrupt")]
@@ -135,7 +135,7 @@ def test_what_is_missing_has_a_line_of_its_own(tmp_path: Path) -> None:
     assert result.exit_code == 1
     segments = inspect(tmp_path / "A", "--segments")
     assert [row["valid"] for row in rows(segments.stdout)] == ["yes", "no", "yes"]
-    look_at(tmp_path / "A").segments[-1].path.unlink()
+    list_log(tmp_path / "A").segments[-1].path.unlink()
     segments = inspect(tmp_path / "A", "--segments")
     assert [row["valid"] for row in rows(segments.stdout)] == ["yes", "no"]
     assert segments.stdout.splitlines()[-1].endswith("entries 10 to 12 can not be read")
@@ -160,8 +160,8 @@ def test_one_line_per_segment(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["NOOP"], ["DEL", b"k"], term=3)
     log.close()
-    sizes = [segment.size for segment in look_at(tmp_path / "A").segments]
-    names = [segment.path.name for segment in look_at(tmp_path / "A").segments]
+    sizes = [segment.size for segment in list_log(tmp_path / "A").segments]
+    names = [segment.path.name for segment in list_log(tmp_path / "A").segments]
     result = inspect(tmp_path / "A", "--segments")
     assert [(row["segment"], row["first_seq"], row["last_seq"], row["records"]) for row in rows(result.stdout)] == [
         (names[0], "1", "3", "3"),
@@ -220,7 +220,7 @@ def test_segments_as_json_and_an_empty_one(tmp_path: Path) -> None:
 
 def test_a_damaged_segment_says_so_and_how_below_the_table(tmp_path: Path) -> None:
     make_long(tmp_path / "A")
-    first, second, *_, last = [segment.path for segment in look_at(tmp_path / "A").segments]
+    first, second, *_, last = [segment.path for segment in list_log(tmp_path / "A").segments]
     flip(second, 20)
     flip(second, 2000)
     os.truncate(last, 50)
@@ -240,10 +240,10 @@ def test_a_damaged_segment_says_so_and_how_below_the_table(tmp_path: Path) -> No
 def test_all_views_agree_with_the_reader(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     make_long(tmp_path / "A", random.randrange(1, 20))
-    for segment in look_at(tmp_path / "A").segments:
+    for segment in list_log(tmp_path / "A").segments:
         if random.random() < 0.4:
             flip(segment.path, random.randrange(segment.size))
-    items = list(Reader(look_at(tmp_path / "A")))
+    items = list(Reader(list_log(tmp_path / "A")))
     good = [item for item in items if isinstance(item, Found)]
     bad = [item for item in items if isinstance(item, Fault)]
     code = 1 if any(not fault.is_torn for fault in bad) else 0
@@ -257,7 +257,7 @@ def test_all_views_agree_with_the_reader(tmp_path: Path, seed: int) -> None:
     assert sum(item["records"] for item in listed) == len(good)
     assert sum(len(item["faults"]) for item in listed) == len(bad)
     assert {item["segment"] for item in listed if item["valid"]} == {
-        segment.path.name for segment in look_at(tmp_path / "A").segments
+        segment.path.name for segment in list_log(tmp_path / "A").segments
     } - {fault.path.name for fault in bad if not fault.is_torn}
     seqs = [json.loads(line)["seq"] for line in inspect(tmp_path / "A", "--json").stdout.splitlines()]
     assert seqs == [item.record.first_seq for item in good]

@@ -32,7 +32,7 @@ def test_each_node_is_tried_once_beginning_with_the_current_one() -> None:
 def test_no_further_node_after_the_deadline_but_always_a_first() -> None:
     call = attempts()
     assert call.next_node(11.0, []) == A
-    assert call.patience(11.0) == pytest.approx(0.05)
+    assert call.wait_s(11.0) == pytest.approx(0.05)
     call.not_applied(A, "timed out")
     with pytest.raises(NotApplied):
         call.next_node(11.0, [])
@@ -43,13 +43,13 @@ def test_no_further_node_after_the_deadline_but_always_a_first() -> None:
 def test_a_node_that_is_not_connected_soon_gets_company() -> None:
     call = attempts()
     assert call.next_node(1.0, []) == A
-    assert call.patience(1.0) == pytest.approx(0.5)
+    assert call.wait_s(1.0) == pytest.approx(0.5)
     assert call.next_node(1.2, [A]) is None
-    assert call.patience(1.2) == pytest.approx(0.3)
+    assert call.wait_s(1.2) == pytest.approx(0.3)
     assert call.next_node(1.5, [A]) == B
     call.not_applied(B, "connection refused")
     assert call.next_node(1.5, [A]) == C
-    assert call.patience(1.5) == pytest.approx(8.5)
+    assert call.wait_s(1.5) == pytest.approx(8.5)
     assert call.next_node(9.9, [A, C]) is None
     with pytest.raises(NotApplied, match=r": b:2: connection refused; a:1: timed out; c:3: timed out$"):
         call.next_node(10.0, [A, C])
@@ -59,4 +59,4 @@ def test_a_short_call_has_time_for_every_node() -> None:
     call = attempts()
     for now, node in ((9.7, A), (9.8, B), (9.9, C)):
         assert call.next_node(now, []) == node
-        assert call.patience(now) == pytest.approx(0.1)
+        assert call.wait_s(now) == pytest.approx(0.1)

@@ -196,7 +196,7 @@ def test_a_call_that_never_gets_its_turn_says_so(monkeypatch: pytest.MonkeyPatch
 
     async def main(address: str) -> None:
         async with AsyncKVClient(address, timeouts=Timeouts(call_s=0.1)) as client:
-            await client._turns.acquire()
+            await client._slots.acquire()
             with pytest.raises(NotApplied, match="timed out waiting for a connection"):
                 await client.get("b")
 

@@ -17,7 +17,7 @@ from prompt_toolkit.output import DummyOutput
 
 from kvclient.client import KVClient
 from kvclient.output import Form, Output
-from kvclient.prompt import KeptHistory
+from kvclient.prompt import BestEffortHistory
 from kvclient.shell import Shell
 
 ROOT = Path(__file__).parents[3]
@@ -53,7 +53,7 @@ def type_into(address: str, keys: str, capsys: pytest.CaptureFixture[str]) -> li
     with create_pipe_input() as keyboard, create_app_session(input=keyboard, output=DummyOutput()):
         keyboard.send_text(keys)
         with KVClient(address) as client:
-            Shell(client, Output(Form.PRETTY, has_colour=True)).run()
+            Shell(client, Output(Form.PRETTY, has_color=True)).run()
     return capsys.readouterr().out.splitlines()
 
 
@@ -74,10 +74,10 @@ class TestShell:
             return {b"MULTI": b"+OK\r\n", b"EXEC": b"*0\r\n"}.get(command[0], b"+QUEUED\r\n")
 
         with fake_node(transaction) as node, KVClient(node.address) as client:
-            shell = Shell(client, Output(Form.PRETTY, has_colour=False))
+            shell = Shell(client, Output(Form.PRETTY, has_color=False))
             prompts = []
             for line in ("GET a", "MULTI", "GET a", "EXEC"):
-                shell._carry_out(line)
+                shell._run_input(line)
                 prompts.append(shell._prompt())
             assert prompts == [f"{node.address}{mark}> " for mark in ("", "(TX)", "(TX)", "")]
 
@@ -200,7 +200,7 @@ def test_a_history_that_can_not_be_kept(
 
 
 def test_a_history_that_is_lost_while_the_shell_runs(history: Path) -> None:
-    kept = KeptHistory(str(history))
+    kept = BestEffortHistory(str(history))
     kept.store_string("there is no directory")
     history.mkdir(parents=True)
     assert list(kept.load_history_strings()) == []

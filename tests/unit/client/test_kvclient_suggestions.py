@@ -72,7 +72,7 @@ def test_a_command_of_another_server_is_not_assumed_to_be_safe(name: str) -> Non
 @pytest.mark.parametrize("prefix", ["", "help "])
 def test_the_shell_suggests_only_safe_commands(prefix: str, capsys: pytest.CaptureFixture[str]) -> None:
     with fake_node(lambda command: b"-ERR unknown command\r\n") as node, KVClient(node.address) as client:
-        shell = Shell(client, Output(Form.PRETTY, has_colour=False))
+        shell = Shell(client, Output(Form.PRETTY, has_color=False))
         shell._table.update({name: Command(name) for name in COMMANDS})
         for line in ("LPUSH q a", "FLUSHAL", "delete a", "SCRIP FLUSH", "GTE a"):
             shell._carry_out(prefix + line)

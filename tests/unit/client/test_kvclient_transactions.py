@@ -139,6 +139,6 @@ def test_after_a_lost_connection_all_is_refused_up_to_the_end(begin: bytes) -> N
                     conversation.command([end])
             else:
                 assert conversation.command([end]) == b"OK"
-            assert not conversation.is_collecting
+            assert not conversation.in_transaction
             assert len(node.received) == received
         assert conversation.command([b"PING"]) == b"QUEUED"

@@ -5,7 +5,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvclient.render import quoted
-from kvclient.words import COMMANDS, SplitError, lines, look_alikes, rows_of_commands, split, typed
+from kvclient.words import COMMANDS, SplitError, command_start_lines, lines, look_alikes, split, typed
 from kvnode.store.commands.table import COMMANDS as TABLE
 
 
@@ -58,14 +58,14 @@ def test_several_commands_and_line_feeds_within_quotes() -> None:
 )
 def test_a_quote_within_a_word_or_without_an_end_is_an_affair_of_its_line(text: str) -> None:
     assert lines(text) == text.split("\n")
-    assert rows_of_commands(text) >= set(range(len(text.split("\n"))))
+    assert command_start_lines(text) >= set(range(len(text.split("\n"))))
 
 
 def test_a_command_within_a_quote_is_neither_stored_nor_carried_out() -> None:
     text = "set a 'tis\nDEL b\nset c dogs'"
     assert lines(f"{text}\nget b") == [text, "get b"]
-    assert rows_of_commands(f"get a\n{text}\nget b") >= {0, 1, 4}
-    assert not rows_of_commands(f"get a\n{text}\nget b") & {2, 3}
+    assert command_start_lines(f"get a\n{text}\nget b") >= {0, 1, 4}
+    assert not command_start_lines(f"get a\n{text}\nget b") & {2, 3}
     with pytest.raises(SplitError, match="DEL b: none of these lines was executed"):
         split(text)
 

@@ -15,7 +15,7 @@ from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import Record
 from kvnode.log.recovery import open_log
 from kvnode.log.viewing.compare import Comparison, compare
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.log.wal import LogOptions
 from tests.crash.log_maker import MEMBERS, chain
@@ -48,7 +48,7 @@ def test_the_first_record_that_differs(tmp_path: Path, common: int, other_bytes:
     after = RECORDS[common - 1] if common else None
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS[:common] + chain(40 - common, term=2, after=after), other_bytes, "B")
-    comparison = compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))
+    comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
     assert comparison.equal_seq == 2 * common
     assert comparison.equal_checksum == (after.checksum if after else 0)
     assert parted_at(comparison) == [2 * common + 1, 2 * common + 1]
@@ -68,8 +68,8 @@ def test_one_is_the_beginning_of_the_other(tmp_path: Path, common: int, other_by
     fill(tmp_path / "B", RECORDS, other_bytes)
     next_seq = 2 * common + 1 if common < 40 else None
     for comparison, wanted in [
-        (compare(look_at(tmp_path / "A"), look_at(tmp_path / "B")), [None, next_seq]),
-        (compare(look_at(tmp_path / "B"), look_at(tmp_path / "A")), [next_seq, None]),
+        (compare(list_log(tmp_path / "A"), list_log(tmp_path / "B")), [None, next_seq]),
+        (compare(list_log(tmp_path / "B"), list_log(tmp_path / "A")), [next_seq, None]),
     ]:
         assert (comparison.equal_seq, parted_at(comparison)) == (2 * common, wanted)
         assert comparison.equal_checksum == (RECORDS[common - 1].checksum if common else 0)
@@ -84,7 +84,7 @@ def test_any_two_logs(tmp_path: Path, seed: int) -> None:
     rest = random.choice([[], chain(random.randrange(1, 30), term=2, after=after, value=bytes(random.randrange(200)))])
     fill(tmp_path / "A", RECORDS, random.randrange(300, 2000))
     fill(tmp_path / "B", RECORDS[:common] + rest, random.randrange(300, 2000))
-    comparison = compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))
+    comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
     assert comparison.equal_seq == 2 * common
     assert parted_at(comparison) == [2 * common + 1 if common < 40 else None, 2 * common + 1 if rest else None]
 
@@ -96,7 +96,7 @@ def test_few_segments_are_read(tmp_path: Path) -> None:
     fill(tmp_path / "A", records, 3_000_000, batch=10)
     fill(tmp_path / "B", records[:parting] + instead, 2_500_000, batch=7)
     read: list[int] = []
-    comparison = compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"), read.append)
+    comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"), read.append)
     assert comparison.equal_seq == parting * 4
     assert sum(log.size for log in comparison.logs) > 60_000_000
     # The two segments where they part, with what is read ahead, and parts of some others.
@@ -109,7 +109,7 @@ def test_a_part_that_was_cut_off_is_compared_with_what_came_instead(tmp_path: Pa
     log.log.append(chain(5, term=2, after=RECORDS[29]))
     log.log.close()
     assert cut is not None
-    comparison = compare(look_at(cut.copy), look_at(tmp_path / "A"))
+    comparison = compare(list_log(cut.copy), list_log(tmp_path / "A"))
     assert (comparison.equal_seq, parted_at(comparison)) == (60, [61, 61])
     assert comparison.equal_checksum == RECORDS[29].checksum
 
@@ -117,11 +117,11 @@ def test_a_part_that_was_cut_off_is_compared_with_what_came_instead(tmp_path: Pa
 def test_logs_with_nothing_in_common(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS[:5])
-    last = look_at(tmp_path / "A").segments[-1].path
+    last = list_log(tmp_path / "A").segments[-1].path
     with pytest.raises(LogError, match="have no entry in common"):
-        compare(look_at(last), look_at(tmp_path / "B"))
+        compare(list_log(last), list_log(tmp_path / "B"))
     fill(tmp_path / "C", chain(40, term=2))
-    comparison = compare(look_at(last), look_at(tmp_path / "C"))
+    comparison = compare(list_log(last), list_log(tmp_path / "C"))
     assert comparison.equal_seq is None, "they parted in what only one of them shows"
     assert comparison.result == "parted"
 
@@ -129,7 +129,7 @@ def test_logs_with_nothing_in_common(tmp_path: Path) -> None:
 def test_damage_before_they_part_is_told_and_elsewhere_is_nobodys_concern(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS[:30] + chain(10, term=2, after=RECORDS[29]), 550)
-    items = [item for item in Reader(look_at(tmp_path / "B")) if isinstance(item, Found)]
+    items = [item for item in Reader(list_log(tmp_path / "B")) if isinstance(item, Found)]
 
     def flip(found: Found) -> None:
         data = bytearray(found.path.read_bytes())
@@ -137,20 +137,20 @@ def test_damage_before_they_part_is_told_and_elsewhere_is_nobodys_concern(tmp_pa
         found.path.write_bytes(data)
 
     flip(items[3])
-    assert compare(look_at(tmp_path / "A"), look_at(tmp_path / "B")).equal_seq == 60
+    assert compare(list_log(tmp_path / "A"), list_log(tmp_path / "B")).equal_seq == 60
     flip(items[29])
     with pytest.raises(LogError, match=r"the checksum does not match.*They are equal up to seq 58"):
-        compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))
+        compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
 
 
 def test_a_damaged_header_costs_reading_and_nothing_else(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS)
-    for segment in look_at(tmp_path / "B").segments[2:-1]:
+    for segment in list_log(tmp_path / "B").segments[2:-1]:
         data = bytearray(segment.path.read_bytes())
         data[20] ^= 1
         segment.path.write_bytes(data)
-    comparison = compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))
+    comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
     assert (comparison.equal_seq, comparison.parted) == (80, (None, None))
 
 
@@ -158,15 +158,15 @@ def test_an_unfinished_end_is_the_end(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS)
     (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(70, 1, 0)))
-    last = look_at(tmp_path / "B").segments[-1].path
+    last = list_log(tmp_path / "B").segments[-1].path
     last.write_bytes(last.read_bytes()[:-1])
-    assert parted_at(compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))) == [79, None]
+    assert parted_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [79, None]
 
 
 def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS, 100_000)
     fill(tmp_path / "B", RECORDS, 100_000)
-    found = [item for item in Reader(look_at(tmp_path / "B")) if isinstance(item, Found)]
+    found = [item for item in Reader(list_log(tmp_path / "B")) if isinstance(item, Found)]
     path, unwritten = found[-1].path, found[-1].offset // 512 * 512 - 512
     torn = next(item for item in found if item.offset + item.record.size > unwritten)
     data = bytearray(path.read_bytes())
@@ -174,7 +174,7 @@ def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> Non
     path.write_bytes(data)
     (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(torn.record.first_seq - 1, 1, 0)))
     first_seq = torn.record.first_seq
-    assert parted_at(compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))) == [first_seq, None], (
+    assert parted_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [first_seq, None], (
         "a start would cut there"
     )
 
@@ -200,7 +200,7 @@ def test_a_log_that_is_cut_while_it_is_compared_is_never_called_different(
 
         with monkeypatch.context() as patch, suppress(LogError, FileNotFoundError):
             patch.setattr(RealFiles, "pread", meddle)
-            comparison = compare(look_at(tmp_path / "A"), look_at(tmp_path / "B"))
+            comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
             assert (comparison.equal_seq, parted_at(comparison)) in [(20, [21, 21]), (80, [None, None])]
         log.cut(RECORDS[9].last_seq)
         log.append(RECORDS[10:])

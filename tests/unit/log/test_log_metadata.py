@@ -12,7 +12,7 @@ from kvnode.log.errors import ForeignLogError
 from kvnode.log.hard_state import COPY_OFFSET, HardState, decode_hard_state, encode_hard_state
 from kvnode.log.identity import Identity, cluster_id, decode_identity, encode_identity, refuse_foreign
 from kvnode.log.mark import MARK_BYTES, RecordEnd, decode_mark, encode_mark
-from kvnode.log.metadata import decode_note, encode_note
+from kvnode.log.metadata import decode_metadata, encode_metadata
 from kvnode.log.record import BadRecord, frame
 
 IDENTITY = Identity("c1", "B", ("A", "B", "C"), may_vote=True)
@@ -65,23 +65,23 @@ def test_two_good_copies_that_differ_are_not_believed() -> None:
 
 
 def test_notes_of_another_kind_or_version() -> None:
-    note = encode_note("kind", [1, "x", None])
-    assert decode_note(note + b"junk", "kind", (int, str, object)) == [1, "x", None]
+    note = encode_metadata("kind", [1, "x", None])
+    assert decode_metadata(note + b"junk", "kind", (int, str, object)) == [1, "x", None]
     for data, types in ((note, (int, int)), (note, (int, str, object, int)), (note, (bool,))):
         with pytest.raises(BadRecord, match="missing or has the wrong type"):
-            decode_note(data, "kind", types)
+            decode_metadata(data, "kind", types)
     with pytest.raises(BadRecord, match="not a kind"):
-        decode_note(encode_note("other", []), "kind", ())
+        decode_metadata(encode_metadata("other", []), "kind", ())
     with pytest.raises(BadRecord, match="version"):
-        decode_note(frame(msgpack.packb(["kind", 2, 1]))[0], "kind", ())
+        decode_metadata(frame(msgpack.packb(["kind", 2, 1]))[0], "kind", ())
     with pytest.raises(BadRecord, match="msgpack"):
-        decode_note(frame(b"\xc1")[0], "kind", ())
+        decode_metadata(frame(b"\xc1")[0], "kind", ())
 
 
 @pytest.mark.parametrize("fields", [[-1, None], [1, 2], [1, b"A"]])
 def test_a_ballot_out_of_range(fields: list[Any]) -> None:
     with pytest.raises(BadRecord):
-        decode_hard_state(encode_note("kvnode ballot", fields))
+        decode_hard_state(encode_metadata("kvnode ballot", fields))
 
 
 def test_cluster_id() -> None:

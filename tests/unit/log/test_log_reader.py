@@ -18,7 +18,7 @@ from kvnode.log.mark import RecordEnd, encode_mark
 from kvnode.log.record import Record, SegmentHeader, decode_header, encode_header, frame
 from kvnode.log.recovery import open_log
 from kvnode.log.repair.survey import survey
-from kvnode.log.viewing.listing import SegmentFile, look_at, read_mark
+from kvnode.log.viewing.listing import SegmentFile, list_log, read_mark
 from kvnode.log.viewing.reader import Fault, Found, Item, Reader, Replaced, find_last_seq
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, raws, segment_paths
@@ -48,7 +48,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def items(path: Path, from_seq: int | None = None, to_seq: int | None = None) -> list[Item]:
-    return list(Reader(look_at(path), from_seq, to_seq))
+    return list(Reader(list_log(path), from_seq, to_seq))
 
 
 def found(given: list[Item]) -> list[bytes]:
@@ -60,7 +60,7 @@ def faults(given: list[Item]) -> list[Fault]:
 
 
 def segments(path: Path) -> list[SegmentFile]:
-    return list(look_at(path).segments)
+    return list(list_log(path).segments)
 
 
 def flip(path: Path, offset: int) -> None:
@@ -120,7 +120,7 @@ def test_a_single_segment_and_what_was_cut_off_can_be_read(tmp_path: Path) -> No
 
 def test_a_log_that_grows_is_read_at_least_as_far_as_it_went_at_the_beginning(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS[:7])
-    reader = Reader(look_at(tmp_path / "A"))
+    reader = Reader(list_log(tmp_path / "A"))
     for record in RECORDS[7:]:
         log.append([record])
     given = found(list(reader))
@@ -137,7 +137,7 @@ def test_a_record_larger_than_a_chunk(tmp_path: Path) -> None:
 
 def test_bytes_to_read_and_bytes_read(directory: Path) -> None:
     read: list[int] = []
-    reader = Reader(look_at(directory), 20)
+    reader = Reader(list_log(directory), 20)
     last = [segment for segment in segments(directory) if segment.first_seq <= 20][-1]
     ahead = sum(segment.size for segment in segments(directory) if segment.first_seq >= last.first_seq)
     assert reader.bytes_to_read == ahead
@@ -146,10 +146,10 @@ def test_bytes_to_read_and_bytes_read(directory: Path) -> None:
 
 
 def test_the_last_seq_is_the_marks_or_that_of_the_last_segment(directory: Path) -> None:
-    assert find_last_seq(look_at(directory)) == 24
+    assert find_last_seq(list_log(directory)) == 24
     (directory / "mark").unlink()
-    assert find_last_seq(look_at(directory)) == 24
-    assert find_last_seq(look_at(segments(directory)[0].path)) == segments(directory)[1].first_seq - 1
+    assert find_last_seq(list_log(directory)) == 24
+    assert find_last_seq(list_log(segments(directory)[0].path)) == segments(directory)[1].first_seq - 1
 
 
 # Damage: named, and passed by.
@@ -295,7 +295,7 @@ def test_files_that_go_away_while_their_sizes_are_looked_up_are_no_error(tmp_pat
                 log.cut(4)
             return names
 
-    listing = look_at(tmp_path / "A", Meddler())
+    listing = list_log(tmp_path / "A", Meddler())
     assert [segment.path for segment in listing.segments] == [segment.path for segment in segments(tmp_path / "A")]
     assert len(listing.segments) == 1
     log.close()
@@ -386,7 +386,7 @@ def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_t
         for _ in range(random.randrange(1, 7)):
             damage(disk, random)
         try:
-            given = list(Reader(look_at(DIRECTORY, disk), files=disk))
+            given = list(Reader(list_log(DIRECTORY, disk), files=disk))
         except LogError:
             continue
         seqs = [item.record.first_seq for item in given if isinstance(item, Found)]
@@ -413,9 +413,9 @@ def test_where_nothing_contradicts_it_agrees_with_what_a_start_would_find(seed: 
     data = bytes(disk.file(path).data)
     at = random.randrange(len(data))
     disk.put(path, data[:at] + random.randbytes(min(random.randrange(1, 80), len(data) - at)) + data[at:][80:])
-    given = list(Reader(look_at(DIRECTORY, disk), files=disk))
+    given = list(Reader(list_log(DIRECTORY, disk), files=disk))
     found_survey = survey(DIRECTORY, files=disk)
-    kept = [seq for run in found_survey.picture.kept for seq in run.last_seqs]
+    kept = [seq for run in found_survey.layout.kept for seq in run.last_seqs]
     assert kept == [item.record.last_seq for item in given if isinstance(item, Found)]
     damaged = [fault for fault in faults(given) if not fault.is_torn]
     holes = [(hole.path, hole.offset) for hole in found_survey.holes]
@@ -434,7 +434,7 @@ def test_a_page_that_the_disk_does_not_give(tmp_path: Path) -> None:
                 raise OSError(5, "Input/output error")
             return super().pread(fd, count, at)
 
-    given = list(Reader(look_at(tmp_path / "A"), files=BadDisk()))
+    given = list(Reader(list_log(tmp_path / "A"), files=BadDisk()))
     (fault,) = faults(given)
     assert fault.reason == "the disk reports a read error (Input/output error)"
     bad_page = range(offset - offset % 4096, offset - offset % 4096 + 4096)
@@ -505,7 +505,7 @@ def test_a_cut_at_any_moment_is_no_damage(tmp_path: Path, reads: int, kept: int,
         for record in instead if is_rewritten else []:
             log.append([record])
 
-    given = list(Reader(look_at(tmp_path / "A"), files=Meddling(reads, cut)))
+    given = list(Reader(list_log(tmp_path / "A"), files=Meddling(reads, cut)))
     log.close()
     assert faults(given) == []
     log_now: list[bytes] = []
@@ -528,7 +528,7 @@ def test_a_segment_that_is_mended_while_it_is_read_is_no_damage(directory: Path)
         path.with_name("mended.tmp").rename(path)
 
     for reads in range(1, 5):  # before the file is opened for the second look
-        given = list(Reader(look_at(directory), files=Meddling(reads, mend)))
+        given = list(Reader(list_log(directory), files=Meddling(reads, mend)))
         assert found(given) == raws(RECORDS)
         assert faults(given) == []
         flip(path, offset + 30)
@@ -539,7 +539,7 @@ def test_what_is_damaged_is_looked_at_twice_and_no_more(directory: Path) -> None
         path, offset = places(items(directory))[first_seq]
         flip(path, offset + 30)
     counting = Meddling(0, None)
-    given = list(Reader(look_at(directory), files=counting))
+    given = list(Reader(list_log(directory), files=counting))
     assert len(faults(given)) == 4
     assert -counting.reads < 100
 
@@ -549,7 +549,7 @@ def test_what_is_damaged_is_looked_at_twice_and_no_more(directory: Path) -> None
 
 def test_reading_on_gives_what_came_up_to_the_mark(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS[:3])
-    reader = Reader(look_at(tmp_path / "A"))
+    reader = Reader(list_log(tmp_path / "A"))
     assert found(list(reader)) == raws(RECORDS[:3])
     for position in range(3, 12):
         log.append([RECORDS[position]])
@@ -569,7 +569,7 @@ def test_reading_on_looks_at_no_earlier_segment(tmp_path: Path) -> None:
             opened.append(path)
             return super().open_read(path)
 
-    reader = Reader(look_at(tmp_path / "A"), files=Watched())
+    reader = Reader(list_log(tmp_path / "A"), files=Watched())
     list(reader)
     last = segments(tmp_path / "A")[-1].path
     opened.clear()
@@ -581,7 +581,7 @@ def test_reading_on_looks_at_no_earlier_segment(tmp_path: Path) -> None:
 
 def test_reading_on_notices_a_cut_before_and_after_it_was_written_over(tmp_path: Path) -> None:
     log = fill(tmp_path / "A", RECORDS)
-    reader = Reader(look_at(tmp_path / "A"))
+    reader = Reader(list_log(tmp_path / "A"))
     list(reader)
     log.cut(10)
     assert list(reader.read_on(RecordEnd(10, 1, RECORDS[4].checksum))) == [Replaced(10)]
@@ -609,7 +609,7 @@ def test_after_a_cut_further_back_than_the_reader_remembers_all_is_given_anew(
 ) -> None:
     monkeypatch.setattr("kvnode.log.viewing.reader.PLACES_MAX", 4)
     log = fill(tmp_path / "A", RECORDS)
-    reader = Reader(look_at(tmp_path / "A"))
+    reader = Reader(list_log(tmp_path / "A"))
     list(reader)
     log.cut(6)
     instead = chain(10, term=2, after=RECORDS[2])
@@ -637,13 +637,13 @@ def test_what_is_not_a_log_is_named(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "file"
     path.write_bytes(data)
     with pytest.raises(LogError, match=f"{path} is not a log of kvnode: "):
-        look_at(path)
+        list_log(path)
 
 
 def test_directories_that_hold_no_log_are_named(directory: Path, tmp_path: Path) -> None:
     def reason(path: Path) -> str:
         with pytest.raises(LogError) as error:
-            Reader(look_at(path))
+            Reader(list_log(path))
         return str(error.value).removeprefix(f"{path} ")
 
     (tmp_path / "empty").mkdir()
@@ -665,18 +665,18 @@ def test_directories_that_hold_no_log_are_named(directory: Path, tmp_path: Path)
 def test_what_can_not_be_read_at_all(tmp_path: Path, directory: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     with pytest.raises(LogError, match="it is neither a file nor a directory"):
-        look_at(tmp_path / "fifo")
+        list_log(tmp_path / "fifo")
     with pytest.raises(LogError, match="there is no such file or directory"):
-        look_at(tmp_path / "nothing")
+        list_log(tmp_path / "nothing")
     with pytest.raises(LogError, match="File name too long"):
-        look_at(tmp_path / ("x" * 5000))
+        list_log(tmp_path / ("x" * 5000))
     (tmp_path / "link").symlink_to(directory)
     assert found(items(tmp_path / "link")) == raws(RECORDS)
     segment = segments(directory)[1].path
     segment.unlink()
     segment.symlink_to(segments(directory)[0].path)
     with pytest.raises(LogError, match="it is no plain file"):
-        look_at(directory)
+        list_log(directory)
 
 
 def test_the_ten_lines_of_the_documentation_read_a_log(directory: Path) -> None:

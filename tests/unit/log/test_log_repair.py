@@ -491,7 +491,7 @@ def test_every_other_failure_is_final(error: int) -> None:
         with pytest.raises(DiskError, match="the disk says no"):
             log.heal([RECORDS[2]], is_first=True)
         with pytest.raises(DiskError, match="the disk says no"):
-            log.give_up("never committed")
+            log.truncate_at_gap("never committed")
         log.close()
         disk.fail_at = {}
         if look(disk).holes:
@@ -543,7 +543,7 @@ def test_giving_up() -> None:
     disk = holed(2, 8)
     log = open_damaged(disk)
     assert not log.heal([], is_first=True)
-    cut = log.give_up("B leads and does not have it")
+    cut = log.truncate_at_gap("B leads and does not have it")
     assert (cut.first_seq, cut.path) == (5, FIRST)
     assert (log.holes, log.last_seq, log.identity) == ([], 4, identity_of(disk))
     assert (log.identity.may_vote, log.identity.set_aside) == (False, "B leads and does not have it")
@@ -558,7 +558,7 @@ def test_giving_up_without_an_identity_stores_one() -> None:
     disk = holed(2)
     disk.remove(DIRECTORY / "identity")
     log = open_damaged(disk)
-    log.give_up("never committed")
+    log.truncate_at_gap("never committed")
     assert identity_of(disk) == log.identity
     assert not log.identity.may_vote
 

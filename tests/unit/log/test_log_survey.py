@@ -36,7 +36,7 @@ def one_segment(*parts: bytes | Record, synced: int = 12, records: list[Record] 
 
 def good(found: Survey) -> list[int]:
     """The numbers of the records in RECORDS that were found."""
-    seqs = [seq for run in found.picture.kept for seq in run.last_seqs]
+    seqs = [seq for run in found.layout.kept for seq in run.last_seqs]
     return [number for number, record in enumerate(RECORDS) if record.last_seq in seqs]
 
 
@@ -239,7 +239,7 @@ def test_places_that_the_disk_does_not_give() -> None:
         and not any(data.index(record.raw) < page * 4096 < data.index(record.raw) + record.size for page in bad_pages)
     }
     found = look(disk)
-    assert {seq for run in found.picture.kept for seq in run.last_seqs} == expected
+    assert {seq for run in found.layout.kept for seq in run.last_seqs} == expected
     assert all("read error (Input/output error)" in hole.reason for hole in found.holes)
     check_heals(disk, records)
 
@@ -254,7 +254,7 @@ def test_a_record_of_zeros_is_not_believed_where_the_disk_gives_nothing() -> Non
 
 
 def good_seqs(found: Survey) -> list[int]:
-    return [seq for run in found.picture.kept for seq in run.last_seqs]
+    return [seq for run in found.layout.kept for seq in run.last_seqs]
 
 
 def test_a_directory_is_believed_when_nobody_says_whose_it_is() -> None:

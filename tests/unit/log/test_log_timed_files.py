@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.errors import NoSpaceError
-from kvnode.log.files import REAL, settle_file
+from kvnode.log.files import REAL, sync_and_evict
 from kvnode.log.hard_state import HardState
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.segment import Segment
-from kvnode.log.timed_files import SLOW_FSYNCS_MAX, Counters, WatchedFiles
+from kvnode.log.timed_files import SLOW_FSYNCS_MAX, Counters, TimedFiles
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.cluster.harness import eventually
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, segment_paths
@@ -166,7 +166,7 @@ def test_short_writes_are_gone_on_with(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_a_limit_on_the_size_of_files_is_want_of_room(tmp_path: Path, file_bytes_max: int) -> None:
-    files = WatchedFiles(REAL, Counters(), warn_ms=1000)
+    files = TimedFiles(REAL, Counters(), warn_ms=1000)
     fd = files.create(tmp_path / "mark.tmp")
     with pytest.raises(NoSpaceError, match=r"no room to write mark in .*: File too large\. Raise the limit on"):
         files.pwrite(fd, bytes(file_bytes_max + 1), 0)
@@ -204,6 +204,6 @@ def test_a_file_can_be_dropped_from_the_cache(tmp_path: Path) -> None:
 def test_what_is_synced_after_it_was_opened_to_be_read_has_its_name(tmp_path: Path) -> None:
     (tmp_path / "one.checkpoint").write_bytes(b"x")
     counters = Counters()
-    files = WatchedFiles(REAL, counters, 1, clock=partial(next, iter([0.0, 1.0])))
-    settle_file(files, tmp_path / "one.checkpoint")
+    files = TimedFiles(REAL, counters, 1, clock=partial(next, iter([0.0, 1.0])))
+    sync_and_evict(files, tmp_path / "one.checkpoint")
     assert list(counters.slow_fsyncs) == [("one.checkpoint", 1000)]

@@ -38,7 +38,7 @@ def test_an_append_is_one_write_and_one_sync_then_the_mark() -> None:
 
 
 def test_small_records_are_written_where_zeros_have_been_written_before() -> None:
-    disk, log = make(segment_bytes=8000, lay_out_bytes=2000)
+    disk, log = make(segment_bytes=8000, preallocate_bytes=2000)
     (path,) = segment_paths(disk)
     records = chain(40)
     for record in records:
@@ -60,7 +60,7 @@ def test_small_records_are_written_where_zeros_have_been_written_before() -> Non
 
 @pytest.mark.parametrize("ending", ["close", "cut", "segment"])
 def test_room_that_is_not_needed_any_more_is_given_back(ending: str) -> None:
-    disk, log = make(segment_bytes=8000, lay_out_bytes=2000)
+    disk, log = make(segment_bytes=8000, preallocate_bytes=2000)
     (path,) = segment_paths(disk)
     header = len(disk.file(path).data)
     records = chain(3)
@@ -79,7 +79,7 @@ def test_room_that_is_not_needed_any_more_is_given_back(ending: str) -> None:
 
 
 def test_without_room_for_zeros_records_are_written_all_the_same() -> None:
-    disk, log = make(segment_bytes=8000, lay_out_bytes=2000)
+    disk, log = make(segment_bytes=8000, preallocate_bytes=2000)
     records = chain(20)
     disk.room = disk.bytes_used + sum(record.size for record in records) + 100
     for record in records:

@@ -345,7 +345,7 @@ class Cluster:
         self.now_ms = 1000.0
         self.members = tuple(Member(id, "host", 3000 + k, "host", 13000 + k) for k, id in enumerate(ids))
         segment_bytes = segment_bytes or (64 * 1024 if data is None else 4096)
-        self.log_options = LogOptions(segment_bytes=segment_bytes, reserve_bytes=0, lay_out_bytes=0)
+        self.log_options = LogOptions(segment_bytes=segment_bytes, reserve_bytes=0, preallocate_bytes=0)
         self.cluster_id = cluster_id(ids)
         self.hosts = {id: Host(self, id, may_vote=may_vote) for id in ids}
         self.links: dict[tuple[str, str, str], Link] = {}

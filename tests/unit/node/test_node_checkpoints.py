@@ -11,7 +11,7 @@ from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, read_checkpo
 from kvnode.node import wire
 from kvnode.node.checkpoints import transfer
 from kvnode.node.disk_ops import CompactLog, SavePiece
-from kvnode.node.repair.record_server import GIVEN_MS
+from kvnode.node.repair.record_server import PIN_IDLE_MS
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import DIRECTORY, Cluster, Host, led_by
 
@@ -350,7 +350,7 @@ def test_a_sender_keeps_what_is_fetched_but_not_for_ever(why: str, monkeypatch: 
         make_one(cluster, key)
     assert (len(seqs(sender)), seqs(sender)[0], base(sender)) == (3, seq, seq)
     if why == "silence":
-        cluster.run(GIVEN_MS)
+        cluster.run(PIN_IDLE_MS)
         make_one(cluster, b"a")
     else:
         sender.post("on_disk_full", "Only 9 KiB are left.")

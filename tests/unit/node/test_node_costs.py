@@ -57,7 +57,7 @@ def test_others_are_answered_while_a_leader_evaluates_one() -> None:
     writer.ask("SET k 0")
     slow.send(pairs(b"v"))
     before = cluster["A"].present.number
-    while cluster["A"].leader_service.halfway is None:
+    while cluster["A"].leader_service.large_write is None:
         cluster._step()
     reader.send("GET k")
     writer.send("SET k 1")
@@ -69,18 +69,18 @@ def test_others_are_answered_while_a_leader_evaluates_one() -> None:
     assert cluster["A"].present.number - before >= len(KEYS) * 2 // WORDS_AT_ONCE // 5
 
 
-def halfway() -> tuple[Cluster, Client]:
+def large_write() -> tuple[Cluster, Client]:
     cluster = led_by("A")
     client = cluster.client("A")
     assert client.ask("INCR n") == 1
     client.send(pairs(b"v"), "INCR n")
-    while cluster["A"].leader_service.halfway is None:
+    while cluster["A"].leader_service.large_write is None:
         cluster._step()
     return cluster, client
 
 
 def test_one_that_is_half_evaluated_runs_again_at_the_next_leader() -> None:
-    cluster, client = halfway()
+    cluster, client = large_write()
     cluster.elect("B")
     cluster.run(100)
     assert client.take() == [b"OK", 2]
@@ -88,7 +88,7 @@ def test_one_that_is_half_evaluated_runs_again_at_the_next_leader() -> None:
 
 
 def test_one_that_is_half_evaluated_when_no_disk_has_room_is_refused_and_has_no_effect() -> None:
-    cluster, client = halfway()
+    cluster, client = large_write()
     cluster.fill_disk("A", "B", "C")
     cluster.hosts["A"].post("on_disk_full", "No space left on device")
     cluster["A"].disk._refuse("MISCONF the disks are full")
@@ -135,7 +135,7 @@ def test_members_are_heard_before_the_many_bytes_of_clients(monkeypatch: pytest.
     clients = [cluster.client("A").send([b"SET", b"k%d" % number, b"v" * 900]) for number in range(10)]
     leader = cluster.hosts["A"]
     leader.turn()
-    assert len(cluster["A"]._late_events) == 16  # of twenty: two for each client
+    assert len(cluster["A"]._deferred_events) == 16  # of twenty: two for each client
     cluster.settle()
     assert [client.take() for client in clients] == [[b"OK"]] * 10
 

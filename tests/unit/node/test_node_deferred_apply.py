@@ -3,10 +3,10 @@ still sees all that is committed."""
 
 from __future__ import annotations
 
-from kvnode.node.applying import PUT_OFF_ENTRIES_MIN, PUT_OFF_MS_MAX
+from kvnode.node.applying import DEFER_ENTRIES_MIN, DEFER_MS_MAX
 from tests.unit.node.small_cluster import led_by
 
-MANY = PUT_OFF_ENTRIES_MIN
+MANY = DEFER_ENTRIES_MIN
 
 
 def sets(count: int = MANY) -> list[str]:
@@ -32,7 +32,7 @@ def test_the_disk_of_a_follower_has_the_records_first() -> None:
     node = cluster["B"]
     assert node.raft.durable_seq < node.raft.index.last_seq, "its disk is at work"
     assert node.applier.applied_seq < node.raft.commit_seq
-    cluster.run(PUT_OFF_MS_MAX)
+    cluster.run(DEFER_MS_MAX)
     assert node.applier.applied_seq == node.raft.commit_seq, "but not for long"
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.node.disk_health import FULL, HAND_OVER_PAUSE_MS, ROOM, ROOM_STEADY_MS
+from kvnode.node.disk_health import FREE_SPACE_STABLE_MS, FULL, ROOM, TRANSFER_RETRY_MS
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import Client, Cluster, led_by
 
@@ -130,7 +130,7 @@ def test_after_a_failure_it_is_tried_again_but_not_at_once() -> None:
     assert stuck.take() == [b"OK"]  # the others have it
     assert cluster.leaders == ["A"]
     assert cluster.client("B").ask("SET k 1") == NODE_A_FULL
-    cluster.run(HAND_OVER_PAUSE_MS - 500)
+    cluster.run(TRANSFER_RETRY_MS - 500)
     assert len(notes(cluster, "A", "handing over leadership")) == 1
     assert cluster.client("A").ask("SET k 1") == NODE_A_FULL
     del cluster["A"].peers.send  # type: ignore[attr-defined]
@@ -145,7 +145,7 @@ def test_while_it_is_tried_again_writes_wait_again() -> None:
     drop_timeout_now(cluster)
     cluster.fill_disk("A")
     cluster.client("A").send("SET stuck 1")
-    cluster.run(1100 + HAND_OVER_PAUSE_MS)
+    cluster.run(1100 + TRANSFER_RETRY_MS)
     write = cluster.client("A").send("SET k 1")
     cluster.run(500)
     assert write.replies == []
@@ -175,7 +175,7 @@ def test_a_leader_that_fills_up_again_hands_over_again() -> None:
         assert cluster.client("A").ask("INCR n")
         assert cluster.leaders == ["B"]
         cluster.free_disk("A")
-        cluster.run(ROOM_STEADY_MS + 200)
+        cluster.run(FREE_SPACE_STABLE_MS + 200)
         cluster.elect("A")
         cluster.run(120)
     assert notes(cluster, "A", "writes are refused") == []
@@ -186,7 +186,7 @@ def test_what_was_refused_in_an_earlier_term_is_taken_in_another() -> None:
     assert cluster.client("A").ask("SET k 2") == ALL_FULL
     cluster.elect("B")
     cluster.free_disk("A", "B", "C")
-    cluster.run(ROOM_STEADY_MS + 100)
+    cluster.run(FREE_SPACE_STABLE_MS + 100)
     cluster.campaign("A")
     while not cluster["A"].raft.leading:
         cluster._step()
@@ -281,7 +281,7 @@ def test_what_is_in_a_record_is_in_doubt_at_its_deadline() -> None:
     cluster.run(250)
     assert stuck.take() == [UNKNOWN]
     cluster.free_disk("A", "B", "C")
-    cluster.run(ROOM_STEADY_MS + 200)
+    cluster.run(FREE_SPACE_STABLE_MS + 200)
     assert cluster.client("A").ask("GET stuck") == b"new"
     assert stuck.replies == []
 
@@ -314,7 +314,7 @@ def test_what_is_in_no_record_is_refused_and_certainly_not_applied() -> None:
     assert reader.take() == [b"10"]
     assert remote.take() == [ALL_FULL]
     cluster.free_disk("A", "B", "C")
-    cluster.run(ROOM_STEADY_MS + 200)
+    cluster.run(FREE_SPACE_STABLE_MS + 200)
     assert same.take() == [11, ALL_FULL, b"11"]
     assert cluster.client("A").ask("GET n") == b"11"
 
@@ -345,7 +345,7 @@ def test_told_seqs_are_committed_and_never_go_back() -> None:
     cluster.settle()
     assert client.take()[1:] == [[2, ALL_FULL], [2, b"old"]]
     cluster.free_disk("A", "B", "C")
-    cluster.run(ROOM_STEADY_MS + 100)
+    cluster.run(FREE_SPACE_STABLE_MS + 100)
     assert (stuck.take(), client.ask("SET k 3"), client.ask("GET k")) == ([b"OK"], [4, b"OK"], [4, b"3"])
 
 
@@ -363,7 +363,7 @@ def test_seqs_of_what_was_taken_back_are_not_told_when_others_have_them() -> Non
     cluster.run(150)
     assert client.take()[1:] == [[2, ALL_FULL], [2, None]]
     cluster.free_disk("A", "B", "C")
-    cluster.run(ROOM_STEADY_MS + 200)
+    cluster.run(FREE_SPACE_STABLE_MS + 200)
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET other 1")  # has seq 5, and is not committed
     cluster.settle()
@@ -403,7 +403,7 @@ def test_an_expired_write_behind_one_in_doubt_says_why() -> None:
 def test_writes_go_on_by_themselves() -> None:
     cluster, _ = all_full()
     cluster.free_disk("A", "B", "C")
-    cluster.run(ROOM_STEADY_MS - 50)
+    cluster.run(FREE_SPACE_STABLE_MS - 50)
     assert cluster.client("A").ask("SET k 2") == ALL_FULL
     cluster.run(200)
     assert [cluster.client(at).ask("INCR n") for at in "ABC"] == [1, 2, 3]
@@ -415,12 +415,12 @@ def test_leadership_goes_to_members_that_have_room_again() -> None:
     """With one of them there is no majority yet, and a leader could not even begin."""
     cluster, _ = all_full()
     cluster.free_disk("B")
-    cluster.run(ROOM_STEADY_MS + 200)
+    cluster.run(FREE_SPACE_STABLE_MS + 200)
     assert cluster.leaders == ["A"]
     assert cluster.client("A").ask("GET k") == b"1"
     assert "the disks of nodes A, C are full" in cluster.client("C").ask("SET k 2")
     cluster.free_disk("C")
-    cluster.run(ROOM_STEADY_MS + 200)
+    cluster.run(FREE_SPACE_STABLE_MS + 200)
     assert cluster.leaders in (["B"], ["C"])
     assert cluster.client("A").ask("SET k 2") == b"OK"
 
@@ -452,7 +452,7 @@ def test_in_a_cluster_of_one() -> None:
     assert cluster.client("A").ask("SET k 2") == refused
     assert cluster.client("A").ask("MGET k stuck") == [b"1", None]
     cluster.free_disk("A")
-    cluster.run(ROOM_STEADY_MS + 100)
+    cluster.run(FREE_SPACE_STABLE_MS + 100)
     assert stuck.take() == [b"OK"]
     assert cluster.client("A").ask("SET k 2") == b"OK"
 
@@ -501,7 +501,7 @@ def test_a_majority_without_room_refuses_writes_at_a_leader_with_room() -> None:
     assert [cluster.client(at).ask("MGET k stuck") for at in "AB"] == [[b"1", None]] * 2
     assert notes(cluster, "A", "writes are refused") == [{"answer": refused[1:]}]
     cluster.free_disk("C")
-    cluster.run(ROOM_STEADY_MS + 200)
+    cluster.run(FREE_SPACE_STABLE_MS + 200)
     assert stuck.take() == [b"OK"]
     assert cluster.client("B").ask("SET k 2") == b"OK"
     assert cluster.leaders == ["A"]

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvnode.log.record import Record, encode
-from kvnode.node.disk_ops import GrantRightToVote, SetAsideLog
+from kvnode.node.disk_ops import GrantRightToVote, TruncateDivergedLog
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.wire import CompareAnswer, CompareQuestion, StandAside
 from kvnode.raft import messages as m
@@ -478,7 +478,7 @@ def said_by(cluster: Cluster, member: str) -> int:
 def test_a_member_that_stands_aside_takes_part_in_nothing() -> None:
     cluster = told_to_stand_aside()
     host = cluster.hosts["C"]
-    assert isinstance(host.ops[-1], SetAsideLog)
+    assert isinstance(host.ops[-1], TruncateDivergedLog)
     cluster.hold("C>A C>B")
     before = said_by(cluster, "C")
     term = cluster["A"].raft.term
@@ -541,7 +541,7 @@ def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
     cluster.settle()
     assert cluster["C"].restart.is_over
     assert said_by(cluster, "C") == before
-    assert [type(op) for op in cluster.hosts["C"].ops] == [SetAsideLog]
+    assert [type(op) for op in cluster.hosts["C"].ops] == [TruncateDivergedLog]
 
 
 def forge_in_memory(cluster: Cluster, member: str) -> None:
@@ -573,7 +573,7 @@ def test_what_the_disk_would_release_is_not_said() -> None:
     cluster.settle()
     assert cluster["C"].restart.is_over
     host = cluster.hosts["C"]
-    while not isinstance(host.ops[0], SetAsideLog):
+    while not isinstance(host.ops[0], TruncateDivergedLog):
         host.work_on_disk(1)
         cluster.settle()
         assert said_by(cluster, "C") == before
@@ -883,6 +883,6 @@ def test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not(
     nothing: list[int | None] = [None] * len(difference.seqs)
     answer = CompareAnswer(difference.nonce, [*nothing, checksum if is_same else checksum ^ 1], True)
     difference.answers = {"B": answer}
-    difference.parted_seq = difference.seqs[0]
-    assert difference.parted_seq == 20
+    difference.diverged_seq = difference.seqs[0]
+    assert difference.diverged_seq == 20
     assert comparing._majority(difference)[1] == holders

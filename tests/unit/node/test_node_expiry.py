@@ -236,7 +236,7 @@ def test_time_stands_still_within_a_transaction_of_many_turns() -> None:
     cluster = with_a_key(30)
     cluster.hosts["A"].work_ms = 1
     client = cluster.client("A").send("MULTI", *["GET k"] * 200, "EXEC")
-    while cluster["A"].leader_service.halfway is None:
+    while cluster["A"].leader_service.large_write is None:
         assert cluster._step()
     cluster.now_ms += 30
     cluster.run(100)

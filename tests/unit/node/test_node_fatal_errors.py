@@ -62,7 +62,7 @@ def test_what_ends_a_node_between_two_lives_is_no_clean_stop(error: Exception, m
         opening = Opening()
         monkeypatch.setattr(serve, "open_machine", opening)
         runtime = Runtime(Config("A", Path("data"), ()), asyncio.get_running_loop(), None)
-        living = asyncio.ensure_future(serve._live(cast(Any, None), runtime, None))
+        living = asyncio.ensure_future(serve._run_incarnations(cast(Any, None), runtime, None))
         await opening.has_begun.wait()
         runtime.fail(error)
         await asyncio.wait_for(living, 5)

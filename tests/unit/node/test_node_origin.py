@@ -6,7 +6,7 @@ from functools import cache
 import pytest
 
 from kvnode.backup.bootstrap import found_member
-from kvnode.backup.build import write_founding_state
+from kvnode.backup.build import write_initial_checkpoint
 from kvnode.backup.data_dir import read_copy
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
@@ -30,7 +30,7 @@ def restore(cluster, member, seq):
     disk, cluster_id = cluster.hosts[member].disk, cluster.cluster_id
     identity = Identity(cluster_id, member, tuple(cluster.hosts), may_vote=True)
     found_member(
-        disk, DIRECTORY, identity, lambda: write_founding_state(disk, DIRECTORY, cluster_id, old_history(), seq)
+        disk, DIRECTORY, identity, lambda: write_initial_checkpoint(disk, DIRECTORY, cluster_id, old_history(), seq)
     )
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.record import Record, encode
-from kvnode.log.viewing.listing import look_at
+from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.node.repair import record_fetcher
 from kvnode.node.repair.repair_mode import EntriesLost, RepairMode
@@ -31,7 +31,7 @@ def filled(tmp_path: Path) -> Cluster:
 
 def found(cluster: Cluster, member: str) -> list[Found]:
     assert cluster.data is not None
-    return [item for item in Reader(look_at(cluster.data / member)) if isinstance(item, Found)]
+    return [item for item in Reader(list_log(cluster.data / member)) if isinstance(item, Found)]
 
 
 def records(cluster: Cluster, member: str) -> list[Record]:

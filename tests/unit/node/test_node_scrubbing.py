@@ -290,7 +290,7 @@ def test_who_alone_has_what_it_can_not_read_makes_way() -> None:
     assert cluster.client("A").ask("GET lost") is None
     cluster.run(3 * PAUSE_MS)
     assert cluster["A"].scrubbing.damaged_entries == 0
-    assert not cluster["A"].raft.is_unfit
+    assert not cluster["A"].raft.has_unrepairable_record
     assert cluster.log("A") == cluster.log(leader)
 
 
@@ -298,7 +298,7 @@ def test_it_does_not_campaign_meanwhile_and_may_lead_again_later() -> None:
     cluster = alone_with_damage()
     cluster["A"].scrubbing.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
     cluster.run(200)
-    assert cluster["A"].raft.is_unfit
+    assert cluster["A"].raft.has_unrepairable_record
     cluster["A"].raft._role._deadline_ms = cluster.now_ms  # it is the first whose patience ends
     cluster.run(5000)
     assert len(cluster.leaders) == 1

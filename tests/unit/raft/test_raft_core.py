@@ -394,7 +394,7 @@ def test_a_leader_that_is_set_aside_leads_no_more() -> None:
 def test_a_cluster_of_one_that_ends_does_not_ask_for_one_turn_after_the_other() -> None:
     """Its right to vote may come late, from a slow disk: it would stand for election at once, and does not any more."""
     raft = make(("A",), may_vote=False)
-    raft.is_leaving = True
+    raft.is_shutting_down = True
     raft.grant_right_to_vote()
     raft.tick(1)
     assert raft.role == Role.FOLLOWER

@@ -157,7 +157,7 @@ class FakeHub:
     def __init__(self) -> None:
         self.machine = SimpleNamespace(channels=("records",))
         self.links: dict[int, Any] = {}
-        self.strangers: dict[int, Any] = {}
+        self.pending_handshakes: dict[int, Any] = {}
         self.dialed: asyncio.Queue[str] = asyncio.Queue()
         self._ids = iter(range(1000))
 

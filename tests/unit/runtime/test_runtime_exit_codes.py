@@ -15,7 +15,7 @@ import pytest
 from kvnode.config import Config
 from kvnode.log.errors import DiskError
 from kvnode.runtime import exit_codes
-from kvnode.runtime.exit_codes import tell_why
+from kvnode.runtime.exit_codes import log_fatal_error
 from kvnode.runtime.loop import Runtime
 
 
@@ -54,7 +54,7 @@ def test_only_a_defect_is_called_one(
     traces: list[BaseException] = []
     monkeypatch.setattr(exit_codes, "log_traceback", traces.append)
     log = Log()
-    assert tell_why(log, error) == code
+    assert log_fatal_error(log, error) == code
     assert [told[0] for told in log.told] == [event]
     assert words in log.told[0][1]
     assert traces == ([error] if "defect" in event else [])

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from kvnode.config import Config
-from kvnode.runtime.connections import TELL_OF_STRANGERS_S, Hub
+from kvnode.runtime.connections import HANDSHAKE_WARNING_INTERVAL_S, Hub
 
 
 class Link:
@@ -38,13 +38,13 @@ def test_of_too_many_the_oldest_are_closed_and_it_is_told_of_now_and_then() -> N
     hub = Hub(config, cast(Any, SimpleNamespace(time=lambda: now_s)), log, lambda: None)
     links = [Link(number) for number in range(10)]
     for link in links[:4]:
-        hub.add_stranger(cast(Any, link))
+        hub.add_pending_handshake(cast(Any, link))
     assert [link.is_aborted for link in links[:4]] == [True, False, False, False]
-    del hub.strangers[1]  # a member: it has said who it is
+    del hub.pending_handshakes[1]  # a member: it has said who it is
     for link in links[4:9]:
-        hub.add_stranger(cast(Any, link))
+        hub.add_pending_handshake(cast(Any, link))
     assert [link.id for link in links if not link.is_aborted] == [1, 6, 7, 8, 9]
     assert log.told == [1]
-    now_s += TELL_OF_STRANGERS_S
-    hub.add_stranger(cast(Any, links[9]))
+    now_s += HANDSHAKE_WARNING_INTERVAL_S
+    hub.add_pending_handshake(cast(Any, links[9]))
     assert log.told == [1, 5]

@@ -14,7 +14,7 @@ import structlog.testing
 from kvnode.config import load
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
-from kvnode.runtime.opening import NICENESS, _with_the_name_of_its_log, below_others
+from kvnode.runtime.opening import NICENESS, _with_stored_cluster_name, run_at_low_priority
 
 
 def priority() -> int:
@@ -24,7 +24,7 @@ def priority() -> int:
 @pytest.mark.skipif(sys.platform != "linux", reason="a thread has no priority of its own elsewhere")
 def test_long_work_has_a_low_priority_and_nothing_else() -> None:
     before = priority()
-    assert asyncio.run(below_others(priority)) == min(before + NICENESS, 19)
+    assert asyncio.run(run_at_low_priority(priority)) == min(before + NICENESS, 19)
     assert priority() == before
 
 
@@ -35,7 +35,7 @@ def test_a_priority_that_may_not_be_lowered_stays(monkeypatch: pytest.MonkeyPatc
         raise PermissionError("Operation not permitted")
 
     monkeypatch.setattr(os, "nice", refuse)
-    assert asyncio.run(below_others(lambda: "read")) == "read"
+    assert asyncio.run(run_at_low_priority(lambda: "read")) == "read"
 
 
 def test_what_goes_wrong_is_told() -> None:
@@ -43,7 +43,7 @@ def test_what_goes_wrong_is_told() -> None:
         raise ValueError("why")
 
     with pytest.raises(ValueError, match="why"):
-        asyncio.run(below_others(fail))
+        asyncio.run(run_at_low_priority(fail))
 
 
 @pytest.mark.parametrize("made_as", ['"prod"', "prod", "other"])
@@ -53,6 +53,6 @@ def test_a_log_is_opened_by_the_name_that_it_was_made_with(made_as: str, tmp_pat
     open_log(tmp_path, cluster_id=cluster_id(ids, made_as), node_id="A", members=ids).log.close()
     config = load({"id": "A", "data": tmp_path}, {"KVNODE_CLUSTER_NAME": '"prod"'})
     logger = structlog.testing.CapturingLogger()
-    name = _with_the_name_of_its_log(config, logger).cluster_name
+    name = _with_stored_cluster_name(config, logger).cluster_name
     assert name == ('"prod"' if made_as == '"prod"' else "prod")
     assert len(logger.calls) == (made_as == '"prod"')

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from kvnode.config import MIB, Config
-from kvnode.runtime.output_limits import STILL_S, Unread
+from kvnode.runtime.output_limits import STALLED_S, OutputLimits
 
 
 class Client:
@@ -32,7 +32,7 @@ class World:
         self.now_s = 0.0
         self.told: list[tuple[int, str]] = []
         config = Config("A", Path("data"), (), output_bytes_max=MIB, unread_replies_bytes_max=10 * MIB)
-        self.unread = Unread(config, lambda: self.now_s, self)
+        self.unread = OutputLimits(config, lambda: self.now_s, self)
 
     def warning(self, event: str, *, client: int, limit: str, **_: object) -> None:
         assert event.startswith("client cut off")
@@ -56,7 +56,7 @@ def world() -> World:
 
 def test_who_takes_nothing_of_more_than_its_share_is_cut_off(world: World) -> None:
     client, small = world.add(1, MIB + 1), world.add(2, MIB)
-    world.run(STILL_S - 1)
+    world.run(STALLED_S - 1)
     assert not client.is_cut_off
     world.run(1)
     assert client.is_cut_off
@@ -68,14 +68,14 @@ def test_who_takes_nothing_of_more_than_its_share_is_cut_off(world: World) -> No
 def test_who_reads_a_large_reply_slowly_gets_it(world: World) -> None:
     client = world.add(1, 9 * MIB)
     while client.left > MIB:
-        world.run(STILL_S - 1)
+        world.run(STALLED_S - 1)
         client.left -= 64 * 1024
     assert not client.is_cut_off
 
 
 def test_of_all_together_who_takes_nothing_goes_first_then_who_has_most(world: World) -> None:
     still, reads = world.add(1, MIB - 1), world.add(2, 4 * MIB)
-    world.run(STILL_S - 1)
+    world.run(STALLED_S - 1)
     reads.left -= 1
     world.run(1)
     most = world.add(3, 6 * MIB)
