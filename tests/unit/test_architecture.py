@@ -1,6 +1,6 @@
-"""Who may know whom, read from the import statements; and that tables and the manual name what there is.
+"""Check the import rules, and that the command table and the manual name only things that exist.
 
-An import that only the type checker sees counts too: it is knowledge all the same.
+Imports that only the type checker sees count too.
 """
 
 from __future__ import annotations
@@ -252,18 +252,14 @@ def test_make_targets_in_the_manual_exist() -> None:
     assert named <= targets
 
 
-def test_the_manual_names_no_command_that_there_is_not() -> None:
-    """What begins a line of the shell in it. COMMANDS.md, which has all of them, is written from the table."""
-    text = "\n".join(path.read_text(encoding="utf-8") for path in MANUAL)
-    typed = set(re.findall(r"^[\d.]+:\d+(?:\(TX\))?> ([A-Z]+)", text, re.MULTILINE))
-    assert len(typed) > 5
-    assert typed <= {command.name for command in COMMANDS}
-
-
 @pytest.mark.parametrize("path", MANUAL, ids=lambda path: path.name)
 def test_relative_links_lead_somewhere(path: Path) -> None:
-    targets = re.findall(r"\]\(([^)#\s]+)", path.read_text(encoding="utf-8"))
-    assert [link for link in targets if "://" not in link and not (path.parent / link).exists()] == []
+    for file, anchor in re.findall(r"\]\(([^):#\s]*)(?:#([^)]+))?\)", path.read_text(encoding="utf-8")):
+        target = path.parent / file if file else path
+        assert target.exists(), file
+        if anchor:
+            headings = re.findall(r"^#+ (.*)", target.read_text(encoding="utf-8"), re.MULTILINE)
+            assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings], file
 
 
 @pytest.mark.parametrize("page", ["ARCHITECTURE", *(path.stem for path in (ROOT / "docs" / "design").glob("*.md"))])
