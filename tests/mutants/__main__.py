@@ -1,7 +1,8 @@
-"""Take one rule after the other out of a copy of the product, and see that the tests notice.
+"""Mutation testing: remove one safety rule at a time from a copy of the source and check that a test fails.
 
-A mutant that survives shows that a test is missing. Exit code 0: all were caught; 1: some survive; 2: they could not be
-tried; 130: interrupted.
+A surviving mutant means that a test is missing. The exit code is 0 if all mutants were caught, 1 if any survived or
+could not be run, 2 if the tests do not pass on the unmodified source or the arguments are invalid, and 130 if the run
+was interrupted.
 """
 
 from __future__ import annotations
@@ -18,20 +19,22 @@ from tests.mutants.table import TABLE
 from tests.mutants.tree import Children
 from tests.mutants.trial import SEEDS_MAX, TrialError, Verdict, check_unchanged, try_mutant
 
-HELP = """Try mutants of the product (M05 …, or --all): each a patch that takes a rule out of a copy of the tree.
+HELP = """Run the given mutants (for example M05), or all of them with --all.
 
-For each the tests that are to catch it are run, and then seeds of the simulator up to the first violation. The report
-is a table in Markdown.
+A mutant is a patch that removes one safety rule from a copy of the source. For each mutant, this command runs the tests
+that should catch it, then runs simulator seeds until the first violation. It reports the results as a Markdown table.
 """
 
 
 @click.command(help=HELP)
 @click.argument("mutants", nargs=-1)
-@click.option("--all", "takes_all", is_flag=True, help="All mutants.")
-@click.option("--list", "lists", is_flag=True, help="Say which there are, and end.")
-@click.option("--jobs", default=os.cpu_count() or 1, show_default=True, help="How many are tried at once.")
-@click.option("--seeds", default=SEEDS_MAX, show_default=True, help="Most seeds for each; 0: none.")
-@click.option("--report", type=click.Path(path_type=Path, dir_okay=False), help="Where the table goes, not to stdout.")
+@click.option("--all", "takes_all", is_flag=True, help="Run all mutants.")
+@click.option("--list", "lists", is_flag=True, help="List the mutants and exit.")
+@click.option("--jobs", default=os.cpu_count() or 1, show_default=True, help="Mutants to run in parallel.")
+@click.option("--seeds", default=SEEDS_MAX, show_default=True, help="Maximum simulator seeds per mutant; 0 skips them.")
+@click.option(
+    "--report", type=click.Path(path_type=Path, dir_okay=False), help="Write the report to this file, not stdout."
+)
 def main(mutants: tuple[str, ...], takes_all: bool, lists: bool, jobs: int, seeds: int, report: Path | None) -> None:
     patches = read_patches()
     if lists:
@@ -40,12 +43,12 @@ def main(mutants: tuple[str, ...], takes_all: bool, lists: bool, jobs: int, seed
         return
     ids = list(patches) if takes_all else [mutant.upper() for mutant in mutants]
     if not ids:
-        raise click.UsageError("Name mutants (see --list), or say --all.")
+        raise click.UsageError("Specify one or more mutants (see --list), or use --all.")
     if unknown := [id for id in ids if id not in patches]:
-        raise click.UsageError(f"There is no mutant {', '.join(unknown)} (see --list).")
+        raise click.UsageError(f"Unknown mutant: {', '.join(unknown)} (see --list).")
     children, verdicts = Children(), []
     try:
-        _say("without any mutant: running the tests that are to catch them")
+        _say("checking that the tests pass on the unmodified source")
         check_unchanged(children, [TABLE[id] for id in ids])
         with ThreadPoolExecutor(jobs) as pool:
             trials = [pool.submit(try_mutant, children, patches[id], TABLE[id], seeds, _say) for id in ids]
@@ -81,7 +84,7 @@ def _tell(verdicts: list[Verdict], report: Path | None) -> None:
         click.echo(text)
     else:
         report.write_text(text)
-        _say(f"the table is in {report}")
+        _say(f"report written to {report}")
 
 
 def _say(text: str) -> None:

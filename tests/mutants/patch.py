@@ -1,8 +1,8 @@
-"""A mutant: one rule of the product taken out, kept as a patch.
+"""Reads and applies mutant patches, each of which removes one safety rule.
 
-A file of patches/ begins with what is done wrong and what that leads to; then comes a unified diff. Line numbers mean
-nothing: the old lines of each hunk, context included, must stand in the file exactly once. So a mutant moves with the
-code around it, and says so when what it takes out is no longer there, or is there twice.
+A file in patches/ has one paragraph that describes the bug and its consequence, then a blank line and a unified diff.
+Line numbers are ignored. Instead, the old lines of each hunk, including context, must occur exactly once in the target
+file. A patch therefore still applies when the code moves, and fails if the code is changed or duplicated.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ _NEW_FILE = re.compile(r"\+\+\+ b/(\S+)")
 
 
 class DoesNotApply(Exception):
-    """The product has changed where the patch takes something out."""
+    """The source no longer matches the patch."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hunk:
-    """In the file `path`, relative to the root, `old` is replaced by `new`."""
+    """Replaces `old` with `new` in the file `path`, which is relative to the repository root."""
 
     path: str
     old: str
@@ -30,7 +30,7 @@ class Hunk:
 
 @dataclass(frozen=True, slots=True)
 class Patch:
-    """`id`: M05; `name`: what is done wrong; `why`: the sentences at the top of the file."""
+    """A parsed patch file. `id` (such as M05) and `name` come from the file name, and `why` is the description."""
 
     id: str
     name: str
@@ -42,27 +42,27 @@ class Patch:
         return int(self.id[1:])
 
     def changed(self, root: Path) -> dict[str, str]:
-        """The new text of each file that the patch is for. Raises DoesNotApply."""
+        """Return the patched text of each affected file. Raises DoesNotApply."""
         texts: dict[str, str] = {}
         for hunk in self.hunks:
             if hunk.path not in texts:
                 if not (root / hunk.path).is_file():
-                    raise DoesNotApply(f"{self.id}: there is no {hunk.path}")
+                    raise DoesNotApply(f"{self.id}: {hunk.path} does not exist")
                 texts[hunk.path] = (root / hunk.path).read_text()
             count = texts[hunk.path].count(hunk.old)
             if count != 1:
-                raise DoesNotApply(f"{self.id}: these lines stand {count} times in {hunk.path}:\n{hunk.old}")
+                raise DoesNotApply(f"{self.id}: expected 1 match in {hunk.path}, found {count}:\n{hunk.old}")
             texts[hunk.path] = texts[hunk.path].replace(hunk.old, hunk.new)
         return texts
 
     def apply(self, root: Path) -> None:
-        """Change the files under `root`. Raises DoesNotApply; then none is changed."""
+        """Patch the files under `root`. Raises DoesNotApply without changing any file."""
         for path, text in self.changed(root).items():
             (root / path).write_text(text)
 
 
 def read_patches() -> dict[str, Patch]:
-    """All of them, by id, in order."""
+    """Return all patches, keyed by ID, in numeric order."""
     patches = map(read_patch, PATCHES.glob("*.patch"))
     return {patch.id: patch for patch in sorted(patches, key=lambda patch: patch.number)}
 
@@ -89,5 +89,5 @@ def _hunks(diff: str) -> list[Hunk]:
             new = hunk.new if line[0] == "-" else hunk.new + line[1:]
             hunks[-1] = Hunk(target, old, new)
         else:
-            raise ValueError(f"this is no line of a unified diff: {line!r}")
+            raise ValueError(f"invalid line in unified diff: {line!r}")
     return hunks

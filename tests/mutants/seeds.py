@@ -1,7 +1,7 @@
-"""Run seeds of the simulator one after the other, up to the first violation: python -m tests.mutants.seeds FIRST COUNT.
+"""Run simulator seeds in order until the first violation: python -m tests.mutants.seeds FIRST COUNT.
 
-Prints one line of JSON: how many were run, and the violation of the last one, or null. It is a process of its own, in a
-copy of the tree, since what it runs is a mutant.
+Prints one line of JSON with the number of seeds run and the violation, or null if there was none. This runs as a
+separate process so that it imports the mutated copy of the source.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from types import FrameType
 from tests.simulation.run import run
 
 SEED_S_MAX = 120
-"""A seed takes a part of a second. One that does not end is a violation as well."""
+"""A seed normally takes less than a second. A seed that exceeds this limit counts as a violation."""
 
 
 class Overtime(Exception):
-    """The run has not ended."""
+    """A seed exceeded its time limit."""
 
 
 def main(first: int, count: int) -> None:
@@ -34,7 +34,7 @@ def main(first: int, count: int) -> None:
 
 
 def _on_alarm(number: int, frame: FrameType | None) -> None:
-    raise Overtime(f"a seed did not end within {SEED_S_MAX} s")
+    raise Overtime(f"a seed did not finish within {SEED_S_MAX} s")
 
 
 if __name__ == "__main__":

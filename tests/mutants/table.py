@@ -1,8 +1,8 @@
-"""For each mutant the tests that are to catch it, and what the simulator can see of it.
+"""Maps each mutant to the tests that must catch it, and records whether the simulator should catch it too.
 
-M01 to M30 are the rules that others broke and lost data by, M31 to M84 those that this product marks "Safety:" in its
-design and its code, from M85 on those by which nothing from outside stops a node or makes it answer wrongly. Where the
-product does not have yet what a rule is about, the nearest rule that it has is taken.
+M01 to M30 cover rules whose violation has lost data in other systems. If kvnode lacks the feature that such a rule is
+about, the mutant removes the closest equivalent. M31 to M84 cover rules marked "Safety:" in the design documents and
+the source. M85 and later cover rules that keep outside events from stopping a node or causing wrong replies.
 """
 
 from __future__ import annotations
@@ -12,8 +12,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`tests`: what pytest is to run. `unseen`: why the simulator does not see it; None where it does, within 2,000
-    seeds. `instead_of`: what the product does not have yet."""
+    """The expectations for one mutant.
+
+    `tests` lists pytest node IDs, at least one of which must fail. `unseen` is the reason for skipping the simulator,
+    or None if the simulator must catch the mutant within 2,000 seeds. For a substitute mutant, `instead_of` names the
+    feature that kvnode lacks.
+    """
 
     tests: tuple[str, ...]
     unseen: str | None = None
@@ -29,7 +33,7 @@ def _scenario(*names: str) -> tuple[str, ...]:
 
 
 def _crash(model: str) -> tuple[str, ...]:
-    """Power fails at every call of a script, and leaves of the disk what the model says."""
+    """Select the test that simulates power loss at every file operation, using the given disk model."""
     return _in(CRASHES, f"test_acknowledged_writes_survive_power_loss_at_any_point[{model}]")
 
 
@@ -60,13 +64,13 @@ SESSION_COMMANDS = "unit/node/test_node_session_commands"
 TRANSACTIONS = "unit/node/test_node_transactions"
 WAL = "unit/log/test_log_wal"
 
-NO_RUNTIME = "it runs nodes in a loop of its own"
-NOT_JUDGED = "it does not judge what is told of nodes and connections"
-NO_COSTS = "it does not measure what a turn takes"
-TESTS_ONLY = "the simulator is not run for this mutant"
-RARE_ROT = "there rot hardly ever meets what is above the mark"
-ONE_VERSION = "all its members are of one version"
-GOOD_MEMBERS = "its members say nothing wrong"
+NO_RUNTIME = "the simulator does not use the real runtime"
+NOT_JUDGED = "the simulator does not check node status or connection commands"
+NO_COSTS = "the simulator does not measure how long a turn takes"
+TESTS_ONLY = "this mutant is checked by tests only"
+RARE_ROT = "simulated corruption rarely hits records above the durable marker"
+ONE_VERSION = "all simulated nodes run the same release"
+GOOD_MEMBERS = "simulated nodes send only valid messages"
 
 TABLE = {
     "M01": Row(_scenario("follower_acks_when_durable")),
@@ -86,15 +90,15 @@ TABLE = {
     "M15": Row(_in(DEADLINES, "test_a_forward_without_an_answer_is_in_doubt_at_its_deadline_and_stays_answered")),
     "M16": Row(
         _in(FORWARDS, "test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice"),
-        instead_of="M16, requests that are applied once by a table of sessions",
+        instead_of="deduplicating requests with a session table",
     ),
     "M17": Row(
         _in(JOINING, "test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes"),
-        instead_of="M17, the table of sessions in a checkpoint",
+        instead_of="storing the session table in checkpoints",
     ),
     "M18": Row(
         _in(FOLLOWER_READS, "test_it_is_not_enough_that_it_is_committed"),
-        instead_of="M18, an applied seq that is stored",
+        instead_of="persisting the applied seq",
     ),
     "M19": Row(_crash("synced")),
     "M20": Row(_crash("renames_first")),
@@ -198,7 +202,7 @@ TABLE = {
     "M94": Row(_in("unit/runtime/test_runtime_loading", "test_what_needs_data_is_refused"), unseen=NO_RUNTIME),
     "M95": Row(
         _in("unit/client/test_kvclient_attempts", "test_a_node_that_is_not_connected_soon_gets_company"),
-        unseen="its clients are others",
+        unseen="the simulator does not use kvclient",
     ),
     "M96": Row(_in(SESSION_COMMANDS, "test_a_new_leader_is_no_master_before_it_has_committed"), unseen=NOT_JUDGED),
     "M97": Row(
@@ -207,7 +211,7 @@ TABLE = {
     "M98": Row(_in(SESSION_COMMANDS, "test_the_patterns_of_one_command_are_bounded_together"), unseen=NO_COSTS),
     "M99": Row(
         _in("unit/store/test_store_scan_order", "test_what_is_there_throughout_is_returned"),
-        unseen="it does not judge what a scan returns",
+        unseen="the simulator does not check SCAN results",
     ),
     "M100": Row(
         _in("unit/store/test_store_glob", "test_a_slice_of_keys_is_smaller_for_a_longer_pattern"), unseen=NO_COSTS
@@ -218,11 +222,13 @@ TABLE = {
             "unit/node/test_node_faulty_clients",
             "test_a_leader_logs_on_after_a_commit_a_local_read_and_a_fault_in_one_turn",
         ),
-        unseen="there a turn hardly ever has a commit, a local read and a protocol error",
+        unseen="a simulated turn rarely combines a commit, a local read and a protocol error",
     ),
-    "M103": Row(_in(COSTS, "test_nobody_sees_a_part_of_a_record"), unseen="its records are small"),
+    "M103": Row(_in(COSTS, "test_nobody_sees_a_part_of_a_record"), unseen="simulated records are small"),
     "M104": Row(_in(TRANSACTIONS, "test_it_is_one_entry")),
-    "M105": Row(_in(COSTS, "test_who_holds_most_of_unfinished_requests_is_cut_off"), unseen="its clients send little"),
+    "M105": Row(
+        _in(COSTS, "test_who_holds_most_of_unfinished_requests_is_cut_off"), unseen="simulated clients send little data"
+    ),
     "M106": Row(_in("unit/node/test_node_stale_directories", "test_it_serves_nothing_and_says_why")),
     "M107": Row(
         _in("unit/node/test_node_group_commit", "test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other")
@@ -258,32 +264,35 @@ TABLE = {
     "M117": Row(_in(CHECKPOINTS, "test_none_is_made_before_the_next_segment_is_begun")),
     "M118": Row(
         _in(CHECKPOINTS, "test_who_has_forgotten_something_does_not_say_that_its_log_ends"),
-        unseen="there the leader hardly ever lacks what a hole needs",
+        unseen="a simulated leader rarely lacks the records needed to fill a gap",
     ),
     "M119": Row(
         _in(CHECKPOINT_CRASHES, "test_log_that_conflicts_with_a_received_checkpoint_is_reported_and_kept"),
-        unseen="there a member that is behind has nothing beyond that",
+        unseen="a lagging simulated node has no records past the checkpoint",
     ),
     "M120": Row(
         _in(CHECKPOINTS, "test_what_is_committed_here_is_not_given_up_for_a_checkpoint"),
-        unseen="no leader there says so",
+        unseen="simulated leaders never send such a checkpoint",
     ),
     "M121": Row(
         _in(CHECKPOINTS, "test_a_damaged_piece_is_noticed_and_all_is_fetched_again"),
-        unseen="what is sent there arrives as it was",
+        unseen="the simulated network does not corrupt data",
     ),
     "M122": Row(_in(ORIGIN, "test_a_bad_checkpoint_is_passed_over")),
     "M123": Row(_in(ORIGIN, "test_the_front_goes_with_what_checkpoints_cover")),
     "M124": Row(_in(CHECKPOINT_CRASHES, "test_crash_during_compaction_leaves_no_gap")),
     "M125": Row(_in(ORIGIN, "test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it")),
     "M126": Row(_in(FOLDING, "test_any_steps_lead_to_the_same")),
-    "M127": Row(_in(COPIES, "test_of_two_copies_the_later_term_counts"), unseen="nobody restores anything there"),
+    "M127": Row(
+        _in(COPIES, "test_of_two_copies_the_later_term_counts"), unseen="the simulator does not restore backups"
+    ),
     "M128": Row(
-        _in(COPIES, "test_a_segment_that_was_copied_before_it_was_full"), unseen="nobody restores anything there"
+        _in(COPIES, "test_a_segment_that_was_copied_before_it_was_full"),
+        unseen="the simulator does not restore backups",
     ),
     "M129": Row(
         _in("crash/test_restore_crashes", "test_restore_is_atomic_across_a_crash"),
-        unseen="nobody restores anything there",
+        unseen="the simulator does not restore backups",
     ),
     "M130": Row(_in(COMPARING, "test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not")),
     "M131": Row(_in("unit/store/test_store_scans", "test_a_long_read_shows_one_moment")),
@@ -302,45 +311,47 @@ TABLE = {
     "M144": Row(_in(TRANSACTIONS, "test_what_waits_beyond_its_time_is_queued_all_the_same")),
     "M145": Row(_in(TRANSACTIONS, "test_what_a_transaction_or_a_script_reads_is_committed_when_it_is_told")),
     "M146": Row(
-        _in(EXPIRY, "test_a_write_of_very_many_fields_finds_that_its_key_has_gone"), unseen="its commands are short"
+        _in(EXPIRY, "test_a_write_of_very_many_fields_finds_that_its_key_has_gone"),
+        unseen="simulated commands are short",
     ),
     "M147": Row(
-        _in(EXPIRY, "test_time_stands_still_within_a_transaction_of_many_turns"), unseen="its commands are short"
+        _in(EXPIRY, "test_time_stands_still_within_a_transaction_of_many_turns"), unseen="simulated commands are short"
     ),
     "M148": Row(_in("unit/node/test_node_cluster_time", "test_a_minority_of_wrong_clocks_has_no_effect")),
     "M149": Row(
         _in(TRANSACTIONS, "test_who_watches_reads_nothing_old_though_it_has_asked_for_local_reads"),
-        unseen="who watches there reads through the leader",
+        unseen="simulated clients do not read locally during WATCH",
     ),
     "M150": Row(_in(EXPIRY, "test_a_key_that_cannot_go_for_want_of_room_is_not_shown")),
     "M151": Row(
         _in(ORIGIN, "test_of_two_whole_ones_the_newer_is_loaded_and_a_half_written_one_goes"),
-        unseen="it costs room or time, no data",
+        unseen="the bug wastes disk space or time but loses no data",
     ),
     "M152": Row(_in(ORIGIN, "test_of_two_whole_ones_the_newer_is_loaded_and_a_half_written_one_goes")),
     "M153": Row(
-        _in(CHECKPOINTS, "test_one_that_a_start_has_passed_over_is_made_again"), unseen="it costs room or time, no data"
+        _in(CHECKPOINTS, "test_one_that_a_start_has_passed_over_is_made_again"),
+        unseen="the bug wastes disk space or time but loses no data",
     ),
     "M154": Row(
         _in(CHECKPOINT_CRASHES, "test_crash_during_compaction_leaves_no_gap"),
-        unseen="it costs room or time, no data",
+        unseen="the bug wastes disk space or time but loses no data",
     ),
     "M155": Row(
         _in(CHECKPOINT_CRASHES, "test_checkpoint_transfer_completes_or_resumes_after_a_crash"),
-        unseen="it costs a vote for a while, no data",
+        unseen="the bug makes a node a temporary non-voter but loses no data",
     ),
     "M156": Row(
         _in(CHECKPOINT_CRASHES, "test_checkpoint_transfer_completes_or_resumes_after_a_crash"),
-        unseen="there a member that is behind has nothing beyond that",
+        unseen="a lagging simulated node has no records past the checkpoint",
     ),
     "M157": Row(
         _in(CHECKPOINT_CRASHES, "test_checkpoint_transfer_completes_or_resumes_after_a_crash"),
-        unseen="it costs a vote for a while, no data",
+        unseen="the bug makes a node a temporary non-voter but loses no data",
     ),
     "M158": Row(_in(ORIGIN, "test_a_log_that_ends_before_its_checkpoint_has_lost_something"), unseen=RARE_ROT),
     "M159": Row(_in(ORIGIN, "test_a_log_that_begins_later_than_its_checkpoint_ends_has_a_hole"), unseen=RARE_ROT),
     "M160": Row(
-        _in("unit/store/test_store_keys", "test_a_dump_by_somebody_else"), unseen="its members share one process"
+        _in("unit/store/test_store_keys", "test_a_dump_by_somebody_else"), unseen="simulated nodes share one process"
     ),
     "M161": Row(_in("cluster/test_backup", "test_the_last_node_that_runs_gives_what_it_has"), unseen=TESTS_ONLY),
     "M162": Row(

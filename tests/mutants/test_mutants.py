@@ -1,4 +1,4 @@
-"""The mutants themselves: each can still be made, and ten of the quickest are tried. `make test-mutants`: all."""
+"""Checks that every mutant still applies, and runs ten of the fastest. `make test-mutants` runs them all."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from tests.mutants.trial import FIRST_SEED, Verdict, try_mutant
 from tests.simulation import test_simulation
 
 TRIED_HERE = ("M01", "M04", "M05", "M07", "M09", "M12", "M14", "M26", "M63", "M69")
-"""Ten of the quickest: one test each, of a fraction of a second."""
+"""Each of these is caught by a single test that takes less than a second."""
 
 MUTANTS = read_patches()
 
 
-def test_each_mutant_has_its_tests_and_says_what_it_does() -> None:
+def test_each_mutant_has_tests_and_a_description() -> None:
     assert list(MUTANTS) == list(TABLE) == [f"M{number:02}" for number in range(1, len(TABLE) + 1)]
     assert len(list(PATCHES.iterdir())) == len(MUTANTS)
     for patch in MUTANTS.values():
@@ -29,8 +29,8 @@ def test_each_mutant_has_its_tests_and_says_what_it_does() -> None:
 
 
 @pytest.mark.parametrize("patch", MUTANTS.values(), ids=MUTANTS.keys())
-def test_a_mutant_is_another_product_that_compiles(patch: Patch) -> None:
-    """A mutant that cannot be made any more is looked at by whoever changed what it takes out."""
+def test_mutant_applies_and_compiles(patch: Patch) -> None:
+    """If this fails after a source change, update the patch so that it removes the same rule from the new code."""
     assert {hunk.path.partition("/")[0] for hunk in patch.hunks} <= {"kvnode", "kvclient"}
     for path, text in patch.changed(ROOT).items():
         assert text != (ROOT / path).read_text()
@@ -38,7 +38,7 @@ def test_a_mutant_is_another_product_that_compiles(patch: Patch) -> None:
             compile(text, path, "exec")
 
 
-def test_the_tests_that_are_to_catch_mutants_exist() -> None:
+def test_listed_tests_exist() -> None:
     for id, row in TABLE.items():
         assert row.tests, id
         for test in row.tests:
@@ -51,7 +51,7 @@ def test_the_tests_that_are_to_catch_mutants_exist() -> None:
 
 
 def test_ten_mutants_are_caught() -> None:
-    """Really tried, each in a copy of the tree of its own."""
+    """Each mutant runs in its own copy of the source tree."""
     children = Children()
     with ThreadPoolExecutor(2) as pool:
         verdicts = list(pool.map(lambda id: try_mutant(children, MUTANTS[id], TABLE[id], 0), TRIED_HERE))
@@ -59,7 +59,7 @@ def test_ten_mutants_are_caught() -> None:
     assert len(verdicts) == 10
 
 
-# How a survivor is told from one that was caught, and from one that could not be tried.
+# The runner must distinguish mutants that survive, are caught, or cannot be run.
 
 
 def a_patch(old: str, new: str) -> Patch:
@@ -75,35 +75,35 @@ def test_a_mutant_that_changes_nothing_survives() -> None:
 
 
 @pytest.mark.parametrize("old", ["    invariant(", "no such line\n"])
-def test_lines_that_do_not_stand_there_exactly_once_do_not_apply(old: str) -> None:
+def test_hunk_must_match_exactly_once(old: str) -> None:
     with pytest.raises(DoesNotApply, match=r"kvnode/raft/core.py"):
         a_patch(old, "").changed(ROOT)
 
 
-def test_a_mutant_that_can_not_be_tried_counts_as_a_survivor() -> None:
+def test_a_mutant_that_cannot_be_run_counts_as_a_survivor() -> None:
     verdict = try_mutant(Children(), a_patch("no such line\n", ""), TABLE["M01"], 0)
     assert verdict.survives
-    assert "COULD NOT BE TRIED" in str(verdict)
+    assert "COULD NOT BE RUN" in str(verdict)
 
 
-def test_a_mutant_that_can_not_be_imported_is_not_caught() -> None:
-    """Its tests fail, but not because they look at the rule."""
+def test_a_mutant_that_cannot_be_imported_is_not_caught() -> None:
+    """An import error fails the tests, but does not show that they check the rule."""
     verdict = try_mutant(Children(), a_patch("class Role(StrEnum):\n", "raise SystemError\n"), TABLE["M01"], 0)
     assert verdict.test is None
     assert verdict.trouble is not None
 
 
-def test_what_was_found_is_told_in_a_table() -> None:
+def test_report_is_a_markdown_table() -> None:
     patch, row = MUTANTS["M05"], TABLE["M05"]
     text = render([Verdict(patch, row, test="tests/a.py::test_b", tests_s=1.25, seeds=7, violation="S3 | what\nwhere")])
     assert "| M05 commit old terms by count |" in text
     assert "| `a.py::test_b` | 1.2 | 7 seeds: S3 \\| what |" in text
 
 
-def test_seeds_are_counted_from_the_first_one_of_the_suite() -> None:
+def test_first_seed_matches_the_simulation_suite() -> None:
     assert FIRST_SEED == test_simulation.FIRST_SEED
 
 
-def test_no_path_leads_out_of_the_tree() -> None:
+def test_patch_paths_stay_inside_the_tree() -> None:
     for patch in MUTANTS.values():
         assert all(not Path(hunk.path).is_absolute() and ".." not in hunk.path for hunk in patch.hunks)

@@ -1,4 +1,4 @@
-"""A copy of the tree to spoil, and what is run in it."""
+"""Creates temporary copies of the source tree and runs processes in them."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ COPIED_DIRECTORIES = ("benchmarks", "docs", "kvclient", "kvnode", "tests")
 
 
 class Interrupted(Exception):
-    """Nothing more is run."""
+    """The run was stopped, so no more processes can start."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """`code` is None when it did not end in time."""
+    """The result of a child process. `code` is None if it timed out."""
 
     code: int | None
     output: str
 
 
 class Children:
-    """The processes that are running, each in a group of its own, so that all of them can be stopped."""
+    """Tracks running child processes. Each has its own process group, so its descendants can be stopped with it."""
 
     def __init__(self) -> None:
         self._guard = threading.Lock()
@@ -40,7 +40,7 @@ class Children:
         self._is_over = False
 
     def run(self, arguments: list[str], directory: Path, seconds_max: float) -> Finished:
-        """Run Python with these arguments in a copy. Raises Interrupted."""
+        """Run Python with `arguments` in `directory`. Raises Interrupted."""
         command = [sys.executable, *arguments]
         with self._guard:
             if self._is_over:
@@ -72,7 +72,7 @@ class Children:
         return Finished(child.returncode, output)
 
     def stop(self) -> None:
-        """For good: what runs is interrupted, as by Ctrl-C, so that it takes its own children with it."""
+        """Stop all children and refuse to start new ones. SIGINT comes first, so each can stop its own children."""
         with self._guard:
             self._is_over = True
             running = list(self._running)
@@ -81,7 +81,7 @@ class Children:
 
 
 def _stop(child: subprocess.Popen[str]) -> None:
-    """Its output is left for whoever reads it."""
+    """Stop the child's process group. The output is left unread for the caller."""
     for sign in (signal.SIGINT, signal.SIGKILL):
         with suppress(ProcessLookupError):
             os.killpg(child.pid, sign)
@@ -91,8 +91,7 @@ def _stop(child: subprocess.Popen[str]) -> None:
 
 
 def _environment(directory: Path) -> dict[str, str]:
-    """Ours, but with the modules of the copy, wherever the product may be installed, and without what one pytest tells
-    another."""
+    """Return the current environment without pytest's variables, and with the copy ahead of any installed kvnode."""
     ours = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     return {**ours, "PYTHONPATH": str(directory)}
 
