@@ -167,7 +167,7 @@ def test_log_that_conflicts_with_a_received_checkpoint_is_reported_and_kept() ->
     disk = make_log([*RECORDS[:10], *chain(20, after=RECORDS[9], value=b"o")])
     before = segment_paths(disk)
     fetch(disk, peer)
-    with pytest.raises(DamageError, match="does not continue"):
+    with pytest.raises(DamageError, match="does not chain"):
         open_memory(disk)
     assert segment_paths(disk) == before
 

@@ -353,13 +353,13 @@ def test_trailing_zeros_are_treated_as_preallocated_space(count: int) -> None:
 @pytest.mark.parametrize(
     ("tail", "reason_suffix"),
     [
-        (RECORDS[-1].raw[:-1], "the log ends within a record"),
-        (RECORDS[-1].raw[:7], "the log ends within a record"),
-        (b"\x92", "the log ends within a record"),
+        (RECORDS[-1].raw[:-1], "the log ends with an incomplete record"),
+        (RECORDS[-1].raw[:7], "the log ends with an incomplete record"),
+        (b"\x92", "the log ends with an incomplete record"),
         (b"*3\r\n$3\r\nSET\r\n", "the log ends with garbage"),
-        (RECORDS[-1].raw[:-1] + b"\x55", "the log ends with a record with a wrong checksum"),
+        (RECORDS[-1].raw[:-1] + b"\x55", "the log ends with a record whose checksum is wrong"),
         (b"junk" + RECORDS[-1].raw, "the log ends with garbage, and valid records follow"),
-        (RECORDS[-1].raw[:-1] + b"\x55" + RECORDS[-1].raw, "wrong checksum, and valid records follow"),
+        (RECORDS[-1].raw[:-1] + b"\x55" + RECORDS[-1].raw, "checksum is wrong, and valid records follow"),
         (b"junk" + RECORDS[0].raw, "the log ends with garbage"),
     ],
 )
@@ -381,7 +381,7 @@ def test_missing_earlier_segment_is_a_gap(synced: int) -> None:
         disk = damaged_log(synced)
         disk.remove(layout.path)
         hole = check_gap(disk, layout.before, layout.end, f"{layout.path.name} missing, marker after {synced}")
-        assert "the segment before it is missing" in str(hole)
+        assert "the previous segment is missing" in str(hole)
 
 
 def test_missing_last_segment_is_detected_by_the_marker() -> None:
@@ -436,7 +436,7 @@ def test_decreasing_term_is_corruption() -> None:
     path = segment_paths(disk)[-1]
     disk.put(path, bytes(disk.file(path).data) + lower.raw)
     recovered = open_memory(disk)
-    assert "lower than the term 3" in recovered.identity.set_aside
+    assert "lower than the previous record's term 3" in recovered.identity.set_aside
     assert recovered.last_seq == records[-1].last_seq
 
 
@@ -445,7 +445,7 @@ def test_swapped_segments_are_detected() -> None:
     disk.put(SEGMENTS[0], LAYOUTS[1].data)
     disk.put(SEGMENTS[1], LAYOUTS[0].data)
     hole = check_gap(disk, 0, LAYOUTS[-1].before, "the first two segments swapped")
-    assert "its name says 1" in str(hole)
+    assert "the file name has 1" in str(hole)
     disk = damaged_log(0)
     disk.put(SEGMENTS[1], LAYOUTS[2].data)
     disk.put(SEGMENTS[2], LAYOUTS[1].data)
@@ -538,5 +538,5 @@ def test_corruption_error_names_the_file_offset_and_entries() -> None:
     record = RECORDS[layout.before + 1]
     assert (damage.path, damage.offset) == (layout.path, offset)
     assert (damage.first_seq, damage.last_seq) == (record.first_seq, record.last_seq)
-    for part in (str(layout.path), str(offset), f"entries {record.first_seq} to {record.last_seq}", "set aside"):
+    for part in (str(layout.path), str(offset), f"entries {record.first_seq} to {record.last_seq}", "repair mode"):
         assert part in str(caught.value)

@@ -325,7 +325,7 @@ def test_operation_that_fails_with_enospc_can_be_retried(part: float) -> None:
         expect = Expectations(disk, retries_when_full=True)
         disk.fail_at, disk.part_written = {n: OSError(errno.ENOSPC, "No room")}, part
         if n in ROLLBACK_CALLS:
-            with pytest.raises(DiskError, match="neither be finished nor be taken back"):
+            with pytest.raises(DiskError, match="Could not complete or roll back"):
                 run_workload(expect)
             continue
         run_workload(expect)

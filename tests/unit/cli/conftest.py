@@ -1,4 +1,4 @@
-"""Commands run within pytest's process here."""
+"""Fixtures for CLI commands that run inside the pytest process."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A small log on the real file system, and what can happen to it: for the tests of `verify` and `repair`.
+"""A small log on the real file system, and helpers that corrupt it, for the `verify` and `repair` tests.
 
-Node A of A, B, C; forty records of two entries each in five segments, entries 1 to 80, in order:
+The log belongs to node A of A, B, C. It has 40 records of 2 entries each, in 5 segments:
 
     ….001.log  1-18     ….019.log  19-36     ….037.log  37-54     ….055.log  55-72     ….073.log  73-80
 """

@@ -1,4 +1,4 @@
-"""Logs of a few entries for the tools, made by the real writer; and how a tool is run on them."""
+"""Helpers that create small logs with the real log writer and run CLI commands on them."""
 
 from __future__ import annotations
 

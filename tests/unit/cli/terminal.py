@@ -1,4 +1,4 @@
-"""A terminal for tests: what is written to it, and how wide it is."""
+"""A pseudo-terminal with a configurable width that captures output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kvnode backup`, `restore` and `verify FILE`, with what people type."""
+"""Tests `kvnode backup`, `kvnode restore` and `kvnode verify FILE` through the command line."""
 
 from __future__ import annotations
 
@@ -185,7 +185,7 @@ def test_what_can_not_be_restored() -> None:
     assert "text is not a backup" in refused("restore", "text", *NEW, "--data", "new")
     assert "unpack it" in refused("restore", "old.tar.gz", *NEW, "--data", "new")
     assert "No such file" in refused("restore", "nothing", *NEW, "--data", "new")
-    assert "A is not empty: it holds " in refused("restore", "one", *NEW, "--data", "A")
+    assert "A is not empty: it contains " in refused("restore", "one", *NEW, "--data", "A")
     assert "--cluster-name is missing" in refused("restore", "one", "--id", "A", "--data", "new")
     assert "'D' is not a member of the cluster" in refused("restore", "one", "--cluster-name", "new", "--id", "D")
     assert "--cluster-name is missing" in refused("restore", "one", "--id", "A", "--cluster-name", " ")
@@ -347,7 +347,11 @@ def test_a_copy_without_a_state_does_not_count() -> None:
     shutil.copytree("A", "B")
     min(Path("B").glob("*.log")).unlink()
     result = run("restore", "B", "A", *NEW, "--data", "new")
-    assert (result.exit_code, "B does not hold" in result.stderr, "at seq 80, " in result.stdout) == (0, True, True)
+    assert (result.exit_code, "B has no usable checkpoint" in result.stderr, "at seq 80, " in result.stdout) == (
+        0,
+        True,
+        True,
+    )
 
 
 def test_a_link_to_a_backup_is_one() -> None:

@@ -1,4 +1,4 @@
-"""What the commands tell of a directory whose log begins with a checkpoint."""
+"""Tests the CLI output for a data directory whose log starts at a checkpoint."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_verify_damage_that_costs_history_alone(data: Path) -> None:
     result = run("verify", data)
     assert result.exit_code == 0
     checkpoint, history, start = said(result)
-    assert checkpoint.startswith("WARNING checkpoint 00000000000000000036.checkpoint is corrupt: the checksum")
+    assert checkpoint.startswith("WARNING checkpoint 00000000000000000036.checkpoint is corrupt: checksum mismatch")
     assert history.startswith("WARNING history the log before seq 55 cannot be read")
     assert start == STARTS
 

@@ -1,4 +1,4 @@
-"""The child processes of `kvnode cluster`: what they say is shown, and their last words are found."""
+"""Tests how `kvnode cluster` relays the output of its child processes and finds their last message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command line as a whole: help for all of it, and one clear line with exit code 2 for what cannot begin."""
+"""Tests that every command has help, and that usage errors print one line and exit with code 2."""
 
 from __future__ import annotations
 

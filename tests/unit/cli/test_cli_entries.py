@@ -1,4 +1,4 @@
-"""How entries look, for people and as JSON."""
+"""Tests the formatting of log entries as text and as JSON."""
 
 from __future__ import annotations
 

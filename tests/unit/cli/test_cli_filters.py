@@ -1,4 +1,4 @@
-"""Which entries match."""
+"""Tests the entry filters of `kvnode inspect-log`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two logs compared by `kvnode inspect-log --diff`: as text, as JSON, and by exit code."""
+"""Tests the text output, JSON output and exit codes of `kvnode inspect-log --diff`."""
 
 from __future__ import annotations
 
@@ -156,6 +156,6 @@ def test_damage_before_they_part_is_exit_code_2(tmp_path: Path) -> None:
     result = inspect("--diff", tmp_path / "A", tmp_path / "B")
     assert (result.exit_code, result.stdout) == (2, "")
     assert result.stderr == (
-        f"kvnode: can not compare the logs, there is damage in {tmp_path}/B/{FIRST} at offset 96: "
-        "the checksum does not match; entries 2 to 4 can not be read. They are equal up to seq 1.\n"
+        f"kvnode: cannot compare the logs: corrupt or missing data in {tmp_path}/B/{FIRST} at offset 96: "
+        "checksum mismatch; entries 2 to 4 cannot be read. They are equal up to seq 1.\n"
     )

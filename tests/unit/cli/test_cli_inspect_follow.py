@@ -1,4 +1,4 @@
-"""`kvnode inspect-log --follow` as a process of its own, beside a writer that appends, begins new segments and cuts."""
+"""Runs `kvnode inspect-log --follow` as a subprocess while a writer appends, starts new segments and truncates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The entries of real logs, shown by `kvnode inspect-log`: whole, chosen, live, unfinished and damaged."""
+"""Tests `kvnode inspect-log` on intact, live, torn and corrupt logs, with and without filters."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def test_a_record_that_is_just_being_written_is_no_damage(tmp_path: Path) -> Non
         file.write(raw[:-1])
     result = inspect(tmp_path / "A")
     assert first_words(result) == ["1"]
-    told = f"unfinished: {path} at offset {size}: the data ends within a record of {len(raw)} bytes"
+    told = f"unfinished: {path} at offset {size}: truncated record (expected {len(raw)} bytes)"
     assert result.stdout.splitlines()[-2] == f"# {told} ({len(raw) - 1} bytes that are not known to be durable)"
     assert (result.exit_code, result.stderr) == (0, "")
     result = inspect(tmp_path / "A", "--json")
@@ -173,14 +173,14 @@ def test_damage_is_told_in_its_place_and_what_comes_after_it_is_shown(tmp_path: 
     flip(path, 2000)
     result = inspect(tmp_path / "A")
     offset = path.read_bytes().find(b"\x92\xce", 80 + 1000)
-    line = f"{path} at offset {offset}: the checksum does not match; entry 2 can not be read"
+    line = f"{path} at offset {offset}: checksum mismatch; entry 2 cannot be read"
     assert result.stdout.splitlines()[3] == f"# corrupt: {line}"
     assert first_words(result) == ["1", *(str(seq) for seq in range(3, 13))]
     assert result.exit_code == 1
     assert result.stderr == "kvnode: the log has 1 corrupt range; run `kvnode verify` for details\n"
     result = inspect(tmp_path / "A", "--json")
     assert (result.exit_code, len(result.stdout.splitlines())) == (1, 11)
-    assert result.stderr.startswith(f"kvnode: damage: {line}\n")
+    assert result.stderr.startswith(f"kvnode: corrupt: {line}\n")
     assert inspect(tmp_path / "A", "--from", 3).exit_code == 0, "it was not looked at"
 
 
@@ -189,7 +189,7 @@ def test_a_log_that_is_shorter_than_its_mark_says_is_damaged(tmp_path: Path) -> 
     os.truncate(path, path.stat().st_size - 3)
     result = inspect(tmp_path / "A")
     assert (result.exit_code, first_words(result)) == (1, ["1", "2", "3", "4"])
-    assert "the data ends within a record of 58 bytes; entry 5 can not be read" in result.stdout
+    assert "truncated record (expected 58 bytes); entry 5 cannot be read" in result.stdout
 
 
 @pytest.mark.parametrize(
@@ -288,7 +288,7 @@ def test_a_full_disk_under_the_output_is_told(tmp_path: Path) -> None:
         )
     assert (done.returncode, done.stderr) == (
         74,
-        "kvnode: can not write to standard output: No space left on device\n",
+        "kvnode: cannot write to standard output: No space left on device\n",
     )
 
 

@@ -1,4 +1,4 @@
-"""Records and segments of a log, as `kvnode inspect-log` lists them: good ones and broken ones."""
+"""Tests the record and segment listings of `kvnode inspect-log` on intact and corrupt logs."""
 
 from __future__ import annotations
 
@@ -103,8 +103,8 @@ def test_the_list_of_records_goes_on_after_damage(tmp_path: Path) -> None:
     lines = result.stdout.splitlines()[2:]
     size = offsets[2] - offsets[1]
     place = f"{path} at offset {offsets[1]}"
-    assert lines[1] == f"# corrupt: {place}: the checksum does not match; entry 2 can not be read"
-    assert lines[4].endswith("the record's length field says 4278190111; entry 5 can not be read")
+    assert lines[1] == f"# corrupt: {place}: checksum mismatch; entry 2 cannot be read"
+    assert lines[4].endswith("invalid record length 4278190111; entry 5 cannot be read")
     assert [row["first_seq"] for row in rows(result.stdout)] == ["1", "3", "4", "6"]
     assert lines[6] == f"# 4 of 4 entries in 4 records, {4 * size - 4} bytes"
     assert result.exit_code == 1
@@ -119,7 +119,7 @@ def test_the_list_of_records_goes_on_after_damage(tmp_path: Path) -> None:
         "last_seq": 2,
         "valid": False,
         "state": "damaged",
-        "reason": "the checksum does not match",
+        "reason": "checksum mismatch",
     }
 
 
@@ -130,15 +130,15 @@ def test_what_is_missing_has_a_line_of_its_own(tmp_path: Path) -> None:
     second.path.unlink()
     result = inspect(tmp_path / "A", "--records")
     (told,) = [line for line in result.stdout.splitlines() if line.startswith("# corrupt")]
-    what = f"entries {second.first_seq} to {third.first_seq - 1} can not be read"
-    assert told == f"# corrupt: {third.path} at offset 0: the records before this segment are gone; {what}"
+    what = f"entries {second.first_seq} to {third.first_seq - 1} cannot be read"
+    assert told == f"# corrupt: {third.path} at offset 0: the records before this segment are missing; {what}"
     assert result.exit_code == 1
     segments = inspect(tmp_path / "A", "--segments")
     assert [row["valid"] for row in rows(segments.stdout)] == ["yes", "no", "yes"]
     list_log(tmp_path / "A").segments[-1].path.unlink()
     segments = inspect(tmp_path / "A", "--segments")
     assert [row["valid"] for row in rows(segments.stdout)] == ["yes", "no"]
-    assert segments.stdout.splitlines()[-1].endswith("entries 10 to 12 can not be read")
+    assert segments.stdout.splitlines()[-1].endswith("entries 10 to 12 cannot be read")
 
 
 def test_an_unfinished_record_is_a_line_and_no_damage(tmp_path: Path) -> None:
@@ -228,9 +228,9 @@ def test_a_damaged_segment_says_so_and_how_below_the_table(tmp_path: Path) -> No
     valid = {row["segment"]: row["valid"] for row in rows(result.stdout)}
     assert (valid[first.name], valid[second.name]) == ("yes", "no")
     told = result.stdout.splitlines()[-3:]
-    assert told[0].startswith(f"# corrupt: {second} at offset 0: the segment's header can not be read")
+    assert told[0].startswith(f"# corrupt: {second} at offset 0: the segment header is corrupt")
     assert told[1].startswith(f"# corrupt: {second} at offset 1")
-    assert told[2].startswith(f"# corrupt: {last} at offset 0: the segment's header can not be read")
+    assert told[2].startswith(f"# corrupt: {last} at offset 0: the segment header is corrupt")
     assert result.exit_code == 1
     objects = [json.loads(line) for line in inspect(tmp_path / "A", "--segments", "--json").stdout.splitlines()]
     assert [(item["valid"], len(item["faults"])) for item in objects] == [(True, 0), (False, 2), (True, 0), (False, 1)]

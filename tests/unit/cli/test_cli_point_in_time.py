@@ -1,4 +1,4 @@
-"""Finding an entry in a backup or a data directory, and restoring the state before it."""
+"""Tests point-in-time recovery: finding an entry in a backup or data directory, and restoring the state before it."""
 
 import json
 import re

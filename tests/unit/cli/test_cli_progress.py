@@ -1,4 +1,4 @@
-"""The bar: for people who wait, on a terminal, and for nobody else."""
+"""Tests that the progress bar appears only on a terminal, and only for slow operations."""
 
 from __future__ import annotations
 

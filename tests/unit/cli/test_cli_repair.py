@@ -1,4 +1,4 @@
-"""`kvnode repair` on small logs, with members that have what is missing, or not, or not any more."""
+"""Tests `kvnode repair` on small logs, with peers that do or do not have the missing entries."""
 
 from __future__ import annotations
 
@@ -66,24 +66,24 @@ def spoil_a_header(data: Path) -> None:
 HEALED = {
     spoil_a_record: """\
 {data}: node A, 1 range to repair
-  {data}/00000000000000000019.log at offset 261: entries 23 to 24: the checksum does not match.
+  {data}/00000000000000000019.log at offset 261: entries 23 to 24: checksum mismatch.
 repaired 1 of 1 range: 2 entries from {member}, 97 bytes
 """,
     spoil_two_places: """\
 {data}: node A, 2 ranges to repair
-  {data}/00000000000000000019.log at offset 261: entries 23 to 24: the checksum does not match.
-  {data}/00000000000000000073.log at offset 0: entries 55 to 72: the segment before it is missing.
+  {data}/00000000000000000019.log at offset 261: entries 23 to 24: checksum mismatch.
+  {data}/00000000000000000073.log at offset 0: entries 55 to 72: the previous segment is missing.
 repaired 2 of 2 ranges: 20 entries from {member}, 970 bytes
 """,
     lose_the_first_segment: """\
 {data}: node A, 1 range to repair
-  {data}/00000000000000000019.log at offset 0: entries 1 to 18: the segment before it is missing.
+  {data}/00000000000000000019.log at offset 0: entries 1 to 18: the previous segment is missing.
 repaired 1 of 1 range: 18 entries from {member}, 869 bytes
 """,
     spoil_a_header: """\
 {data}: node A, 1 range to repair
-  {data}/00000000000000000037.log at offset 0: no entry, before seq 37: the segment's header can not be read: \
-the checksum does not match.
+  {data}/00000000000000000037.log at offset 0: no entries (before seq 37): the segment header is corrupt: \
+checksum mismatch.
 repaired 1 of 1 range
 """,
 }
@@ -131,9 +131,9 @@ def test_the_end_of_the_log_takes_a_leader(data: Path) -> None:
 FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 78
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-78
-          damaged   79-80  00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
+          damaged   79-80  00000000000000000073.log at offset 358: truncated record (expected 97 bytes)
 FAILURE  tail       durable entries at the end of the log cannot be read
-          00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
+          00000000000000000073.log at offset 358: truncated record (expected 97 bytes)
 
 `kvnode start` would start this node {UNTIL} the end of its log.
 """
@@ -177,12 +177,12 @@ def test_what_nobody_has_is_named_and_the_rest_stays_healed(good: Path, data: Pa
     with member(damaged=[60]) as first, FakeMember(CLUSTER, records(29)) as second:
         result = repair(data, first.address, second.address)
     assert result.stderr == (
-        f"kvnode: no member gave entries 55 to 72: {first.address}: its own log is damaged there; {second.address}: "
-        "its log ends before them. Try it with other members, or start the node: it asks all of them until one has it, "
-        "and says so when none can.\n"
+        f"kvnode: no member could supply entries 55 to 72: {first.address}: its copy is also corrupt; "
+        f"{second.address}: its log ends before these entries. Retry with other members, or start the node, "
+        "which asks all members and reports an error if none has the entries.\n"
     )
     assert f"repaired 1 of 2 ranges: 2 entries from {first.address}, " in result.stdout
-    assert "missing   55-72  00000000000000000073.log: the segment before it is missing\n" in result.stdout
+    assert "missing   55-72  00000000000000000073.log: the previous segment is missing\n" in result.stdout
     assert result.exit_code == 1
     assert logs(data).keys() == logs(good).keys() - {segment(data, 55).name}
     with member() as giver:
@@ -210,7 +210,7 @@ def test_a_member_with_another_history_does_not_lead_astray(count: int, good: Pa
         segment(data, 55).unlink()
         result = repair(data, wrong.address)
     assert result.exit_code == 1
-    assert "no member gave entries 55 to 72" in result.stderr
+    assert "no member could supply entries 55 to 72" in result.stderr
     assert not segment(data, 55).exists()
     assert list(data.glob("*.tmp")) == []
 
@@ -233,7 +233,10 @@ def test_a_member_that_stays_away_and_once_more_later(good: Path, data: Path, mo
     spoil_two_places(data)
     with member(hangs_up_after=3) as giver:
         result = repair(data, giver.address)
-    assert f"no member gave entries 55 to 72: {giver.address}: {giver.address} closed the connection" in result.stderr
+    assert (
+        f"no member could supply entries 55 to 72: {giver.address}: {giver.address} closed the connection"
+        in result.stderr
+    )
     assert "repaired 1 of 2 ranges" in result.stdout
     assert result.exit_code == 1
     with member() as giver:
@@ -269,7 +272,7 @@ def test_the_node_runs(data: Path) -> None:
 
 def test_nothing_listens(data: Path) -> None:
     port = closed_port()
-    assert refusal(repair(data, f"127.0.0.1:{port}")) == f"127.0.0.1:{port} can not be reached: connection refused"
+    assert refusal(repair(data, f"127.0.0.1:{port}")) == f"cannot connect to 127.0.0.1:{port}: connection refused"
 
 
 def test_one_of_two_can_not_be_reached(good: Path, data: Path) -> None:
@@ -277,14 +280,17 @@ def test_one_of_two_can_not_be_reached(good: Path, data: Path) -> None:
     port = closed_port()
     with member() as giver:
         result = repair(data, f"127.0.0.1:{port}", giver.address)
-    assert result.stderr == f"kvnode: 127.0.0.1:{port} can not be reached: connection refused\n"
+    assert result.stderr == f"kvnode: cannot connect to 127.0.0.1:{port}: connection refused\n"
     assert result.exit_code == 0
     assert logs(data) == logs(good)
 
 
 def test_another_cluster(data: Path) -> None:
     with FakeMember("0" * 32, records()) as giver:
-        assert refusal(repair(data, giver.address)) == f"the member at {giver.address} refuses: another cluster"
+        assert (
+            refusal(repair(data, giver.address))
+            == f"the member at {giver.address} refused the handshake: another cluster"
+        )
 
 
 class ClientPort:
@@ -329,14 +335,11 @@ def test_the_port_for_clients_leads_to_the_one_for_members(good: Path, data: Pat
 
 def test_addresses_and_directories_that_are_none(data: Path, tmp_path: Path) -> None:
     assert refusal(repair(data, "localhost")) == "--from: 'localhost' has no port (host:port)"
-    assert (
-        refusal(repair(tmp_path / "none", "h:1"))
-        == f"can not read {tmp_path / 'none'}: there is no such file or directory."
-    )
+    assert refusal(repair(tmp_path / "none", "h:1")) == f"cannot read {tmp_path / 'none'}: no such file or directory."
     for path in (data / "identity", *data.glob("*.log")):
         path.write_bytes(b"\0" * 100)
     text = (
-        f"{data}: the identity file cannot be read (no record begins here), and the segments do not identify one node."
+        f"{data}: the identity file cannot be read (invalid record header), and the segments do not identify one node."
     )
     assert refusal(repair(data, "h:1")) == text
     os.mkfifo(data / "reserve")

@@ -1,4 +1,4 @@
-"""Who leads, by what the members say; and how it is shown."""
+"""Tests how `kvnode status` determines the leader from the members' replies, and what it prints."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ def test_a_refused_member_with_a_higher_term_does_not_hide_the_leader():
     conflict = {"incompatible_members": "B and C were not restored from the same state"}
     statuses = [member("B", "leader") | conflict, member("C", "follower", term=9, leader="") | conflict]
     assert find_leader(statuses) == "B"
-    assert "A member is refused: B and C were not restored" in summary(statuses, "B")
+    assert "Incompatible members: B and C were not restored" in summary(statuses, "B")
 
 
 def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():

@@ -1,4 +1,4 @@
-"""Hashes and deadlines, in a log and in a checkpoint, as the commands show and keep them."""
+"""Tests that the CLI commands display and preserve hashes and expiry times, in logs and in checkpoints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kvnode verify` on a small log: in order, damaged in every way, live, and on what is no log at all. Exact output."""
+"""Tests the exact output of `kvnode verify` for intact, corrupt and live logs, and for paths that are not logs."""
 
 from __future__ import annotations
 
@@ -208,59 +208,59 @@ def give_to_another_node(data: Path) -> None:
     shutil.rmtree(other)
 
 
-NO_VOTE = ", so it is not known whom this node voted for"
+NO_VOTE = ", so this node's last vote is unknown"
 UNTIL = "as a non-voter until it has caught up with a leader, because it lost"
 
 BAD = {
     spoil_a_record: """\
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-22, 25-80
-          damaged   23-24  00000000000000000019.log at offset 261: the checksum does not match
+          damaged   23-24  00000000000000000019.log at offset 261: checksum mismatch
 
-`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, and then start this node.
+`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, then start this node.
 """,
     spoil_two_places: """\
 FAILURE  segments   4 files, 3,267 bytes; 1 error
-          00000000000000000073.log: the segment before it is missing
+          00000000000000000073.log: the previous segment is missing
 FAILURE  records    60 entries in 30 records can be read; 2 errors
           readable  1-22, 25-54, 73-80
-          damaged   23-24  00000000000000000019.log at offset 261: the checksum does not match
-          missing   55-72  00000000000000000073.log: the segment before it is missing
+          damaged   23-24  00000000000000000019.log at offset 261: checksum mismatch
+          missing   55-72  00000000000000000073.log: the previous segment is missing
 
-`kvnode start` would enter repair mode, fetch entries 23-24, 55-72 from the other members, and then start this node.
+`kvnode start` would enter repair mode, fetch entries 23-24, 55-72 from the other members, then start this node.
 """,
     lose_the_first_segment: """\
 FAILURE  segments   4 files, 3,275 bytes; 1 error
-          00000000000000000019.log: the segment before it is missing
+          00000000000000000019.log: the previous segment is missing
 FAILURE  records    62 entries in 31 records can be read; 1 error
           readable  19-80
-          missing   1-18  00000000000000000019.log: the segment before it is missing
+          missing   1-18  00000000000000000019.log: the previous segment is missing
 
-`kvnode start` would enter repair mode, fetch entries 1-18 from the other members, and then start this node.
+`kvnode start` would enter repair mode, fetch entries 1-18 from the other members, then start this node.
 """,
     spoil_a_header: """\
 FAILURE  segments   5 files, 4,207 bytes; 1 error
-          00000000000000000037.log: the segment's header can not be read: the checksum does not match
+          00000000000000000037.log: the segment header is corrupt: checksum mismatch
 
-`kvnode start` would enter repair mode, rewrite the corrupt parts of the log (no entries are missing), and then \
+`kvnode start` would enter repair mode, rewrite the corrupt parts of the log (no entries are missing), then \
 start this node.
 """,
     insert_bytes: """\
 FAILURE  records    80 entries in 40 records can be read; 1 error
           readable  1-36, 37-80
-          damaged   no entry  00000000000000000019.log at offset 940: no record begins here
+          damaged   no entry  00000000000000000019.log at offset 940: invalid record header
 
-`kvnode start` would enter repair mode, rewrite the corrupt parts of the log (no entries are missing), and then \
+`kvnode start` would enter repair mode, rewrite the corrupt parts of the log (no entries are missing), then \
 start this node.
 """,
     replace_by_another_history: """\
 FAILURE  records    74 entries in 37 records can be read; 1 error
           readable  1-18, 25-80
-          damaged   19-24  00000000000000000019.log: the records that stand here do not lead to those after them
+          damaged   19-24  00000000000000000019.log: the records at this offset do not chain to the records after them
 FAILURE  chain      1 error in the checksum chain
-          00000000000000000019.log: the records that stand here do not lead to those after them
+          00000000000000000019.log: the records at this offset do not chain to the records after them
 
-`kvnode start` would enter repair mode, fetch entries 19-24 from the other members, and then start this node.
+`kvnode start` would enter repair mode, fetch entries 19-24 from the other members, then start this node.
 """,
     take_a_segment_of_another_cluster: f"""\
 FAILURE  segments   5 files, 4,207 bytes; 1 error
@@ -270,15 +270,15 @@ FAILURE  records    62 entries in 31 records can be read; 1 error
           damaged   37-54  00000000000000000037.log: the segment belongs to another cluster \
 (id {cluster_id(("A", "B", "Z"))})
 
-`kvnode start` would enter repair mode, fetch entries 37-54 from the other members, and then start this node.
+`kvnode start` would enter repair mode, fetch entries 37-54 from the other members, then start this node.
 """,
     cut_into_the_last_record: f"""\
 FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 78
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-78
-          damaged   79-80  00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
+          damaged   79-80  00000000000000000073.log at offset 358: truncated record (expected 97 bytes)
 FAILURE  tail       durable entries at the end of the log cannot be read
-          00000000000000000073.log at offset 358: the data ends within a record of 97 bytes
+          00000000000000000073.log at offset 358: truncated record (expected 97 bytes)
 
 `kvnode start` would start this node {UNTIL} the end of its log.
 """,
@@ -286,9 +286,9 @@ FAILURE  tail       durable entries at the end of the log cannot be read
 FAILURE  mark       durable up to seq 80, but the log is readable only up to seq 72
 FAILURE  records    72 entries in 36 records can be read; 1 error
           readable  1-72
-          missing   73-80  00000000000000000055.log at offset 940: the log ends here, though it was durable up to seq 80
+          missing   73-80  00000000000000000055.log at offset 940: the log ends here, but it was durable up to seq 80
 FAILURE  tail       durable entries at the end of the log cannot be read
-          00000000000000000055.log at offset 940: the log ends here, though it was durable up to seq 80
+          00000000000000000055.log at offset 940: the log ends here, but it was durable up to seq 80
 
 `kvnode start` would start this node {UNTIL} the end of its log.
 """,
@@ -305,7 +305,7 @@ FAILURE  tail       durable entries at the end of the log cannot be read
 """,
     tear_the_tail: """\
 WARNING  tail       a torn write of 92 bytes, not marked as durable
-          00000000000000000073.log at offset 358: the log ends within a record
+          00000000000000000073.log at offset 358: the log ends with an incomplete record
 
 `kvnode start` would truncate a torn tail of 92 bytes, keep a copy in discarded/, and start this node.
 """,
@@ -318,41 +318,41 @@ WARNING  tail       a torn write of 7 bytes, not marked as durable
     tear_before_a_segment: """\
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-70, 73-80
-          damaged   71-72  00000000000000000055.log at offset 843: the data ends within a record of 97 bytes
+          damaged   71-72  00000000000000000055.log at offset 843: truncated record (expected 97 bytes)
 
-`kvnode start` would enter repair mode, fetch entries 71-72 from the other members, and then start this node.
+`kvnode start` would enter repair mode, fetch entries 71-72 from the other members, then start this node.
 """,
     spoil_the_mark: f"""\
-FAILURE  mark       cannot be read: the checksum does not match, so it is not known how much of the log was durable
+FAILURE  mark       cannot be read: checksum mismatch, so the last durable seq is unknown
 
 `kvnode start` would start this node {UNTIL} its mark file.
 """,
     lose_the_mark: f"""\
-FAILURE  mark       cannot be read: the file is missing, so it is not known how much of the log was durable
+FAILURE  mark       cannot be read: the file is missing, so the last durable seq is unknown
 
 `kvnode start` would start this node {UNTIL} its mark file.
 """,
     spoil_a_hard_state: """\
-WARNING  ballot     one of its two copies can not be read
+WARNING  ballot     one of the two copies of the hard state is corrupt
 
 `kvnode start` would start this node.
 """,
     spoil_both_hard_states: f"""\
-FAILURE  ballot     neither copy of the ballot can be read (the checksum does not match){NO_VOTE}
+FAILURE  ballot     both copies of the hard state are corrupt (checksum mismatch){NO_VOTE}
 
 `kvnode start` would start this node {UNTIL} its ballot file.
 """,
     spoil_hard_state_and_record: f"""\
-FAILURE  ballot     neither copy of the ballot can be read (the checksum does not match){NO_VOTE}
+FAILURE  ballot     both copies of the hard state are corrupt (checksum mismatch){NO_VOTE}
 FAILURE  records    78 entries in 39 records can be read; 1 error
           readable  1-22, 25-80
-          damaged   23-24  00000000000000000019.log at offset 261: the checksum does not match
+          damaged   23-24  00000000000000000019.log at offset 261: checksum mismatch
 
-`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, and then start this node {UNTIL} \
+`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, then start this node {UNTIL} \
 its ballot file.
 """,
     spoil_the_identity: f"""\
-FAILURE  identity   cannot be read: the checksum does not match; its segments belong to node A
+FAILURE  identity   cannot be read: checksum mismatch; its segments belong to node A
 WARNING  vote       unknown without the identity file
 
 `kvnode start` would start this node {UNTIL} its identity file.
@@ -360,7 +360,7 @@ WARNING  vote       unknown without the identity file
     lose_identity_and_mark: f"""\
 FAILURE  identity   cannot be read: the file is missing; its segments belong to node A
 WARNING  vote       unknown without the identity file
-FAILURE  mark       cannot be read: the file is missing, so it is not known how much of the log was durable
+FAILURE  mark       cannot be read: the file is missing, so the last durable seq is unknown
 
 `kvnode start` would start this node {UNTIL} its identity file and its mark file.
 """,
@@ -371,19 +371,18 @@ left over and will be removed at startup
 `kvnode start` would start this node.
 """,
     turn_into_zeros: f"""\
-FAILURE  identity   cannot be read: no record begins here
+FAILURE  identity   cannot be read: invalid record header
 WARNING  vote       unknown without the identity file
-FAILURE  ballot     neither copy of the ballot can be read (no record begins here){NO_VOTE}
-FAILURE  mark       cannot be read: no record begins here, so it is not known how much of the log was durable
+FAILURE  ballot     both copies of the hard state are corrupt (invalid record header){NO_VOTE}
+FAILURE  mark       cannot be read: invalid record header, so the last durable seq is unknown
 WARNING  files      only zero bytes found in 00000000000000000001.log, 00000000000000000019.log, \
 00000000000000000037.log, 00000000000000000055.log, 00000000000000000073.log, ballot, identity, mark
 FAILURE  segments   5 files, 0 bytes; 1 error
-          00000000000000000001.log: the segment's header can not be read: the data ends within a record's header
+          00000000000000000001.log: the segment header is corrupt: truncated record header
 FAILURE  records    0 entries in 0 records can be read; 1 error
-          damaged   1-  00000000000000000001.log: the segment's header can not be read: the data ends within \
-a record's header
+          damaged   1-  00000000000000000001.log: the segment header is corrupt: truncated record header
 FAILURE  tail       durable entries at the end of the log cannot be read
-          00000000000000000001.log: the segment's header can not be read: the data ends within a record's header
+          00000000000000000001.log: the segment header is corrupt: truncated record header
 
 `kvnode start` would refuse this directory: its identity file cannot be read, and no segment identifies the node.
 """,
@@ -464,7 +463,7 @@ def test_many_places_are_all_listed_and_the_last_sentence_names_some(tmp_path: P
             flip(path, 300)
     holes = len(sorted((tmp_path / "A").glob("*.log"))) - 1
     text = verify(tmp_path / "A").stdout
-    assert text.count("the checksum does not match") == holes
+    assert text.count("checksum mismatch") == holes
     assert f", and {holes - 10} more from the other members" in text
 
 
@@ -487,7 +486,7 @@ def test_json_is_one_object_with_all_that_the_lines_say(data: Path) -> None:
     assert result.exit_code == 1
     checks = {check.pop("check"): check for check in found.pop("checks")}
     assert list(checks) == [line[9:19].strip() for line in IN_ORDER.splitlines()[:11]]
-    place = {"path": str(segment(data, 19)), "offset": 261, "reason": "the checksum does not match"}
+    place = {"path": str(segment(data, 19)), "offset": 261, "reason": "checksum mismatch"}
     readable = {"status": "readable", "path": None, "offset": None, "reason": ""}
     assert checks["records"] == {
         "status": "FAILURE",
@@ -517,7 +516,7 @@ def test_json_is_one_object_with_all_that_the_lines_say(data: Path) -> None:
         "commit_seq": 78,
         "start": {
             "outcome": "heals",
-            "text": "`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, and then "
+            "text": "`kvnode start` would enter repair mode, fetch entries 23-24 from the other members, then "
             "start this node.",
         },
     }
@@ -658,7 +657,7 @@ def test_damage_in_a_live_directory_is_found_all_the_same(data: Path) -> None:
     spoil_a_record(data)
     result = verify(data)
     log.close()
-    assert "damaged   23-24  00000000000000000019.log at offset 261: the checksum does not match\n" in result.stdout
+    assert "damaged   23-24  00000000000000000019.log at offset 261: checksum mismatch\n" in result.stdout
     assert result.exit_code == 1
 
 
@@ -675,8 +674,8 @@ def test_files_that_are_no_directory(data: Path, tmp_path: Path) -> None:
     file = tmp_path / "file"
     for content in (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", b"\x8f\x1c" * 5000, b"\0" * 5000, b""):
         file.write_bytes(content)
-        assert refusal(file).startswith(f"{file} is not a log of kvnode: ")
-    assert refusal(tmp_path / "none") == f"can not read {tmp_path / 'none'}: there is no such file or directory."
+        assert refusal(file).startswith(f"{file} is not a kvnode log: ")
+    assert refusal(tmp_path / "none") == f"cannot read {tmp_path / 'none'}: no such file or directory."
     one = segment(data, 19)
     text = f"{one} is a log segment, not a data directory; use {data} instead."
     assert refusal(one) == f"{text} `kvnode inspect-log` reads a single segment."
@@ -690,7 +689,7 @@ def test_directories_of_something_else(data: Path, tmp_path: Path) -> None:
     text = f"{place} is not a kvnode data directory: "
     assert refusal(place) == f"{text}it is empty."
     (place / "appendonly.aof.1.incr.aof").write_bytes(b"*1")
-    assert refusal(place) == f"{text}there is no segment of a log in it."
+    assert refusal(place) == f"{text}it contains no log segments."
     assert str(data) in refusal(tmp_path)
     text = f"{data / 'discarded'} only holds records that were removed from a log"
     assert refusal(data / "discarded").startswith(text)
@@ -700,10 +699,13 @@ def test_pipes_and_links_are_not_waited_for(data: Path) -> None:
     path = segment(data, 19)
     path.rename(data / "elsewhere")
     path.symlink_to(data / "elsewhere")
-    assert refusal(data) == f"{path} is a symbolic link; kvnode does not follow links in a data directory."
+    assert refusal(data) == (
+        f"{path} is a symbolic link, which is not allowed in a data directory. "
+        "Replace it with the file that it points to."
+    )
     path.unlink()
     os.mkfifo(path)
-    assert refusal(data) == f"{path} is not a file. Nothing was touched: move it away."
+    assert refusal(data) == f"{path} is not a file. Nothing was changed. Move it out of the data directory."
 
 
 # On a terminal

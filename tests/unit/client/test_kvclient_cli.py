@@ -1,3 +1,5 @@
+"""Tests the `kvclient` command line."""
+
 from __future__ import annotations
 
 import json

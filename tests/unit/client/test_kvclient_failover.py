@@ -1,4 +1,4 @@
-"""Both clients against nodes that refuse, answer with errors, hang up and stay silent, on real sockets."""
+"""Tests both clients on real sockets against nodes that refuse connections, return errors, disconnect or time out."""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""Tests the parsing of node addresses, and the default addresses."""
+
 from __future__ import annotations
 
 import pytest

@@ -1,3 +1,5 @@
+"""Tests the exit code that `kvclient` derives from a reply."""
+
 from __future__ import annotations
 
 from typing import Any

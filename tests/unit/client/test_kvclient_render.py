@@ -1,3 +1,5 @@
+"""Tests the formatting of replies as text, raw bytes and JSON."""
+
 from __future__ import annotations
 
 import json

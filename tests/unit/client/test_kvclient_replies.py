@@ -1,3 +1,5 @@
+"""Tests how the client decodes replies."""
+
 from __future__ import annotations
 
 from typing import Any

@@ -1,3 +1,5 @@
+"""Tests request encoding, INFO parsing and the clients' command methods."""
+
 from __future__ import annotations
 
 import inspect

@@ -75,7 +75,7 @@ def test_the_shell_suggests_only_safe_commands(prefix: str, capsys: pytest.Captu
         shell = Shell(client, Output(Form.PRETTY, has_color=False))
         shell._table.update({name: Command(name) for name in COMMANDS})
         for line in ("LPUSH q a", "FLUSHAL", "delete a", "SCRIP FLUSH", "GTE a"):
-            shell._carry_out(prefix + line)
+            shell._run_input(prefix + line)
     output = capsys.readouterr().out
     assert output.count("did you mean") == 1
     assert output.endswith("did you mean GET?\n")

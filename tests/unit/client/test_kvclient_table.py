@@ -1,3 +1,5 @@
+"""Tests the shell's help, hints and completion, which are built from the command table."""
+
 from __future__ import annotations
 
 import pytest

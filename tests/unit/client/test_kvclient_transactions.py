@@ -1,4 +1,4 @@
-"""Several commands on one connection, with nodes that fail in the middle."""
+"""Tests transactions and other multi-command exchanges on one connection, including node failures partway through."""
 
 from __future__ import annotations
 

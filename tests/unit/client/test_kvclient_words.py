@@ -1,3 +1,5 @@
+"""Tests how shell input is split into commands and arguments."""
+
 from __future__ import annotations
 
 import pytest

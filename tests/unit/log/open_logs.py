@@ -1,4 +1,4 @@
-"""Logs that are open on a disk in memory, for tests."""
+"""Helpers that open logs on an in-memory disk."""
 
 from __future__ import annotations
 

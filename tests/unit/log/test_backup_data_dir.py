@@ -1,4 +1,4 @@
-"""Data directories of which each file is of another moment."""
+"""Tests reading a copied data directory whose files were copied at different times."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_a_segment_that_was_copied_before_it_was_full() -> None:
     found = read_copy(disk, DIRECTORY)
     there = before(int(segment_paths(disk)[3].stem))
     assert found.source.end.seq < there[-1].last_seq
-    assert "can not be read" in found.why
+    assert "cannot be read" in found.why
     assert found.known_seq == 60
     assert raws(list(found.source.records())) == raws(before(found.source.end.seq + 1))
 
@@ -79,7 +79,7 @@ def test_it_begins_with_the_newest_checkpoint_or_the_oldest() -> None:
     disk.remove(segment_paths(disk)[0])
     assert read_copy(disk, DIRECTORY, from_oldest=True).source.begin == end_of(older)
     assert read_copy(disk, DIRECTORY, newer.last_seq - 1).source.begin == end_of(older)
-    with pytest.raises(LogError, match="an earlier state: the oldest is that at seq"):
+    with pytest.raises(LogError, match="checkpoint that is old enough: the oldest is at seq"):
         read_copy(disk, DIRECTORY, 1)
 
 
@@ -116,5 +116,5 @@ def test_a_bad_checkpoint_and_no_log_before_it() -> None:
     disk.remove(segment_paths(disk)[0])
     path = checkpoint_path(DIRECTORY, last.last_seq)
     disk.put(path, bytes(disk.file(path).data)[:-1])
-    with pytest.raises(LogError, match="its checkpoints are missing or damaged"):
+    with pytest.raises(LogError, match="its checkpoints are missing or corrupt"):
         read_copy(disk, DIRECTORY)

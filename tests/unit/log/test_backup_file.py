@@ -1,4 +1,4 @@
-"""Backups: what was written is read, and nothing else is taken for one."""
+"""Tests that backup files round-trip, and that corrupt files and other files are rejected."""
 
 from __future__ import annotations
 

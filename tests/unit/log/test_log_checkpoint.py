@@ -1,4 +1,4 @@
-"""A checkpoint is whole or not there, and no bad byte passes."""
+"""Tests that checkpoints are written atomically and that any corrupt byte is detected."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_no_changed_byte_and_no_missing_end_passes() -> None:
             with pytest.raises(BadRecord):
                 read_checkpoint(disk, path)
     disk.put(path, data + b"\0")
-    with pytest.raises(BadRecord, match="bytes follow"):
+    with pytest.raises(BadRecord, match="unexpected data after"):
         read_checkpoint(disk, path)
 
 
@@ -70,7 +70,7 @@ def test_blocks_that_are_exchanged_or_left_out_are_noticed() -> None:
     assert len(frames) > 5
     for others in ([frames[0], frames[2], frames[1], *frames[3:]], [frames[0], *frames[2:]]):
         disk.put(path, b"".join(others))
-        with pytest.raises(BadRecord, match="speaks of other blocks"):
+        with pytest.raises(BadRecord, match="digest or block count mismatch"):
             read_checkpoint(disk, path)
 
 

@@ -1,4 +1,4 @@
-"""Where two logs part, and how little is read to find out."""
+"""Tests finding the point where two logs diverge, and limits how much data the search reads."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def test_logs_with_nothing_in_common(tmp_path: Path) -> None:
     fill(tmp_path / "A", RECORDS)
     fill(tmp_path / "B", RECORDS[:5])
     last = list_log(tmp_path / "A").segments[-1].path
-    with pytest.raises(LogError, match="have no entry in common"):
+    with pytest.raises(LogError, match="have no entries in common"):
         compare(list_log(last), list_log(tmp_path / "B"))
     fill(tmp_path / "C", chain(40, term=2))
     comparison = compare(list_log(last), list_log(tmp_path / "C"))
@@ -139,7 +139,7 @@ def test_damage_before_they_part_is_told_and_elsewhere_is_nobodys_concern(tmp_pa
     flip(items[3])
     assert compare(list_log(tmp_path / "A"), list_log(tmp_path / "B")).equal_seq == 60
     flip(items[29])
-    with pytest.raises(LogError, match=r"the checksum does not match.*They are equal up to seq 58"):
+    with pytest.raises(LogError, match=r"checksum mismatch.*They are equal up to seq 58"):
         compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
 
 

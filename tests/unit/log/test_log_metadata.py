@@ -1,4 +1,4 @@
-"""identity, ballot and mark: they come back, and any change is noticed."""
+"""Tests that the metadata files (`identity`, `ballot` and `mark`) round-trip and that corruption is detected."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_either_copy_of_a_ballot_is_enough(hard_state: HardState) -> None:
         assert decode_hard_state(bytes(changed)) == (hard_state, False)
     assert decode_hard_state(encoded[:COPY_OFFSET]) == (hard_state, False)
     changed[0] ^= 0xFF
-    with pytest.raises(BadRecord, match="neither copy"):
+    with pytest.raises(BadRecord, match="both copies"):
         decode_hard_state(bytes(changed))
 
 

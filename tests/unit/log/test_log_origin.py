@@ -1,4 +1,4 @@
-"""A log that begins with a checkpoint: what a start reads, what it passes over, and what goes at the front."""
+"""Tests logs that start at a checkpoint: what recovery reads and skips, and what compaction deletes."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_start_takes_the_checkpoint_and_the_log_after_it(removed: int) -> None
     state = State()
     for path in paths[:removed]:
         disk.remove(path)
-    with pytest.raises(DamageError, match="the segment before it is missing"):
+    with pytest.raises(DamageError, match="the previous segment is missing"):
         open_memory(disk)
     made = cover(disk, last, [("SET", b"key", b"value")])
     recovered = open_with(disk, state)
@@ -159,7 +159,7 @@ def test_a_header_that_has_gone_meanwhile_is_not_healed() -> None:
     cover(disk, ends[2])
     log = open_memory(disk).log
     assert log.compact([ends[2].last_seq], 0, 1 << 30) == end_of(ends[2])
-    with pytest.raises(DoesNotFit, match="begins later"):
+    with pytest.raises(DoesNotFit, match="removed by compaction"):
         log.heal(end_of(ends[0]), ends[0].last_seq, b"")
     log.heal(end_of(ends[2]), ends[2].last_seq, b"")
 

@@ -1,4 +1,4 @@
-"""Looking at a log from outside: what is good is read, what is not is named, and what only moves is neither."""
+"""Tests the read-only log reader: it returns valid records, reports corruption and tolerates concurrent writes."""
 
 from __future__ import annotations
 
@@ -160,8 +160,8 @@ def test_a_flipped_byte_costs_one_record(directory: Path) -> None:
     flip(path, offset + 30)
     given = items(directory)
     assert found(given) == raws(RECORDS[:2] + RECORDS[3:])
-    assert given[2] == Fault(path, offset, RECORDS[2].size, "the checksum does not match", 5, 6)
-    assert str(given[2]) == (f"{path} at offset {offset}: the checksum does not match; entries 5 to 6 can not be read")
+    assert given[2] == Fault(path, offset, RECORDS[2].size, "checksum mismatch", 5, 6)
+    assert str(given[2]) == (f"{path} at offset {offset}: checksum mismatch; entries 5 to 6 cannot be read")
 
 
 def test_where_the_length_itself_is_bad_the_next_record_is_searched_for(directory: Path) -> None:
@@ -197,7 +197,7 @@ def test_a_missing_segment(directory: Path) -> None:
     second.path.unlink()
     given = items(directory)
     assert faults(given) == [
-        Fault(third.path, 0, 0, "the records before this segment are gone", second.first_seq, third.first_seq - 1)
+        Fault(third.path, 0, 0, "the records before this segment are missing", second.first_seq, third.first_seq - 1)
     ]
     kept = [record for record in RECORDS if not second.first_seq <= record.first_seq < third.first_seq]
     assert found(given) == raws(kept)
@@ -210,7 +210,7 @@ def test_the_mark_tells_that_the_end_is_missing(directory: Path) -> None:
     last.path.unlink()
     (fault,) = faults(items(directory))
     assert (fault.path, fault.offset, fault.size) == (before.path, before.size, 0)
-    assert fault.reason == "the log ends here, though it was durable up to seq 24"
+    assert fault.reason == "the log ends here, but it was durable up to seq 24"
     assert (fault.first_seq, fault.last_seq, fault.is_torn) == (last.first_seq, 24, False)
 
 
@@ -219,7 +219,7 @@ def test_a_segment_that_ends_early(directory: Path) -> None:
     os.truncate(first.path, first.size - 1)
     (fault,) = faults(items(directory))
     assert (fault.path, fault.last_seq) == (first.path, second.first_seq - 1)
-    assert fault.reason.startswith("the data ends within a record")
+    assert fault.reason.startswith("truncated record")
     assert not fault.is_torn
 
 
@@ -230,7 +230,7 @@ def test_a_bad_header_hides_no_record(directory: Path) -> None:
     assert found(given) == raws(RECORDS)
     (fault,) = faults(given)
     assert (fault.path, fault.offset, fault.first_seq) == (second.path, 0, None)
-    assert fault.reason == "the segment's header can not be read: the checksum does not match"
+    assert fault.reason == "the segment header is corrupt: checksum mismatch"
     assert found(items(directory, second.first_seq)) == raws(RECORDS[second.first_seq // 2 :])
 
 
@@ -254,11 +254,11 @@ def test_a_segment_of_another_node_and_one_under_a_wrong_name(directory: Path, t
     size = len(header + data[100:])
     assert faults(items(directory)) == [
         Fault(second.path, 0, size, "the segment belongs to node B"),
-        Fault(third.path, 0, 0, "the records before this segment are gone", second.first_seq, third.first_seq - 1),
+        Fault(third.path, 0, 0, "the records before this segment are missing", second.first_seq, third.first_seq - 1),
     ]
     second.path.write_bytes(third.path.read_bytes())
     assert faults(items(directory))[0].reason == (
-        f"the header says that the segment begins at seq {third.first_seq}, its name says {second.first_seq}"
+        f"the segment header has first seq {third.first_seq}, but the file name has {second.first_seq}"
     )
 
 
@@ -269,8 +269,8 @@ def test_a_header_that_continues_another_history(directory: Path) -> None:
     header = encode_header(replace(old, prev_checksum=old.prev_checksum ^ 1))
     second.path.write_bytes(header + data[size:])
     reasons = [fault.reason for fault in faults(items(directory))]
-    assert reasons[0] == "the segment does not continue the one before it"
-    assert "continues a record with checksum" in reasons[1]
+    assert reasons[0] == "the segment does not chain to the previous segment"
+    assert "checksum chain mismatch: the record follows" in reasons[1]
     assert found(items(directory)) == raws(RECORDS)
 
 
@@ -325,7 +325,7 @@ def test_a_good_record_in_the_wrong_place(directory: Path) -> None:
     path.write_bytes(path.read_bytes() + RECORDS[0].raw)
     given = items(directory)
     assert found(given) == raws(RECORDS)
-    assert faults(given) == [Fault(path, size, RECORDS[0].size, "the record begins at seq 1, 25 should follow")]
+    assert faults(given) == [Fault(path, size, RECORDS[0].size, "the record starts at seq 1, expected 25")]
 
 
 def test_records_that_stand_there_twice_hide_none_of_those_after_them(tmp_path: Path) -> None:
@@ -336,7 +336,7 @@ def test_records_that_stand_there_twice_hide_none_of_those_after_them(tmp_path: 
     path.write_bytes(data[:offset] + twice + data[offset:])
     given = items(tmp_path / "A")
     assert found(given) == raws(RECORDS)
-    assert faults(given) == [Fault(path, offset, len(twice), "the record begins at seq 5, 9 should follow")]
+    assert faults(given) == [Fault(path, offset, len(twice), "the record starts at seq 5, expected 9")]
 
 
 def test_a_record_of_another_history_is_framed_by_faults(tmp_path: Path) -> None:
@@ -348,7 +348,7 @@ def test_a_record_of_another_history_is_framed_by_faults(tmp_path: Path) -> None
     path.write_bytes(data[:offset] + other.raw + data[offset + other.size :])
     given = items(tmp_path / "A")
     assert [type(item) for item in given[1:6]] == [Found, Found, Fault, Found, Found]
-    assert "continues a record with checksum" in faults(given)[0].reason
+    assert "checksum chain mismatch: the record follows" in faults(given)[0].reason
     assert len(faults(given)) == 1 or faults(given)[1].offset == offset + other.size
 
 
@@ -636,7 +636,7 @@ def test_a_large_record_is_found_in_a_file_whose_header_is_damaged(tmp_path: Pat
 def test_what_is_not_a_log_is_named(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "file"
     path.write_bytes(data)
-    with pytest.raises(LogError, match=f"{path} is not a log of kvnode: "):
+    with pytest.raises(LogError, match=f"{path} is not a kvnode log: "):
         list_log(path)
 
 
@@ -649,24 +649,24 @@ def test_directories_that_hold_no_log_are_named(directory: Path, tmp_path: Path)
     (tmp_path / "empty").mkdir()
     assert reason(tmp_path / "empty") == "is not a kvnode data directory: it is empty."
     assert reason(tmp_path) == (
-        f"is not a kvnode data directory: there are data directories in it, give one of them: {directory}."
+        f"is not a kvnode data directory: specify one of the data directories inside it: {directory}."
     )
     (tmp_path / "home").mkdir()
     (tmp_path / "home" / "notes.txt").write_text("")
-    assert reason(tmp_path / "home").endswith("there is no segment of a log in it.")
+    assert reason(tmp_path / "home").endswith("it contains no log segments.")
     for segment in segments(directory):
         segment.path.unlink()
-    assert reason(directory).endswith("all segments of its log are missing.")
+    assert reason(directory).endswith("all log segments are missing.")
     (tmp_path / "zeros").mkdir()
     (tmp_path / "zeros" / f"{1:020d}.log").write_bytes(bytes(1000))
-    assert reason(tmp_path / "zeros").endswith("no header says whose it is.")
+    assert reason(tmp_path / "zeros").endswith("the identity file and all segment headers are corrupt or missing.")
 
 
 def test_what_can_not_be_read_at_all(tmp_path: Path, directory: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     with pytest.raises(LogError, match="it is neither a file nor a directory"):
         list_log(tmp_path / "fifo")
-    with pytest.raises(LogError, match="there is no such file or directory"):
+    with pytest.raises(LogError, match="no such file or directory"):
         list_log(tmp_path / "nothing")
     with pytest.raises(LogError, match="File name too long"):
         list_log(tmp_path / ("x" * 5000))
@@ -675,7 +675,7 @@ def test_what_can_not_be_read_at_all(tmp_path: Path, directory: Path) -> None:
     segment = segments(directory)[1].path
     segment.unlink()
     segment.symlink_to(segments(directory)[0].path)
-    with pytest.raises(LogError, match="it is no plain file"):
+    with pytest.raises(LogError, match="not a regular file"):
         list_log(directory)
 
 

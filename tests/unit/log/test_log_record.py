@@ -1,4 +1,4 @@
-"""The record codec: any record comes back; any other bytes raise BadRecord and nothing else."""
+"""Tests the record codec: every record round-trips, and invalid input raises only BadRecord."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def test_every_bit_changed_and_every_length_is_bad() -> None:
         with pytest.raises(BadRecord) as caught:
             decode(raw[:length])
         assert caught.value.is_short
-    with pytest.raises(BadRecord, match="bytes follow"):
+    with pytest.raises(BadRecord, match="unexpected data after"):
         decode(raw + b"\0")
 
 
@@ -168,7 +168,7 @@ def test_deep_nesting_is_bad() -> None:
 
 @pytest.mark.parametrize("length", [0, PAYLOAD_BYTES_MAX + 1, 2**32 - 1])
 def test_an_announced_length_is_not_believed(length: int) -> None:
-    with pytest.raises(BadRecord, match="length field") as caught:
+    with pytest.raises(BadRecord, match="invalid record length") as caught:
         decode(b"\x92\xce\0\0\0\0\xc6" + length.to_bytes(4, "big") + b"x")
     assert not caught.value.is_short
 
@@ -191,9 +191,9 @@ def test_split() -> None:
 @pytest.mark.parametrize(
     ("other", "reason"),
     [
-        (lambda first: first, "should follow"),
-        (lambda first: chain(3, after=first)[1], "should follow"),
-        (lambda first: encode(first.checksum ^ 1, 3, 5, 0, 0, [["NOOP"]]), "continues a record"),
+        (lambda first: first, "starts at seq 1, expected 3"),
+        (lambda first: chain(3, after=first)[1], "starts at seq 5, expected 3"),
+        (lambda first: encode(first.checksum ^ 1, 3, 5, 0, 0, [["NOOP"]]), "checksum chain mismatch"),
         (lambda first: encode(first.checksum, 3, 4, 0, 0, [["NOOP"]]), "lower than"),
     ],
 )

@@ -1,4 +1,4 @@
-"""Opening a directory: what is made, what is refused without a touch, what is mended."""
+"""Tests opening a data directory: initialization, automatic fixes, and refusals that leave the files unchanged."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_the_commit_seq_is_the_highest_that_a_record_speaks_of() -> None:
     ("changed", "error", "words"),
     [
         ({"node_id": "B"}, ForeignLogError, "belongs to node A"),
-        ({"members": ("A", "B")}, ForeignLogError, "cluster of A, B, C"),
+        ({"members": ("A", "B")}, ForeignLogError, "cluster with members A, B, C"),
         ({"members": ("A", "B", "C", "D")}, ForeignLogError, "A, B, C, D"),
         ({"cluster_id": cluster_id(MEMBERS, "other")}, ForeignLogError, "another cluster"),
     ],
@@ -154,7 +154,7 @@ def test_a_file_in_place_of_the_directory(tmp_path: Path) -> None:
     (tmp_path / "A").write_bytes(b"")
     with pytest.raises(LogError, match="not a directory"):
         open_real(tmp_path / "A")
-    with pytest.raises(LogError, match=r"can not be used: .*Not a directory"):
+    with pytest.raises(LogError, match=r"Cannot use the data directory: .*Not a directory"):
         open_real(tmp_path / "A" / "B")
 
 
@@ -252,7 +252,7 @@ def test_without_identity_and_segments_nothing_says_whose_it_is(kept: str) -> No
     if kept == "discarded":
         disk.put(DIRECTORY / "discarded" / "00000000000000000001.log", b"")
     before = disk.contents()
-    with pytest.raises(DamageError, match=r"identity is missing.*no header of a segment"):
+    with pytest.raises(DamageError, match=r"identity file is missing.*no segment header"):
         open_memory(disk)
     assert disk.contents() == before
 
@@ -305,7 +305,7 @@ def test_a_note_of_a_later_format_is_refused(name: str, note: str) -> None:
     later = frame(msgpack.packb([note, 2, "something new"]))[0]
     disk.put(DIRECTORY / name, later.ljust(COPY_OFFSET, b"\0") + later)
     before = disk.contents()
-    with pytest.raises(ForeignLogError, match="later"):
+    with pytest.raises(ForeignLogError, match="or a newer one"):
         open_memory(disk)
     assert disk.contents() == before
 
@@ -351,7 +351,7 @@ def test_a_cluster_of_one_mends_its_ballot_alone(how: str) -> None:
     recovered = open_alone(disk)
     assert recovered.hard_state == hard_state_of(disk) == HardState(3, None)
     assert (recovered.identity.may_vote, recovered.identity.set_aside) == (True, "")
-    assert [word in recovered.findings[-1] for word in ("ballot", "anew", "term 3")] == [True] * 3
+    assert [word in recovered.findings[-1] for word in ("ballot", "recreated", "term 3")] == [True] * 3
     recovered.log.close()
     assert open_alone(disk).findings == []
 
@@ -373,7 +373,7 @@ def test_a_cluster_of_one_refuses_all_other_damage(what: str) -> None:
         open_alone(disk)
     assert disk.contents() == before
     assert caught.value.holes == ()
-    assert "set aside" not in str(caught.value)
+    assert "repair mode" not in str(caught.value)
 
 
 def open_alone(disk: MemoryDisk) -> Recovered:
@@ -443,7 +443,7 @@ def test_a_read_error_that_does_not_come_back_is_no_damage() -> None:
     made = make_log(chain(12))
     disk.cached, disk.synced = made.cached, made.synced
     before = disk.contents()
-    with pytest.raises(LogError, match="could when it was read again"):
+    with pytest.raises(LogError, match="a second read gave a different result"):
         open_memory(disk)
     assert disk.contents() == before
     assert open_memory(disk).last_seq == 24

@@ -1,4 +1,4 @@
-"""A log with holes: what is taken to fill them, what is refused, what it gives to others meanwhile."""
+"""Tests repairing a log with gaps: which records it accepts or rejects, and which it serves to peers meanwhile."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_opening_is_refused_as_it_is_for_a_good_log(tmp_path: Path) -> None:
     whose = {"cluster_id": cluster_id(MEMBERS), "members": MEMBERS}
     with pytest.raises(LogError, match="not a directory"):
         DamagedLog.open(tmp_path / "A", node_id="A", **whose)  # type: ignore[arg-type]
-    with pytest.raises(LogError, match="nothing was recorded"):
+    with pytest.raises(LogError, match="it contains no data"):
         DamagedLog.open(tmp_path, node_id="A", **whose)  # type: ignore[arg-type]
     good = open_log(tmp_path / "A", node_id="A", **whose).log  # type: ignore[arg-type]
     with pytest.raises(LockedError):
@@ -196,7 +196,7 @@ def test_a_record_may_not_reach_over_the_beginning_of_a_segment() -> None:
     (hole,) = log.holes
     assert (hole.first_seq, hole.last_seq) == (13, 14)
     before = disk.contents()
-    with pytest.raises(DoesNotFit, match="where a segment begins") as caught:
+    with pytest.raises(DoesNotFit, match="crosses the segment boundary") as caught:
         fill(log)
     assert caught.value.side == "after"
     assert disk.contents() == before
@@ -510,7 +510,7 @@ def test_what_can_not_be_read_back_is_not_swapped_in() -> None:
     disk.cached, disk.synced = made.cached, made.synced
     before = segments_of(disk)
     log = open_damaged(disk)
-    with pytest.raises(DiskError, match="is not what can be read there"):
+    with pytest.raises(DiskError, match="was corrupt when read back"):
         fill(log)
     assert segments_of(disk) == before
 

@@ -1,4 +1,4 @@
-"""Reading past damage: what is good is found, what only looks so is not, and neither takes long."""
+"""Tests scanning past corruption: the scan finds valid records, rejects false matches and does bounded work."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ def test_a_stray_segment_file_with_entries_that_are_there_already() -> None:
     found = look(disk)
     assert good(found) == [*range(12)]
     assert spans(found) == [(13, 12)]
-    assert "holds the same entries" in found.holes[0].reason
+    assert "overlaps the previous segment" in found.holes[0].reason
     check_heals(disk)
     assert segments_of(disk) == segments_of(LOG)
     assert bytes(disk.file(DIRECTORY / "discarded" / segment_name(5)).data).endswith(R[2].raw)

@@ -1,4 +1,4 @@
-"""Every fsync is timed, whatever it is for; and the writes of the real disk port are whole or fail."""
+"""Tests that every fsync is timed, and that a write to the real disk either completes or raises an error."""
 
 from __future__ import annotations
 
@@ -168,7 +168,7 @@ def test_short_writes_are_gone_on_with(tmp_path: Path, monkeypatch: pytest.Monke
 def test_a_limit_on_the_size_of_files_is_want_of_room(tmp_path: Path, file_bytes_max: int) -> None:
     files = TimedFiles(REAL, Counters(), warn_ms=1000)
     fd = files.create(tmp_path / "mark.tmp")
-    with pytest.raises(NoSpaceError, match=r"no room to write mark in .*: File too large\. Raise the limit on"):
+    with pytest.raises(NoSpaceError, match=r"Cannot write mark in .*: File too large\. Raise the file size limit"):
         files.pwrite(fd, bytes(file_bytes_max + 1), 0)
     files.close(fd)
 

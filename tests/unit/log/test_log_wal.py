@@ -1,4 +1,4 @@
-"""The log open for writing: what each deed does to the disk, in which order, and what it refuses."""
+"""Tests WAL operations: the disk calls that each one makes, their order, and the arguments that it rejects."""
 
 from __future__ import annotations
 
@@ -218,7 +218,7 @@ def test_what_does_not_continue_the_log_is_not_written() -> None:
 def test_a_term_must_be_in_the_ballot_before_its_records_are_in_the_log() -> None:
     disk, log, records = filled(1)
     later = chain(1, term=2, after=records[0])
-    with pytest.raises(InvariantError, match="ballot"):
+    with pytest.raises(InvariantError, match="higher than the saved term"):
         log.append(later)
     assert disk.calls == []
     log.save_hard_state(2, "B")

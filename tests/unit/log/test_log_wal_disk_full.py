@@ -1,4 +1,4 @@
-"""A disk without room: nothing half-written stays, the same call can be made again, and the reserve is for ballots."""
+"""Tests the WAL on a full disk: failed writes roll back and can be retried, and the reserve covers the hard state."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_without_room_nothing_has_changed_and_the_same_call_can_be_made_again(op
     for number in NO_ROOM:
         disk.calls.clear()
         disk.fail_at, disk.part_written = {n: OSError(number, "No room")}, part
-        with pytest.raises(NoSpaceError, match=r"no room to write .* in /data.*: No room\. .*; writing then goes on"):
+        with pytest.raises(NoSpaceError, match=r"Cannot write .* in /data.*: No room\. .*\. Writes then resume"):
             OPS[op](log, records)
         after = snapshot(disk)
         # A segment that was begun stays: a header alone.
@@ -142,7 +142,7 @@ def test_a_mark_that_had_no_room_is_written_before_the_next_segment_begins() -> 
 def test_whatever_an_fsync_says_is_final(op: str, n: int, number: int) -> None:
     disk, log, records = filled(RECORDS)
     disk.fail_at = {n: OSError(number, "Broken")}
-    with pytest.raises(DiskError, match=r"Could not .*: Broken\. .*this process must end") as first:
+    with pytest.raises(DiskError, match=r"Could not .*: Broken\. .*the node must exit") as first:
         OPS[op](log, records)
     assert not isinstance(first.value, NoSpaceError)
     calls = list(disk.calls)
@@ -191,7 +191,7 @@ def test_a_cut_that_can_neither_be_finished_nor_taken_back_is_final() -> None:
     second = renames[1]
     disk.fail_at = {second: OSError(errno.ENOSPC, "No room"), second + 1: OSError(errno.ENOSPC, "No room")}
     for _ in range(2):
-        with pytest.raises(DiskError, match="neither be finished nor be taken back") as error:
+        with pytest.raises(DiskError, match="Could not complete or roll back") as error:
             cut_three_segments(log, records)
         assert not isinstance(error.value, NoSpaceError)
     seen: list[Record] = []

@@ -1,4 +1,4 @@
-"""Damage in a log that is open: it is found by reading again, and written anew; and the right to vote is taken away."""
+"""Tests scrubbing an open WAL, rewriting its corrupt ranges, and demoting the node to a non-voter."""
 
 from __future__ import annotations
 
@@ -121,7 +121,11 @@ def test_a_record_that_verifies_but_is_another_one_is_found() -> None:
     assert other.size == records[7].size
     disk.file(path).data[offset : offset + other.size] = other.raw
     [(after_seq, last_seq, reason)], _ = scrub(log, 0, records)
-    assert (after_seq, last_seq, reason) == (records[6].last_seq, records[7].last_seq, "another record is in its place")
+    assert (after_seq, last_seq, reason) == (
+        records[6].last_seq,
+        records[7].last_seq,
+        "a different record was found at this offset",
+    )
 
 
 @pytest.mark.parametrize("start", STARTS)
@@ -133,7 +137,7 @@ def test_a_bad_header_is_found_where_a_segment_begins(start: int, at: int) -> No
     seq = seq_before(records, start)
     [(after_seq, last_seq, reason)], _ = scrub(log, 0, records)
     assert (after_seq, last_seq) == (seq, seq)
-    assert reason.startswith("the segment's header can not be read")
+    assert reason.startswith("the segment header is corrupt")
     assert scrub(log, records[start].last_seq, records, start + 1)[0] == [], "not looked at from later on"
 
 
@@ -142,9 +146,9 @@ def test_a_bad_header_is_found_where_a_segment_begins(start: int, at: int) -> No
     [
         (SegmentHeader("0" * 32, "A", 13, 0, 1), "another cluster"),
         (SegmentHeader(cluster_id(MEMBERS), "B", 13, 0, 1), "node B"),
-        (SegmentHeader(cluster_id(MEMBERS), "A", 12, 0, 1), "begins at seq 12"),
-        (SegmentHeader(cluster_id(MEMBERS), "A", 13, 7, 1), "the segment's header is another one"),
-        (SegmentHeader(cluster_id(MEMBERS), "A", 13, 0xFFFFFFFF, 1), "does not continue the segment before"),
+        (SegmentHeader(cluster_id(MEMBERS), "A", 12, 0, 1), "has first seq 12"),
+        (SegmentHeader(cluster_id(MEMBERS), "A", 13, 7, 1), "the segment header has an unexpected size or version"),
+        (SegmentHeader(cluster_id(MEMBERS), "A", 13, 0xFFFFFFFF, 1), "does not chain to the previous segment"),
     ],
 )
 def test_a_header_of_another_segment_is_found(header: SegmentHeader, reason: str) -> None:
@@ -175,10 +179,10 @@ def test_a_missing_or_short_file_is_bad() -> None:
     disk.remove(second)
     del disk.file(third).data[-1:]
     bad, _ = scrub(log, 0, records)
-    gone = "the file can not be opened (No such file or directory)"
+    gone = "the file cannot be opened (No such file or directory)"
     assert bad[:2] == [(12, 12, gone), (12, 22, gone)]
     assert [each[:2] for each in bad[2:]] == [(30, 32)]
-    assert "ends within a record" in bad[2][2]
+    assert "truncated record" in bad[2][2]
 
 
 def test_a_lack_of_descriptors_is_no_damage() -> None:
@@ -304,7 +308,7 @@ def test_a_header_that_had_another_size_is_left_alone() -> None:
     fields = msgpack.unpackb(data[HEADER_BYTES:start])
     disk.put(path, frame(msgpack.packb([*fields, "more"]))[0] + data[start:])
     log = open_memory(disk).log
-    with pytest.raises(DoesNotFit, match="with such a header"):
+    with pytest.raises(DoesNotFit, match="with a matching header"):
         heal(log, records, 22, 22, b"")
     assert read_all(log) == raws(records)
 
@@ -358,7 +362,7 @@ def test_a_fresh_copy_that_reads_back_otherwise_does_not_take_the_name() -> None
         disk._open[fd][1].data[33] ^= 1
 
     disk.drop_cache = drop_cache  # type: ignore[method-assign]
-    with pytest.raises(DiskError, match="not what can be read there"):
+    with pytest.raises(DiskError, match="was corrupt when read back"):
         heal(log, records, 12, 14, records[6].raw)
     assert segments_of(disk) == before
     with pytest.raises(DiskError):

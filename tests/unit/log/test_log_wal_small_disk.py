@@ -1,4 +1,4 @@
-"""A log on a real file system of 2 MiB that fills up."""
+"""Tests the WAL on a real 2 MiB file system that fills up."""
 
 from __future__ import annotations
 

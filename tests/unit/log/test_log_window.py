@@ -1,4 +1,4 @@
-"""A window on a file: every record is found and read, wherever the windows end."""
+"""Tests that windowed file reads find every record, regardless of where the window boundaries fall."""
 
 from __future__ import annotations
 

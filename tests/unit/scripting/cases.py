@@ -1,6 +1,7 @@
-"""Scripts that kvnode and Redis 7.0 answer alike, one a line (¶ is the end of a line in the script).
+"""Scripts for which kvnode and Redis 7.0 return the same reply, one per line. A ¶ stands for a newline in a script.
 
-They find the strings k = "v" and n = "10", the hash h, the list l and the sorted set z; KEYS is {"key"}, ARGV {"arg", "2"}.
+The scripts run with the strings k = "v" and n = "10", the hash h, the list l and the sorted set z. KEYS is {"key"} and
+ARGV is {"arg", "2"}.
 """
 
 from __future__ import annotations

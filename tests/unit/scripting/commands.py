@@ -1,4 +1,4 @@
-"""A few commands on a dictionary, for scripts; and clocks."""
+"""Fake clocks and a few dictionary-backed commands for scripts to call."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A redis-server of the tests' own, and commands for it, whose replies are there as bytes and as Reply."""
+"""Starts a redis-server for the tests and sends it commands. Replies are available as raw bytes and as Reply."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The same scripts here and at a real Redis 7.0: the replies are equal, byte for byte."""
+"""Tests that scripts return byte-identical replies on kvnode and on a real Redis 7.0."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scripts that would not end, or take all memory: they are ended, and the next one runs as if nothing had been."""
+"""Tests that scripts over the time or memory limit are aborted, and that the next script runs normally."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a script sees, what it leaves behind, and what crosses the border."""
+"""Tests the Lua sandbox: the available globals, state left after a script, and conversion between Lua and Python."""
 
 from __future__ import annotations
 

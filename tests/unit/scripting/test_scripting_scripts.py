@@ -1,4 +1,4 @@
-"""The texts that are kept, and those of lock libraries."""
+"""Tests the script cache and the handling of scripts from well-known lock libraries."""
 
 from __future__ import annotations
 

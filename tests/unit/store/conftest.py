@@ -1,4 +1,4 @@
-"""A redis-server of its own, for tests that ask what Redis answers."""
+"""Provides a redis-server for tests that compare replies with Redis."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands on bits: beside a model that has them as text, and beside a redis-server."""
+"""Tests the bit commands against a string-based model and against a redis-server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A leader that evaluates while records are committed or lost at any moment: same replies as if there were no log."""
+"""Tests that a leader's replies match a model without a log while records are committed or lost at arbitrary times."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deadlines as a leader sets them and tells them. What Redis refuses is in test_store_keys.py, beside Redis itself."""
+"""Tests how a leader sets and reports expiry times. test_store_keys.py compares argument errors with Redis."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Texts and numbers as Redis 7.0.15 has them; sums as it has them on ARM."""
+"""Tests that floats are parsed and formatted as in Redis 7.0.15, and added as in Redis on ARM."""
 
 from __future__ import annotations
 

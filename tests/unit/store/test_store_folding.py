@@ -1,4 +1,4 @@
-"""Whatever way a history is folded, the same shortest log comes out, and it makes the state that replaying makes."""
+"""Tests that compacting a log in any grouping gives the same minimal log, and the same state as a full replay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Glob patterns, at once and in slices; and beside a redis-server."""
+"""Tests glob matching, both in one step and incrementally, and compares it with a redis-server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands on hashes: as a plain dict has them, while records are committed or lost; large ones in slices."""
+"""Tests the hash commands against a dict while records are committed or lost, and incremental work on large hashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands on hashes beside a redis-server: the same bytes, with RESP2 and with RESP3."""
+"""Tests that the hash commands return the same bytes as a redis-server, in RESP2 and RESP3."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands on keys as such: beside a redis-server, and what they do to deadlines, hashes and the log."""
+"""Tests the generic key commands against a redis-server, and their effects on expiry times, hashes and the log."""
 
 from __future__ import annotations
 

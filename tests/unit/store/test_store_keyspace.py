@@ -1,4 +1,4 @@
-"""The key space against a plain dict, with merges, snapshots and the freeing of garbage at any moment in between."""
+"""Tests the keyspace against a dict, with merges, snapshots and garbage collection interleaved at arbitrary points."""
 
 from __future__ import annotations
 

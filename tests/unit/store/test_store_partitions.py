@@ -1,4 +1,4 @@
-"""Partitions: a mapping like any other, in dicts of which none grows large."""
+"""Tests that Partitions behaves like a mapping and keeps each underlying dict small."""
 
 from __future__ import annotations
 

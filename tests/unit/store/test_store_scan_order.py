@@ -1,4 +1,4 @@
-"""SCAN: whatever happens meanwhile, and wherever it goes on, each key that is there throughout is returned."""
+"""Tests that SCAN returns every key that exists throughout the scan, despite concurrent writes or a change of node."""
 
 from __future__ import annotations
 

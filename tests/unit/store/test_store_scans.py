@@ -1,4 +1,4 @@
-"""Reads of the whole key space: KEYS, RANGE, DBSIZE, the digest, while entries are applied between their slices."""
+"""Tests whole-keyspace reads (KEYS, RANGE, DBSIZE and the digest) while entries are applied between their steps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Refusals and corners of the commands on values. Texts as Redis 7.0.15 answers, where it has the command."""
+"""Tests errors and edge cases of the string commands. Error texts match Redis 7.0.15 for the commands that it has."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command table: what is in it, how rows are found, and what COMMAND says about them."""
+"""Tests the contents of the command table, command lookup and the output of COMMAND."""
 
 from __future__ import annotations
 
