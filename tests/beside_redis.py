@@ -1,4 +1,4 @@
-"""The same requests to a redis-server and to the store, one after the other: each has to be answered alike."""
+"""Sends the same requests to redis-server and to the store, and checks that the replies match."""
 
 from __future__ import annotations
 

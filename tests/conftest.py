@@ -1,5 +1,8 @@
-"""What all tests share: hypothesis without limits of time, for the machine may do other things meanwhile; and a SIGINT
-that is heard, which it is not by what a script runs in its background."""
+"""Shared pytest configuration.
+
+Hypothesis deadlines are disabled because the machine may be busy. The SIGINT handler is restored because processes that
+a script starts in the background ignore that signal.
+"""
 
 from __future__ import annotations
 

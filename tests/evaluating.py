@@ -1,4 +1,4 @@
-"""A leader's store without a node around it, and a redis-server beside which its replies are held."""
+"""Test helpers: a leader's store without a node, and a redis-server to compare its replies with."""
 
 from __future__ import annotations
 

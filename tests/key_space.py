@@ -1,4 +1,4 @@
-"""What a key space holds, as plain values that can be compared, whatever is kept in which way."""
+"""Converts a key space to plain, comparable values that do not depend on its internal representation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Linearizability by definition, for a handful of operations: every order of every choice of the unknown ones."""
+"""Brute-force linearizability check for tiny histories: tries every order and subset of unknown-outcome operations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""MULTI, as whoever asks sees it: what is collected, what is answered at once, and what EXEC then runs."""
+"""A client-side model of MULTI: which commands are queued, which are answered immediately, and what EXEC runs."""
 
 from __future__ import annotations
 

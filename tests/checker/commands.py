@@ -1,12 +1,12 @@
-"""Commands as people send them: rows of the command table with arguments as they describe them, and then what people
-make of that: a word too many, another letter case, a name that there is not.
+"""Generates valid commands from the command table, and mutations of them (extra argument, other case, unknown name).
 
     speech = Speech(Random(1), b"mine.")
     speech.right()                          [b"SET", b"mine.k1", b"mine.7", b"NX"]
     speech.wrong([b"SET", b"mine.k1"])      [b"SEX", b"mine.k1"]
-    speech.written(command)                 as an array, or as a line that somebody types
+    speech.written(command)                 encoded as an array or as an inline command
 
-Keys, and whatever else may come to stand where a key does, begin with a prefix, but for a few odd words.
+Except for a few unusual arguments, every key, and every argument that a mutation could turn into a key, starts with the
+given prefix.
 """
 
 from __future__ import annotations

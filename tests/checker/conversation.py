@@ -1,22 +1,21 @@
-"""One connection of somebody who says anything, and what he must hear.
+"""A protocol fuzzer for one connection, with a model that predicts the replies.
 
     talk = Conversation(Random(1), b"mine.", LIMITS)
-    data = talk.say()                       some commands, right and wrong ones, perhaps with a fault among them
-    talk.sent(data)                         whole or in pieces, as it is written to the connection
-    talk.heard(reply_bytes)                 raises Unexpected at a reply that should have been another one
-    talk.closed()                           by the node: raises it if something was still due
+    data = talk.say()                       generates valid and invalid commands, possibly with a protocol error
+    talk.sent(data)                         records the bytes as they are sent, whole or in pieces
+    talk.heard(reply_bytes)                 raises Unexpected if a reply is wrong
+    talk.closed()                           the node closed the connection; raises Unexpected if a reply was still due
 
-Whoever sent it, what comes back is known, since nobody else writes to these keys: the same as when the commands are run
-one after the other on a key space of one's own. That holds at a leader and at a follower, in a pipeline of whatever
-else, while leaders change. So there are as many replies as commands, in order, errors for what is wrong and none for
-what is right. Only
+No other client writes to the fuzzer's keys, so the replies must equal those from running the commands in order on a
+private key space. This holds on leaders and followers, in any pipeline and across leader changes. Every command gets
+one reply, in order, and only invalid commands get errors. The exceptions are:
 
-    a refusal (CLUSTERDOWN …) says that the command was not applied: then what comes after it finds it so
-    UNKNOWN, or a silence that was asked for, leaves open what the keys hold: then it goes on with others
-    after READONLY a value may be an old one
-    a key that does not begin with the own prefix may hold anything: damaged framing makes keys of other words, too
-    after WATCH an EXEC may answer null, and then nothing was run; nor was it where a command was refused, not queued
-    of commands about the connection or the node there must be a reply, and no matter which
+- A refused command (such as CLUSTERDOWN) was not applied, and later commands must not see its effect.
+- After UNKNOWN or a suppressed reply, the contents of the keys are unknown, so the fuzzer switches to new keys.
+- After READONLY, a read may return a stale value.
+- A key without the fuzzer's prefix may hold anything, because broken framing can turn other arguments into keys.
+- After WATCH, EXEC may return null and run nothing. It also runs nothing if a command was refused instead of queued.
+- Commands about the connection or the node must get a reply, but its content is not checked.
 """
 
 from __future__ import annotations

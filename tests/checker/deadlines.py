@@ -1,8 +1,7 @@
-"""Keys with deadlines, for checkers that know no time.
+"""Support for key expiry in checkers that do not model time.
 
-To them a deadline is somebody who deletes the key, and of whom nobody hears: `with_deletions` adds these operations to
-a history. So a key may go once, at one seq for everybody. That it does so in time, `Timers` sees from the replies, as
-far as clocks can be told apart.
+`with_deletions` adds each expiry to a history as a deletion with an unknown outcome. A key can therefore expire only
+once, at the same seq for all clients. `Timers` checks separately that keys expire on time, allowing for clock skew.
 """
 
 from __future__ import annotations

@@ -1,25 +1,25 @@
-"""Histories: what clients asked, when, and what they were told.
+"""Histories of client operations: the requests, their times and their replies.
 
-An operation has an invocation and, where a reply came, a return; both are times of any one clock (virtual, monotonic,
-or a plain counter of events). Operations with equal times count as concurrent, so a clock that never repeats is
-stricter. What came of it is its status:
+An operation has an invocation time and, if it got a reply, a return time. All times come from one clock (virtual,
+monotonic or an event counter). Operations with equal times count as concurrent, so a clock that never repeats gives a
+stricter check. The status of an operation is one of:
 
-    OK        it was answered. An answer that says no (`UPD` of a missing key) is one too: its result is an Error
-    FAIL      it was not applied and never will be
-    UNKNOWN   it may have been applied, or may be at any time to come: `returned` is infinite. The process that asked is
-              retired: whatever its client asks next belongs to another process
+    OK        It got a reply. This includes negative replies (`UPD` of a missing key), whose result is an Error.
+    FAIL      It was not applied and never will be.
+    UNKNOWN   It may have been applied, or may be applied at any later time, so `returned` is infinite. Its process is
+              retired, and the client's next operation belongs to a new process.
 
-A process is one connection: its operations take effect in the order in which they were sent. Keys and values are bytes;
-results are what RESP knows: bytes, integers, None, tuples of these, and Error. An operation on several keys has a tuple
-of keys.
+A process is one connection, and its operations take effect in the order in which they were sent. Keys and values are
+bytes. Results are RESP values: bytes, integers, None, tuples of these, and Error. A multi-key operation has a tuple of
+keys.
 
-As a file a history has one JSON object per line, in the order of invocation:
+A history file has one JSON object per line, in invocation order:
 
     {"process": 1, "kind": "SET", "key": "k", "argument": "v", "invoked": 3, "returned": 5, "status": "ok",
      "result": "OK", "seq": 17}
 
-Bytes are written as Latin-1 text, so that any of them come back; an Error as {"error": text}; fields that are null may
-be left out. `returned` is null where the outcome is unknown.
+Bytes are written as Latin-1 text so that every value round-trips. An Error is written as {"error": text}. Null fields
+may be omitted. `returned` is null if the outcome is unknown.
 """
 
 from __future__ import annotations

@@ -1,24 +1,27 @@
-"""C2: is there an order of the operations that explains every reply? A black box: only times and results are used.
+"""C2: a black-box linearizability checker, which uses only the times and results of operations.
 
-The search is that of Wing and Gong as Lowe improved it: take any operation that was invoked before the first return
-among those not taken yet, let it take effect if the model allows its result, and go on; go back when none fits. Which
-operations are taken and the state that they left is all that the future depends on, so no such pair is entered twice.
+It uses Wing and Gong's search with Lowe's improvements. Each step picks a remaining operation that was invoked before
+the earliest remaining return, and applies it if the model allows its result. If no operation fits, the search
+backtracks. The rest of the search depends only on the set of applied operations and the resulting state, so each such
+pair is visited only once.
 
-Linearizability is local: what one key does can be checked without the others (Herlihy and Wing; P-compositionality in
-Horn and Kroening). Operations on several keys tie these together.
+Linearizability is local, so each key is checked separately (Herlihy and Wing; P-compositionality in Horn and Kroening).
+Keys that share a multi-key operation are checked together.
 
-The known operations of a part are numbered in the order of their returns. So the first return among those not taken is
-that of the lowest number, and what was taken is a number, `low`, below which all are, and bits for the few above it:
-memory for a step does not grow with the length of the history. Operations with unknown outcome come after the known
-ones, in the order of invocation, with bits of their own, and need never be taken. Three rules keep the search small,
-and change no verdict:
+Within a partition, operations with a known outcome are numbered in return order, so the earliest remaining return has
+the lowest remaining number. The applied set is stored as a number, `low`, below which all operations are applied, plus
+a bit mask for the few above it. Memory per step therefore does not grow with the history. Operations with an unknown
+outcome are numbered last, in invocation order. They have their own bit mask and need not be applied at all.
 
-    a read that fits is taken at once: it leaves the state as it is, so an order with it later is one with it here too
-    of unknown operations that ask for the same, the one that was invoked first is taken first: they never return
-    an unknown operation is taken only if the next one makes a difference of it: where that one fits without it too, and
-    leaves the same state, we get as far with the unknown operation still to be taken
+Three rules prune the search without changing the verdict:
 
-The worst case is exponential in the number of operations under way at one time, hence the limits on steps and time.
+- A read that fits is applied immediately. It does not change the state, so any order that applies it later also works
+  with it here.
+- Identical operations with an unknown outcome are applied in invocation order, because none of them ever returns.
+- An operation with an unknown outcome is applied only if it affects the next operation. If the next one also fits
+  without it and produces the same state, the search gets equally far and can still apply it later.
+
+The worst case is exponential in the number of concurrent operations, so the search has step and time limits.
 """
 
 from __future__ import annotations
@@ -230,7 +233,7 @@ class Search:
             f"the longest order found explains {best.taken} replies, and ends in"
         ]
         lines += [f"    {operation}" for operation in path[-SHOWN_MAX:]]
-        lines.append(f"which leaves {self.model.show(best.state)}. What comes next is one of")
+        lines.append(f"which leaves {self.model.show(best.state)}. The next operation must be one of")
         lines += [f"    {operation}" for operation in self._stuck()]
         return "\n".join(lines)
 
@@ -253,5 +256,5 @@ def check_part(
     search = Search(operations, model)
     result = search.run(lambda steps: steps < steps_max and clock() < until)
     if result is None:
-        return Verdict(Outcome.UNDECIDED, f"given up after {search.steps} steps; {search.explain()}")
+        return Verdict(Outcome.UNDECIDED, f"gave up after {search.steps} steps; {search.explain()}")
     return LINEARIZABLE if result else Verdict(Outcome.NOT_LINEARIZABLE, search.explain())

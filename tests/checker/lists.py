@@ -1,7 +1,7 @@
-"""Lists that only grow, by APPEND of elements that are all different: a read shows the order of all writes before it.
+"""Checks append-only lists with unique elements, in which each read shows the order of all earlier writes.
 
-So a look at the longest read tells nearly everything: the others must be beginnings of it, and every APPEND was told
-(by the length that it answered) where its element is.
+Every read must be a prefix of the longest read, and the length that an APPEND returns must match its element's
+position.
 """
 
 from __future__ import annotations

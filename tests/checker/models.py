@@ -1,18 +1,26 @@
-"""What operations do: the meaning that a history is held against, written anew and not taken from the product.
+"""Reference models of the commands, written independently of kvnode's implementation.
 
-`evaluate(read, operation)` says what an operation answers and changes where `read` gives the value of a key, None for a
-missing one. It serves the checker that replays the log. The black-box checker wants a model: a state that can be
-hashed, and `step(state, operation) -> (fits, state)`, which says whether the operation may take effect there with the
-result that it had (with any, if that is unknown), and what it leaves.
+`evaluate(read, operation)` returns an operation's reply and changes. `read` returns a key's value, or None if the key
+is missing. The checker that replays the log uses this function.
 
-    Keys    some keys of kvnode. The state is the tuple of their values, in order of the keys
-    Cas     one register of integers with read, write and compare-and-set, as in Jepsen's logs of etcd
-    Text    one text with get, put and append, as in the logs of porcupine's key-value test
+The black-box checker needs a model with a hashable state and `step(state, operation) -> (fits, state)`. `step` returns
+whether the operation can produce its recorded result in that state (any result fits if the outcome is unknown), and the
+next state. The models are:
 
-Arguments, by kind: a value; for SET a value or (value, option, …), where a deadline has
-to be one that never comes; for DELEX (IFEQ, value); for INCRBY and DECRBY an integer; for MSET a tuple
-of values, one for each key; for EXEC, on all keys that are watched or touched, what the watched ones held, and the
-commands, (kind, key, argument) each. Limits on sizes are not modelled.
+    Keys    a set of kvnode keys; the state is the tuple of their values, in key order
+    Cas     one integer register with read, write and compare-and-set, as in Jepsen's etcd logs
+    Text    one string with get, put and append, as in the logs of Porcupine's key-value test
+
+An operation's argument is a value, except for these kinds:
+
+    SET               a value or (value, option, …); an expiry time must be one that is never reached
+    DELEX             (IFEQ, value)
+    INCRBY, DECRBY    an integer
+    MSET              a tuple with one value per key
+    EXEC              the values of the watched keys, and the commands as (kind, key, argument); the operation's keys
+                      are all those that it watches or touches
+
+Size limits are not modeled.
 """
 
 from __future__ import annotations

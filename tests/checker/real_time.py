@@ -1,4 +1,4 @@
-"""What was over before something else began: the one thing that times say for certain."""
+"""The real-time order of operations: which ones returned before another was invoked."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A store that is linearizable by construction, and reads that are stale by construction: to check the checkers.
+"""Generates linearizable histories, and plants stale reads in them, to test the checkers.
 
-Each operation takes effect at one moment between its invocation and its return, and in the order of these moments; each
-entry goes into a log as the product would write it, and replies tell seqs. What fails never takes effect; what has an
-unknown outcome may, once, whenever it likes. Times are small integers, so that many coincide.
+Each operation takes effect at one instant between its invocation and its return. Entries are logged in kvnode's format,
+and replies carry seqs. A failed operation never takes effect. An operation with an unknown outcome takes effect at most
+once, at any time after its invocation. Times are small integers so that many of them coincide.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How fast the checkers are, in CPU time: `.venv/bin/python -m tests.checker.speed [OPERATIONS | short]`."""
+"""Measure the CPU time of the checkers: `.venv/bin/python -m tests.checker.speed [OPERATIONS | short]`."""
 
 from __future__ import annotations
 

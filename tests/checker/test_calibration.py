@@ -1,4 +1,4 @@
-"""A thousand histories that are linearizable by construction pass, and each with one stale read in it fails."""
+"""Tests that 1,000 generated linearizable histories pass the checkers, and that each fails with one stale read."""
 
 from __future__ import annotations
 

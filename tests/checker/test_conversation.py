@@ -1,4 +1,4 @@
-"""What people say is known to be right or wrong, what nodes answer is that, and any other answer is noticed."""
+"""Tests that the protocol fuzzer classifies its commands correctly, accepts a node's replies and rejects wrong ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Histories: what is recorded, what errors mean, and that a file gives back what was written to it."""
+"""Tests for recording histories, classifying errors and round-tripping history files."""
 
 from __future__ import annotations
 
@@ -64,9 +64,9 @@ def test_the_recorder_writes_down_what_happens() -> None:
     recorder.answer(two, [b"v", None], seq=7)
     recorder.fail(one)
     assert recorder.error(three, "ERR no such key", seq=8) is OK
-    assert recorder.error(four, "UNKNOWN the command may have been applied or not") is UNKNOWN
+    assert recorder.error(four, "UNKNOWN the command may or may not have been applied") is UNKNOWN
     recorder.invoke(5, "SET", b"k", b"v")
-    assert recorder.error(five, "CLUSTERDOWN no leader took it within the time of the request") is FAIL
+    assert recorder.error(five, "CLUSTERDOWN no leader accepted the request before it timed out") is FAIL
     assert [str(operation) for operation in recorder.history()] == [
         "0: GET k -> fail [0, 6]",
         "1: GET k -> v nil [1, 5] seq 7",

@@ -1,4 +1,4 @@
-"""The black-box checker says what the definition says, gives up when it is told to, and explains itself."""
+"""Tests that the black-box checker agrees with brute force, respects its limits and explains its verdicts."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_it_gives_up_after_so_many_steps_and_so_long() -> None:
     seconds = count(step=10)
     verdict = check(hard_history(), seconds_max=5, clock=lambda: next(seconds))
     assert verdict.outcome is Outcome.UNDECIDED
-    assert verdict.text.startswith(f"given up after {linearizable.STEPS_PER_LOOK} steps")
+    assert verdict.text.startswith(f"gave up after {linearizable.STEPS_PER_LOOK} steps")
     assert check(hard_history()).outcome is Outcome.NOT_LINEARIZABLE
 
 
@@ -161,7 +161,7 @@ def test_what_is_wrong_is_explained() -> None:
         "3 operations with a reply and 1 without; the longest order found explains 2 replies, and ends in",
         "    0: SET k 1 -> OK [0, 1]",
         "    0: SET k 2 -> OK [2, 3]",
-        "which leaves b'k': b'2'. What comes next is one of",
+        "which leaves b'k': b'2'. The next operation must be one of",
         "    0: GET k -> 1 [4, 5]",
         "    0: SET k 3 -> unknown [4, inf]",
     ]

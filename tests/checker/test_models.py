@@ -1,4 +1,4 @@
-"""The models agree with the product on what commands answer, which of them are logged, and what the log says."""
+"""Tests that the models agree with kvnode on replies, on which commands are logged and on the log entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The black-box checker agrees with the known verdict of every recorded history."""
+"""Tests the black-box checker on recorded histories with known verdicts."""
 
 from __future__ import annotations
 

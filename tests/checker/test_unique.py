@@ -1,4 +1,4 @@
-"""The zones of unique values say what the definition says."""
+"""Tests that the zone checker for unique values agrees with the definition of linearizability."""
 
 from __future__ import annotations
 

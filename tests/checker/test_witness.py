@@ -1,4 +1,4 @@
-"""The witness check finds each way in which servers can lie, and accepts what unknown outcomes may have done."""
+"""Tests that the witness checker detects false server reports and accepts valid effects of unknown-outcome writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each workload asks, and that a look at the replies finds what it says it finds."""
+"""Tests for the operations that each workload generates and the faults that its quick check detects."""
 
 from __future__ import annotations
 

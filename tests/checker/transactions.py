@@ -1,10 +1,11 @@
-"""What clients ask as transactions, beside the workloads of single commands (workloads.py).
+"""Transaction workloads, which complement the single-command workloads in workloads.py.
 
-    Transfers    WATCH and MGET of two accounts, then EXEC of an MSET: money moves, the sum of all accounts stays 0
-    Bundles      EXEC of several writes that depend on nothing, each with a value of its own
+    Transfers    WATCH and MGET of two accounts, then EXEC of an MSET that moves money; all accounts always sum to 0
+    Bundles      EXEC of several unconditional writes, each with a unique value
 
-`begin(random)` says what a transaction is on: all its keys, and those that are watched and read first. `execute` gives
-the EXEC, as models.py has it, where these held `found`. Clients without transactions read the keys: `next`.
+`begin(random)` returns all of a transaction's keys, and those that it watches and reads first. `execute` returns the
+EXEC operation in the format of models.py, given the values `found` in the watched keys. `next` returns a read for
+clients that do not use transactions.
 """
 
 from __future__ import annotations

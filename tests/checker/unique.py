@@ -1,19 +1,21 @@
-"""C3: plain registers whose values are all different, as a black box in O(n log n).
+"""C3: an O(n log n) black-box linearizability checker for registers with unique values.
 
-Where no value is written twice, each read says which write it saw. A write and the reads of its value form a cluster;
-between them nothing else may take effect. Let `end` be the first return in a cluster, `start` its last invocation:
+If no value is written twice, each read identifies the write that it saw. A write and the reads of its value form a
+cluster, and no other operation can take effect between them. Let `end` be a cluster's first return and `start` its last
+invocation:
 
-    end < start    a forward zone: from `end` to `start` the register certainly held this value
-    start <= end   a backward zone: all of the cluster may take effect at one moment between `start` and `end`
+    end < start    forward zone: the register must have held this value from `end` to `start`
+    start <= end   backward zone: the whole cluster may take effect at one instant between `start` and `end`
 
-A history is linearizable if and only if (Gibbons and Korach, Testing Shared Memories, 1997)
+A history is linearizable if and only if (Gibbons and Korach, Testing Shared Memories, 1997):
 
-    1. each value read was written to that key, and no read had returned before that write was invoked
-    2. no two forward zones of a key overlap
-    3. no backward zone lies inside a forward zone
+1. Each value read was written to that key, and no read returned before that write was invoked.
+2. No two forward zones of a key overlap.
+3. No backward zone lies inside a forward zone.
 
-What a key holds at first, nothing, counts as written before all times. A write with unknown outcome never returns: its
-zone has no end, and is in nobody's way, until its value is read. Only SET and GET: a DEL would write nothing again.
+A key's initial absence counts as a write that precedes all operations. A write with an unknown outcome never returns,
+so its zone is unbounded and causes no conflict unless its value is read. Only SET and GET are supported, because DEL
+would write the initial value a second time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a checker says of a history."""
+"""The result of checking a history."""
 
 from __future__ import annotations
 

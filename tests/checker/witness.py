@@ -1,22 +1,22 @@
-"""C1: the servers' own account of the order, held against what clients saw. O(n log n), for millions of operations.
+"""C1: checks the order that the servers report against the clients' history. O(n log n), for millions of operations.
 
-With `CLIENT REPLYSEQ ON` each reply tells a seq: a write its own, a read one at which it is the truth. Together with
-the log that is a complete order: by seq, the write before the reads. It is a witness of linearizability if
+With `CLIENT REPLYSEQ ON`, each reply carries a seq. A write reports its own seq, and a read reports one at which its
+result is correct. Together with the log, this gives a total order: by seq, with the write before the reads. The order
+is a witness of linearizability if:
 
-    1. no two writes tell the same seq; an operation on several keys is one entry with one seq
-    2. what returned before an operation was invoked tells no higher seq, and a lower one if the operation is a write
-    3. what one process sent earlier tells no higher seq either, and a lower one likewise
-    4. replaying the log, entry by entry, each operation that tells a seq gets the reply that it got: a write as the
-       command that makes that very entry out of the state before it, everything else in the state after it
-    5. every other entry is a no-op, or the effect of an operation with unknown outcome, which has this one entry at
-       most, and none below what had returned before it was invoked (2). So nothing that failed is in the log, nothing
-       is there twice, and nothing that nobody asked for
+1. No two writes report the same seq. A multi-key operation is one entry with one seq.
+2. If A returned before B was invoked, A's seq is at most B's, and strictly lower if B is a write.
+3. The same holds if one process sent A before B.
+4. Replaying the log reproduces the reply of every operation that reports a seq. A write must produce exactly its entry
+   from the state before that entry. Any other operation is evaluated in the state after the entry.
+5. Every other entry is a no-op or the effect of an operation with an unknown outcome. Such an operation has at most one
+   entry, whose position must satisfy rule 2. The log therefore holds no failed, duplicate or unrequested write.
 
-Positions are the servers' word: C2 does without.
+This check relies on the positions that the servers report. C2 does not.
 
-The log is that of any one member, or of all, once they agree: (seq, entry) from seq 1 on, without gaps, and an entry as
-in kvnode/store/effects.py. The history must have every write that was ever sent. Reads that waive linearizability
-(READONLY) do not belong into it.
+The log can come from any one member, or from all once they agree. It is a gapless sequence of (seq, entry) from seq 1,
+with entries as in kvnode/store/effects.py. The history must contain every write that was sent, and no READONLY reads,
+which are not linearizable.
 """
 
 from __future__ import annotations

@@ -1,17 +1,18 @@
-"""What clients ask so that the replies tell a lot, and what a look at the replies says at once.
+"""Client workloads whose replies expose consistency violations, each with a quick check of those replies.
 
-    Registers    SET and GET, each value once. `mixed`: also UPD, SETNX, GETSET, DEL, DELEX, SET with a deadline
-                 or a condition
-    Counters     INCR and GET: each total is told once
-    Lists        APPEND of an element of its own, and GET: a read shows the order of all writes before it
-    Bank         MSET of all accounts of one customer, and MGET: money moves between accounts, the sum stays
+    Registers    SET and GET with unique values; `mixed` adds UPD, SETNX, GETSET, DEL, DELEX, and SET with an expiry
+                 time or a condition
+    Counters     INCR and GET; INCR returns each total only once
+    Lists        APPEND of unique elements, and GET; a read shows the order of all earlier writes
+    Bank         MSET and MGET of all of one customer's accounts; money moves between them and the sum is constant
 
-`next(random)` gives what a process asks next: (kind, key, argument). A key is left for a new one when it has had enough
-operations for the black-box checker, or too many with unknown outcome (`note_unknown`). `faults(history)` is quick and
-complete for what its docstring names; it does not replace the checkers, but it says in a line what went wrong, and its
-findings need no belief in them.
+`next(random)` returns a process's next operation as (kind, key, argument). To keep the black-box check tractable, a key
+is replaced once it has enough operations, or too many with an unknown outcome (`note_unknown`).
 
-`name` tells apart what several workloads write into one cluster.
+`faults(history)` quickly finds every violation of the kinds that its docstring lists. It does not replace the checkers,
+but it is independent of them and describes each violation in one line.
+
+`name` separates the data of workloads that share a cluster.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Members without I/O: `kvnode.raft.Raft` cores, a disk and a network that do only what they are told.
+"""A cluster of `kvnode.raft.Raft` cores without I/O. The test controls the disks, the network and the clock.
 
-A disk is a queue of deeds: what is done survives a crash, what is queued does not. A message waits in the network
-until it is delivered, dropped, duplicated or held. Time moves when told to.
+A disk is a queue of operations. Completed operations survive a crash, and queued ones are lost. A message stays in the
+network until the test delivers, drops, duplicates or holds it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What must hold after every event, whatever the schedule. Each check names the promise that was broken.
+"""Raft invariants that are checked after every event. Each failure names the violated invariant.
 
-The checks know more than any member does: everything that was ever committed, every vote that ever left, every disk.
+The checks have a global view: every entry ever committed, every vote ever sent and every disk.
 """
 
 from __future__ import annotations

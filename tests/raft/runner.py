@@ -1,46 +1,66 @@
-"""Golden scripts for consensus: a situation, told in commands, with all that follows from it.
+"""Runs Raft scenarios: golden files that contain commands and their expected output.
 
-A file is a run of blocks: commands, `---`, what they led to (compared, or rewritten), an empty line. No `---` where
-nothing followed. `#` begins a comment.
+A file is a sequence of blocks. Each block has commands, `---`, the expected output and an empty line. A block without
+output has no `---`. `#` starts a comment.
 
-    members A B C                  their disks are empty; options `window=bytes chunk=bytes` (an entry has 100 bytes)
-    members A B C led by A         they have started, and A was elected in term 1: the beginning of many stories
+Setup:
+
+    members A B C                  create members with empty disks; options: `window=bytes chunk=bytes` (an entry has
+                                   100 bytes)
+    members A B C led by A         also start them and elect A in term 1
     disk A: log 1 1 2*3; term 2; vote B; commit 2; no right
-                                   before A starts: the terms of its records (`2*3`: one record of three entries), …
-    start A B C                    or `start all`; a restart too. Links between all that run
-    script plays B C               they do not run: what is sent to them is shown, what they send is written by hand;
-    script plays B C, who elect A  so A leads, as one that they have just voted for
-    A -> B  Kind field …           a message from nowhere arrives at B (fields as printed; see spelling.py); a Heartbeat
-                                   has B's checksum unless another is written, a LogPosition that of the record it names
+                                   set A's disk before it starts; `log` lists the terms of its records (`2*3` is one
+                                   record with three entries), and `no right` makes it a non-voter
+    start A B C | start all        start or restart members, and link all running members
+    script plays B C               do not run B and C; show the messages to them, and let the script send theirs
+    script plays B C, who elect A  also make A the leader, newly elected by them
 
-    settle                         deliver all messages and what follows from them
-    deliver [A -> B] [Kind] [2]    deliver what is on its way now (the first two), and not what follows from it;
-                                   `*` is any member; so too: drop, duplicate (both copies go last), reverse
-    hold [A -> B] [Kind] as NAME   set messages aside;  `release NAME`: they are on their way again
-    part A | B C                   messages between the groups are lost from now on, also those on their way; `heal`
-    unlink A B                     both notice that their link is down;  `link A B`
+Network:
 
-    disk A holds                   its deeds wait;  `disk A does 2 [unseen]`: so many are done (and never told);
-    disk A goes on                 does all that waits, and goes on by itself
-    disk A is full [but for 1]     no record (but one) can be written, all else can;  `disk A has room` again
-    disk A stalls                  it holds, and has done so for longer than an election timeout, until it goes on
-    crash A | wipe A               loses what its disk has not done | and then its disk;  `tear A 4`: cuts its disk
-    forget A 4                     its log begins after 4 now;  `give C A`: C opens anew, with A's checkpoint
-    grant A                        it receives the right to vote, having refused its vote for the terms up to its own
+    A -> B  Kind field …           inject a message at B (see spelling.py); by default, a Heartbeat has B's checksum and
+                                   a LogPosition has the checksum of the record that it names
+    settle                         deliver messages until none are left
+    deliver [A -> B] [Kind] [2]    deliver only the messages now in flight (or the first two); `*` matches any member
+    drop, duplicate, reverse       select messages like `deliver`; `duplicate` moves both copies to the end
+    hold [A -> B] [Kind] as NAME   hold messages back until `release NAME`
+    part A | B C                   drop all messages between the groups, including those in flight, until `heal`
+    unlink A B                     tell both members that their link is down, until `link A B`
 
-    campaign A                     A's election timeout passes, no other timer does
-    win A                          the same, and what is said of votes is delivered, quietly, but nothing else
-    elect A                        the same, and all that follows is delivered
-    tick A                         its timers are served at the present time
-    wait 300ms | run 300ms         time passes and nobody looks at it | and everything due happens, quietly
-    propose A 3                    its next record, of three entries (1)
-    read A 2                       it reads twice in one turn (1)
-    transfer A [for room]          it hands over leadership (to one with room, `for speed`: with a faster disk)
-    resign A                       it steps down
-    show A B | show all            role, term, log; what stands before `|` is committed
-    quietly COMMAND                messages and deeds of disks are not shown
+Disks:
 
-After every event promises.py is checked. REWRITE_SCENARIOS=1 in the environment writes down what happens instead.
+    disk A holds                   queue A's disk operations without completing them
+    disk A does 2 [unseen]         complete two operations (`unseen`: without notifying A)
+    disk A goes on                 complete all queued operations and resume normal operation
+    disk A is full [but for 1]     fail record writes (after one more) until `disk A has room`; other operations succeed
+    disk A stalls                  like `holds`, but already for longer than an election timeout
+    crash A                        stop A and lose its queued disk operations
+    wipe A                         also erase its disk
+    tear A 4                       truncate the log on A's disk
+    forget A 4                     compact A's log so that it starts after seq 4
+    give C A                       reopen C with A's checkpoint
+    grant A                        make A a voter that refuses to vote in terms up to its current one
+
+Timers and requests:
+
+    campaign A                     fire only A's election timeout
+    win A                          also deliver the election messages, without showing them
+    elect A                        like `campaign`, then deliver all resulting messages
+    tick A                         run A's timers at the current time
+    wait 300ms                     advance time without running timers
+    run 300ms                      advance time and run everything that is due, without showing it
+    propose A 3                    propose a record with three entries (default: 1)
+    read A 2                       start two reads in one turn (default: 1)
+    transfer A [for room]          transfer leadership (`for room`: to a member with free disk space; `for speed`: to a
+                                   member with a faster disk)
+    resign A                       make A step down
+
+Output:
+
+    show A B | show all            print the role, term and log; records before `|` are committed
+    quietly COMMAND                run a command without showing messages or disk operations
+
+The invariants in promises.py are checked after every event. Set REWRITE_SCENARIOS=1 to rewrite the expected output
+instead of comparing it.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""How messages and records are written in a scenario, for reading and for printing.
+"""Parses and prints the notation for messages and records in scenario files.
 
     message     Kind field field …      `VoteRequest term=3 last=4@2 transfer`, `Append term=2 prev=1@1 commit=1 [2@2]`
-    place       seq@term                the record that ends at seq
-    record      seq@term, first-last@term, with `!` after it for one that breaks the chain of checksums
+    position    seq@term                the record that ends at seq
+    record      seq@term or first-last@term; a trailing `!` marks a record that breaks the checksum chain
 
-Fields that are left out are 0 or false. A record's checksum is made from its place and its predecessor's checksum, so
-two logs with the same checksum have the same history.
+Omitted fields are 0 or false. A record's checksum is derived from its position and the previous record's checksum, so
+two logs with the same checksum are identical.
 """
 
 from __future__ import annotations

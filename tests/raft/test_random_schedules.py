@@ -1,7 +1,7 @@
-"""Random schedules: messages late, lost, twice and in any order, slow and full disks, crashes, broken links. Nothing
-promised is ever broken (promises.py), and when all is well again the members come to agree.
+"""Randomized Raft tests: delayed, lost, duplicated and reordered messages, slow and full disks, crashes, broken links.
 
-A failure names its seed and shows the last events; KVNODE_SCHEDULES=n runs n seeds.
+The invariants in promises.py must always hold, and the members must converge after the faults stop. A failure prints
+its seed and the last events. KVNODE_SCHEDULES=n runs n seeds.
 """
 
 from __future__ import annotations

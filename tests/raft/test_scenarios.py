@@ -1,4 +1,4 @@
-"""Every script here leads to what stands in it. With REWRITE_SCENARIOS=1 what it leads to is written; then read it."""
+"""Checks each scenario against its expected output. REWRITE_SCENARIOS=1 rewrites that output; review the diff."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""See run.py. Exit code 0: no violation; 1: at least one; 130: interrupted."""
+"""Command line of the simulator (see run.py). Exits with 0 on success, 1 on a violation and 130 if interrupted."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ SAY_S = 10.0
 
 @click.command()
 @click.option("--seed", default=1, show_default=True, help="The first seed.")
-@click.option("--runs", default=1, show_default=True, help="How many seeds, from the first on.")
-@click.option("--jobs", default=os.cpu_count() or 1, show_default=True, help="How many run at once.")
-@click.option("--trace", is_flag=True, help="With one run: everything that happened.")
+@click.option("--runs", default=1, show_default=True, help="Number of consecutive seeds to run.")
+@click.option("--jobs", default=os.cpu_count() or 1, show_default=True, help="Number of seeds to run in parallel.")
+@click.option("--trace", is_flag=True, help="Print every event (single run only).")
 def main(seed: int, runs: int, jobs: int, trace: bool) -> None:
-    """Run simulated clusters, each from a seed that can be run again."""
+    """Run simulated clusters, each reproducible from its seed."""
     tally = Tally(runs)
     click.echo(f"simulation of {revision()}, seeds {seed} to {seed + runs - 1}")
     try:

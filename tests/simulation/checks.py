@@ -1,18 +1,29 @@
-"""What must hold after every turn of every node, in every run.
+"""Invariants that the simulator checks after every turn of every node.
 
-S1  one leader in a term                      S5  commit seq and term never go back while a node lives
-S2  logs agree where they are committed       S6  what is committed is durable at a majority, what is told is committed
-S3  what is committed never changes           S7  no member votes twice in a term, over all its lives
-S4  applied in order, never beyond commit     S8  equal key spaces at equal seqs
-S13 of two leaders one soon steps down        S15 a leader that has work and a majority commits
+    S1   A term has at most one leader.
+    S2   The committed parts of all logs agree.
+    S3   Committed entries never change.
+    S4   Entries are applied in order and never beyond the commit index.
+    S5   The commit index and the term never decrease while a node runs.
+    S6   Committed entries are durable on a quorum, and only committed entries are reported as committed.
+    S7   No member votes twice in a term, even across restarts.
+    S8   Key spaces are equal at equal seqs.
+    S13  If there are two leaders, one soon steps down.
+    S15  A leader with pending writes and a quorum commits them.
 
-S9, linearizable, is judged at the end of a run (verdict.py), and so are S10, that a healed cluster converges, and S12,
-about cluster time (time_checks.py); S11, that nothing but damage is taken for damage, at each start (host.py); S14,
-that turns come to an end (host.py, world.py); S16, that whatever one says is answered as it should be (fuzzers.py);
-S17, that all members make the same checkpoints (host.py); S18, that transactions are whole (verdict.py); S19, that keys
-go at their deadlines (timers.py).
-And what a message promises is checked when it leaves: a vote and a term are on the disk, and so is all that is
-acknowledged.
+Each message is also checked when it is sent: its vote, its term and all that it acknowledges must be on disk.
+
+Other modules check the remaining invariants:
+
+    S9   The history is linearizable (verdict.py, at the end of a run).
+    S10  The cluster converges after the faults stop (at the end of a run).
+    S11  Only real corruption is reported as corruption (host.py, at each start).
+    S12  Cluster time follows the clocks of a quorum (time_checks.py).
+    S14  Turns terminate (host.py, world.py).
+    S16  Arbitrary client input gets the correct replies (fuzzers.py).
+    S17  All members build identical checkpoints (host.py).
+    S18  Transactions are atomic (verdict.py).
+    S19  Keys expire on time (timers.py).
 """
 
 from __future__ import annotations

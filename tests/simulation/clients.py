@@ -1,6 +1,6 @@
-"""Clients of a simulated cluster, and the record of all that they asked and heard.
+"""Simulated clients, and the history of their requests and replies.
 
-Each value that is written is unique, so that a reply tells where in history it belongs (verdict.py).
+Every written value is unique, so verdict.py can locate each reply in the log.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""The plan of a run: which fault happens when, drawn ahead from the seed, so that a failing plan can be shrunk.
+"""The fault schedule of a run. It is generated from the seed in advance so that a failing schedule can be shrunk.
 
-What a fault hits is drawn when it happens, from a generator of its own: leaving one out does not change the others.
+Each fault picks its target when it fires, using its own random generator, so removing one fault does not change the
+others.
 
-Disks that lose what was durable (wiped, rotten, forged) are kept to a minority of the members, as every promise
-assumes. Rot hits what is known durable: a record that the mark on the disk does not cover cannot be told from a torn
-write.
+Only a minority of the members lose durable data (through a wiped disk, bit rot or a forged log), as all guarantees
+assume. Bit rot affects only records covered by the durable marker, because corruption beyond the marker is
+indistinguishable from a torn write.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Clients that say anything, at any node, and leave in the middle of a word. See tests/checker/conversation.py.
+"""Simulated clients that fuzz any node and may disconnect mid-request. See tests/checker/conversation.py.
 
-What they are told is checked as it comes. Their keys are their own, and only each other's connections do they close.
+Replies are checked as they arrive. The fuzzers use their own keys and kill only each other's connections.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A machine that is left to chance: when it takes its turns, how long its disk takes, and what that leaves behind.
+"""Drives a simulated machine with random turn timing, disk latency and disk faults.
 
-The disk is in memory, and loses what was not synced, tears writes, fails, fills up and rots.
+The in-memory disk can lose unsynced data, tear writes, fail, fill up and corrupt data.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""A machine of a simulated cluster: its disk outlives its processes, a process has lives, a life is a Node or one that
-is set aside.
+"""A simulated machine. Its disk outlives its processes, and each process runs a series of Node or RepairMode instances.
 
-What the runtime does outside the simulator is small: event loop, sockets, threads and signals. All else is the product:
-`Node.turn`, `RepairMode.turn`, `open_log`, and the log writer (kvnode.runtime.log_writer). The caller decides when
-turns run, and what happens to network traffic and disk operations.
+The simulator replaces only the event loop, sockets, threads and signals. Everything else is production code:
+`Node.turn`, `RepairMode.turn`, `open_log` and the log writer (kvnode.runtime.log_writer). The caller decides when turns
+run, and what happens to network traffic and disk operations.
 """
 
 from __future__ import annotations

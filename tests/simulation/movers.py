@@ -1,8 +1,7 @@
-"""Clients that move money between two accounts: WATCH, MGET, MULTI, SET, SET, EXEC.
+"""Simulated clients that transfer money between two accounts with WATCH, MGET, MULTI, SET, SET and EXEC.
 
-Whoever reads all accounts at any moment finds that they come to nothing together (verdict.py). EXEC answers null only
-where one of the two has changed since WATCH, or where a leader has forgotten that they were watched, since it is none
-any more.
+An atomic read of all accounts must always sum to 0 (verdict.py). EXEC may return null only if one of the two accounts
+changed after WATCH, or if the leader that tracked the watch lost leadership.
 """
 
 from __future__ import annotations

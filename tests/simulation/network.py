@@ -1,11 +1,11 @@
-"""Connections between simulated members and clients: streams of bytes, each direction with its own fate.
+"""Simulated connections between members and clients: byte streams in which each direction fails independently.
 
-A stream delivers what was written in order and whole, as TCP does, until it breaks: then a part of what is on its way,
-cut anywhere, still arrives. A direction between two members can be blocked: bytes wait, and the connection breaks when
-they have waited too long (TCP_USER_TIMEOUT), as it does when nothing comes back.
+Like TCP, a stream delivers all bytes in order until it breaks. An arbitrary prefix of the bytes in flight then still
+arrives. One direction between two members can be blocked, which delays its bytes. The connection breaks if they are
+delayed for too long (TCP_USER_TIMEOUT) or if nothing comes back.
 
-Beyond what TCP does, frames between members may be lost, come twice or overtake each other, as they would over several
-connections in a row. Forwarded commands are left out: there exactly-once rests on the stream.
+Unlike in TCP, frames between members can also be lost, duplicated or reordered, as they could be across reconnects.
+Forwarded requests are exempt, because their exactly-once guarantee relies on the stream.
 """
 
 from __future__ import annotations

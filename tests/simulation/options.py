@@ -1,6 +1,6 @@
-"""What a seed draws: how the world is, which faults are on, and how small the node's limits are (swarm testing).
+"""The options of a run: the simulated environment, the enabled faults and the node's limits (swarm testing).
 
-Every choice is made from the seed alone and printed with a failure, so that a run can be repeated exactly.
+All options are derived from the seed and printed on failure, so that a run can be reproduced exactly.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What is needed to look at a failure: the seed, the commit, what it drew, the fewest faults, the end of the trace."""
+"""Formats a failure report: the seed, the commit, the options, the shrunk fault list and the end of the trace."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def describe(result: Result) -> str:
         f"  options: {result.options}",
         f"  faults ({len(result.faults)}, shrunk to {len(shorter)}): {', '.join(map(str, shorter))}",
         *(f"  {line}" for line in run(seed, shorter).trace[-TRACE_LINES_SHOWN:]),
-        f"  again: python -m tests.simulation --seed {seed} --trace",
+        f"  to reproduce: python -m tests.simulation --seed {seed} --trace",
     ]
     return "\n".join(lines)
 

@@ -1,6 +1,6 @@
-"""What becomes of bytes on a disk that were durable: they change, cannot be read, or are another consistent history.
+"""Corrupts durable data by changing bytes, making them unreadable or forging a different but self-consistent log.
 
-Only what the mark on the disk covers is hit: above it, damage cannot be told from a torn write.
+Only data covered by the durable marker is affected, because corruption beyond it looks like a torn write.
 """
 
 from __future__ import annotations

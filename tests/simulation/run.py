@@ -1,7 +1,7 @@
-"""One run of one seed: a phase with faults, then everything heals and the cluster must converge; then the verdict.
+"""Runs one seed: injects faults, stops them, waits for the cluster to converge and checks the history.
 
-python -m tests.simulation --seed 42            one seed, with what it drew and what happened
-python -m tests.simulation --runs 1000          many, from --seed on
+python -m tests.simulation --seed 42        run one seed and print its options and statistics
+python -m tests.simulation --runs 1000      run many seeds, starting at --seed
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What is installed is compiled from the source, and plays the same seeds in the same way, event for event.
+"""Tests that the installed build is compiled from the source and runs the same seeds identically, event for event.
 
-So what the simulator finds out about the source holds for what people run.
+This shows that simulation results for the source also apply to the compiled build.
 """
 
 from __future__ import annotations

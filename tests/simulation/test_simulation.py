@@ -1,6 +1,6 @@
-"""Simulated clusters: two hundred seeds.
+"""Runs the simulator with 200 seeds.
 
-`make sim SEED=1 RUNS=50000` runs more. A failure names its seed; with it the run is repeated exactly.
+`make sim SEED=1 RUNS=50000` runs more. A failure prints its seed, which reproduces the run exactly.
 """
 
 from __future__ import annotations

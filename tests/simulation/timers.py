@@ -1,7 +1,8 @@
-"""Clients that write keys with deadlines, and look at them around these, at any node.
+"""Simulated clients that write keys with a TTL and read them on any node around their expiry time.
 
-The world knows the true time. A key is there until its deadline and gone after it, as far as clocks can be told apart:
-within that, either answer is right. That it goes at one seq for everybody, verdict.py sees from the same replies.
+The simulator knows the true time. A key must exist before its expiry time and be absent after it. Within the clock
+skew, either reply is accepted. verdict.py uses the same replies to check that the key expires at one seq for all
+clients.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Whether what clients heard can be explained by the one history that was committed: S9, linearizable.
+"""S9: checks that the clients' history is linearizable, using the committed log as the witness.
 
-The witness is the log. Every reply is given the earliest place in it, not before what had returned before it was asked,
-at which it is true; none: a violation. Writes are found by their unique values. So the search is greedy and exact: an
-earlier place never makes a later reply harder to explain. Seqs that replies carried must be true as well.
+Each reply is assigned the earliest log position at which it is correct and which does not precede any operation that
+returned before the request was sent. If there is no such position, the check fails. Writes are located by their unique
+values. This greedy search is exact, because an earlier position never makes a later reply harder to explain. The seqs
+reported in replies must also be correct.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Virtual time, and what happens in it: a heap of things that are due. One world is one run of one seed.
+"""Virtual time and the event queue of one simulation run.
 
-Randomness comes from several generators, one per purpose, each made from the seed: what the network draws does not
-change when a fault is left out, so that a list of faults can be shrunk.
+Each purpose has its own random generator, derived from the seed. Removing a fault therefore does not change the
+network's random numbers, which allows a fault list to be shrunk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A name server of the tests' own: with getaddrinfo replaced, nothing is asked outside of this process."""
+"""A fake DNS resolver. It replaces getaddrinfo so that no query leaves the process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where a configuration comes from, and that every fault of it is told at once."""
+"""Tests for configuration sources, and that all validation errors are reported together."""
 
 from __future__ import annotations
 

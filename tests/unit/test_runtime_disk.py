@@ -1,4 +1,4 @@
-"""The threads that wait for the disk: order, group commit, and what becomes of deeds while the disk is full."""
+"""Tests for the disk I/O threads: ordering, group commit and behavior when the disk is full."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_a_disk_that_is_full_at_the_beginning() -> None:
     rig.log.release_reserve()
     rig.fill()
     rig.writing.begin()
-    assert rig.events == [("on_disk_full", ("There is no room for the reserve in the data directory.",))]
+    assert rig.events == [("on_disk_full", ("There is not enough free disk space to create the reserve file.",))]
     rig.taken()
     assert rig.pause() == []
     rig.make_room()
@@ -161,7 +161,7 @@ def test_the_node_is_told_why() -> None:
     rig.writing.perform([AppendRecords(chain(1, value=LARGE))])
     [(name, (why,))] = rig.events
     assert name == "on_disk_full"
-    assert why.startswith("There is no room to write 00000000000000000001.log in /data: No space left on device.")
+    assert why.startswith("Cannot write 00000000000000000001.log in /data: No space left on device.")
 
 
 def test_what_was_done_before_it_became_full_is_told() -> None:

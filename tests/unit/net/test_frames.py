@@ -1,4 +1,4 @@
-"""Frames between nodes: whole, cut at every byte, broken, hostile."""
+"""Tests for peer frames: complete, split at every byte, malformed and malicious."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ def test_a_cut_frame_waits_for_the_rest() -> None:
 @pytest.mark.parametrize(
     ("length", "fault"),
     [
-        (0, "a frame of 0 bytes was announced, allowed are 1 to 1048576"),
-        ((1 << 20) + 1, "a frame of 1048577 bytes was announced, allowed are 1 to 1048576"),
-        (0xFFFFFFFF, "a frame of 4294967295 bytes was announced, allowed are 1 to 1048576"),
+        (0, "invalid frame length 0 (must be 1 to 1048576 bytes)"),
+        ((1 << 20) + 1, "invalid frame length 1048577 (must be 1 to 1048576 bytes)"),
+        (0xFFFFFFFF, "invalid frame length 4294967295 (must be 1 to 1048576 bytes)"),
     ],
 )
 def test_a_bad_length_ends_the_link(length: int, fault: str) -> None:

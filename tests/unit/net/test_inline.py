@@ -1,4 +1,4 @@
-"""The words of an inline command, quoted as in redis-cli."""
+"""Tests for splitting inline commands into arguments, with redis-cli's quoting rules."""
 
 from __future__ import annotations
 

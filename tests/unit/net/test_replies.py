@@ -1,4 +1,4 @@
-"""Replies as RESP2 and RESP3."""
+"""Tests for encoding replies in RESP2 and RESP3."""
 
 from __future__ import annotations
 

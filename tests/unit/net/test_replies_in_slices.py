@@ -1,4 +1,4 @@
-"""A reply encoded in slices is the same bytes, and no slice is long."""
+"""Tests that incremental reply encoding produces the same bytes, in slices of bounded size."""
 
 from collections.abc import Generator
 

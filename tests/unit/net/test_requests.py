@@ -1,4 +1,4 @@
-"""Client requests: whole, cut at every byte, in any mix, broken, too large."""
+"""Tests for parsing client requests: complete, split at every byte, mixed, malformed and oversized."""
 
 from __future__ import annotations
 
@@ -327,7 +327,7 @@ def test_a_request_of_too_many_words_is_read_to_its_end_and_refused() -> None:
         commands += requests.feed(many[-5:])
         assert [command.text if isinstance(command, Refused) else command for command in commands] == [
             [b"PING"],
-            text := "ERR too many words in a request (21, the limit is 20: arguments_max)",
+            text := "ERR request has too many arguments (21; arguments_max is 20)",
             [b"PING"],
             text,
         ]

@@ -1,4 +1,4 @@
-"""Shapes of commands: what they take for commands is what the strict parser reads, whatever byte is another one."""
+"""Tests that the parser's fast path (request templates) agrees with the strict parser when any byte is changed."""
 
 from __future__ import annotations
 

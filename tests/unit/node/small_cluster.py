@@ -1,17 +1,21 @@
-"""A cluster of real nodes in one process, under virtual time, for tests that tell one situation each.
+"""A cluster of real nodes in one process with virtual time, for tests of specific scenarios.
 
-    cluster = Cluster()                   members A, B, C with the right to vote, connected, nobody leads
-    cluster = led_by("A")                 the same, A leads and its no-op is applied everywhere
-    client = cluster.client("B")          a connection; `ask` answers with the reply, `send` only sends
-    cluster.settle()                      deliver everything, finish every disk, until nothing happens at this time
-    cluster.run(ms)                       let time pass, settling at each deadline of a node
+    cluster = Cluster()                   connected voters A, B and C, with no leader
+    cluster = led_by("A")                 the same, but A is the leader and every node has applied its no-op
+    client = cluster.client("B")          a connection; `ask` returns the reply, `send` only sends
+    cluster.settle()                      deliver messages and complete disk operations until the cluster is idle
+    cluster.run(ms)                       advance time, settling whenever a node's timer is due
 
-What a test wants to see half done it holds back: `hold(sender, receiver)` keeps messages in their link, `let_go` lets
-them through; `cut_off` closes links and `heal` dials again; `stop_disk` keeps the deeds of a disk, `start_disk` lets
-them be done, `slow_disk` makes them take time; `fill_disk` leaves no room for records, `free_disk` does again; `crash`
-loses what is not durable, `start` begins again from what is.
+Tests reach intermediate states and inject faults with these methods:
 
-A request is written as one string of words, or as a list of bytes where words will not do.
+    hold, let_go              delay and release the messages from one node to another
+    cut_off, heal             close and reconnect links
+    stop_disk, start_disk     pause and resume disk operations
+    slow_disk                 add latency to disk operations
+    fill_disk, free_disk      remove and restore the free space for records
+    crash, start              lose all data that is not durable, and restart from the disk
+
+A request is a string of space-separated arguments, or a list of bytes if a string cannot express it.
 """
 
 from __future__ import annotations

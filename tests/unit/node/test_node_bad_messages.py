@@ -1,6 +1,6 @@
-"""Whatever a member says, the node lives: a bad message costs the link, with one line, and nothing else.
+"""Tests that an invalid peer message only closes the link and logs one line, and never crashes the node.
 
-C is down and played by the tests, towards A, which leads, and B, which follows.
+C is down, and the tests impersonate it to the leader A and the follower B.
 """
 
 from __future__ import annotations
@@ -245,8 +245,8 @@ def test_a_record_with_an_entry_that_can_not_be_applied_is_refused(cluster: Clus
     for entry in unknown_entries():
         check_refused(cluster, payloads(cluster["B"].raft.index, [["SET", b"k", b"v"], entry]))
     reasons = {str(fields["reason"]) for _, event, fields in cluster.hosts["B"].log_events if event == "link dropped"}
-    assert all("that this version can not apply" in reason for reason in reasons)
-    assert any("'RPUSH' of 3 fields): does the sender run a newer one?" in reason for reason in reasons)
+    assert all("cannot apply a record" in reason for reason in reasons)
+    assert any("'RPUSH' with 3 fields): the sender may be running a newer release" in reason for reason in reasons)
     check_well(cluster)
 
 
@@ -272,7 +272,7 @@ def test_a_record_that_would_take_much_memory_is_not_unpacked(entries: bytes) ->
     body = wire.encode_append(m.Append(1, 0, 0, 0, 0, 0, 2**20), frame_record(payload)[0])[4:]
     tracemalloc.start()
     try:
-        with pytest.raises(FrameError, match="can not apply"):
+        with pytest.raises(FrameError, match="cannot apply"):
             wire.decode(body)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
@@ -282,7 +282,7 @@ def test_a_record_that_would_take_much_memory_is_not_unpacked(entries: bytes) ->
 
 def test_several_records_in_one_message_are_not_many() -> None:
     records = RECORD.raw * (RUN_BYTES_MAX // len(RECORD.raw) + 1)
-    with pytest.raises(FrameError, match="more records than members send at once"):
+    with pytest.raises(FrameError, match="too many records in one message"):
         wire.decode(wire.encode_append(m.Append(1, 0, 0, 0, 0, 0, 2**20), records)[4:])
 
 

@@ -1,4 +1,4 @@
-"""When a log gets a checkpoint, what goes then, and how a member comes back whose log ends before that of others."""
+"""Tests for checkpoint triggers, log compaction and the catch-up of a member that is behind the retained log."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_members_make_the_same_and_the_log_gets_shorter() -> None:
 
 def test_it_is_not_logged_before_all_members_know_what_it_is() -> None:
     cluster = led_by("A", checkpoint_min_bytes=2000, cluster_version_max=0)
-    assert "earlier version" in str(cluster.client("B").ask("BGSAVE"))
+    assert "older release" in str(cluster.client("B").ask("BGSAVE"))
     assert "cluster_version_max" in str(cluster.client("A").ask("BGSAVE"))
     write(cluster, 60)
     assert not seqs(cluster.hosts["A"])
@@ -114,7 +114,7 @@ def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
     assert host.up.raft.may_vote
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
     assert host.up.applier.keyspace.get(b"key3") == cluster["A"].applier.keyspace.get(b"key3")
-    assert "installed" not in str([event for event in host.log_events if event[0] == "error"])
+    assert "installed" not in str([event for event in host.log_events if event[0] == "error"]).lower()
 
 
 def test_a_damaged_piece_is_noticed_and_all_is_fetched_again() -> None:

@@ -1,4 +1,4 @@
-"""The cluster version rises only while all members allow it, and it never decreases."""
+"""Tests that the cluster version increases only while all members allow it, and never decreases."""
 
 import pytest
 

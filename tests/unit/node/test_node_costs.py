@@ -1,4 +1,4 @@
-"""A turn is bounded by what it costs: what takes long is done in slices, and heartbeats, votes and others go on."""
+"""Tests that expensive work is spread over turns, so that it does not block heartbeats, votes or clients."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ def test_who_holds_most_of_unfinished_requests_is_cut_off() -> None:
         client.send_bytes(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900000\r\n" + b"v" * (200_000 + 50_000 * share))
         cluster.settle()
     assert [client.is_closed for client in clients] == [False, False, False, True]
-    assert clients[3].take()[0].startswith("-ERR too much of unfinished requests")
+    assert clients[3].take()[0].startswith("-ERR too much incomplete request data")
     clients[0].send_bytes(b"v" * 700_000 + b"\r\n")
     cluster.settle()
     assert clients[0].take() == [b"OK"]
@@ -166,7 +166,7 @@ def test_a_request_that_does_not_arrive_ends_its_connection() -> None:
         cluster.run(1000)
     assert half.take()[0] == b"PONG"
     assert (slow.is_closed, half.is_closed, busy.is_closed) == (True, True, False)
-    assert slow.take()[0].startswith("-ERR the request takes too long to arrive")
+    assert slow.take()[0].startswith("-ERR timed out reading the request")
 
 
 @pytest.mark.parametrize(("at", "request_"), [("A", "EVAL return(1) 0"), ("A", "BITCOUNT k"), ("B", "BITCOUNT k")])

@@ -1,5 +1,4 @@
-"""A follower's disk has records before it applies what is committed, and nobody can tell: when it is put off, and who
-still sees all that is committed."""
+"""Tests when a follower defers applying committed entries to write records first, and that clients cannot see this."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A full disk: another member leads, or this one leads for reads alone; nothing is lost, nothing untrue is said."""
+"""Tests that a leader with a full disk transfers leadership or is read-only, with no data loss or wrong replies."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from kvnode.node.disk_health import FREE_SPACE_STABLE_MS, FULL, ROOM, TRANSFER_R
 from kvnode.raft import messages as m
 from tests.unit.node.small_cluster import Client, Cluster, led_by
 
-UNKNOWN = "-UNKNOWN the command may have been applied or not: the leader was lost before it was known"
+UNKNOWN = "-UNKNOWN the command may or may not have been applied: the leader was lost or the request timed out"
 NODE_A_FULL = (
-    "-MISCONF Errors writing to the log: the disk of node A is full and no member with room can lead; "
+    "-MISCONF Errors writing to the log: the disk of node A is full and no member with free space can lead; "
     "the command was not applied"
 )
 ALL_FULL = (
-    "-MISCONF Errors writing to the log: the disks of nodes A, B, C are full, and without them there is no majority; "
+    "-MISCONF Errors writing to the log: the disks of nodes A, B, C are full, and without them there is no quorum; "
     "the command was not applied"
 )
 
@@ -412,7 +412,7 @@ def test_writes_go_on_by_themselves() -> None:
 
 
 def test_leadership_goes_to_members_that_have_room_again() -> None:
-    """With one of them there is no majority yet, and a leader could not even begin."""
+    """With one of them there is no quorum yet, and a leader could not even begin."""
     cluster, _ = all_full()
     cluster.free_disk("B")
     cluster.run(FREE_SPACE_STABLE_MS + 200)
@@ -493,7 +493,7 @@ def test_a_majority_without_room_refuses_writes_at_a_leader_with_room() -> None:
     cluster.start_disk("B", "C")
     cluster.run(10)
     refused = (
-        "-MISCONF Errors writing to the log: the disks of nodes B, C are full, and without them there is no majority; "
+        "-MISCONF Errors writing to the log: the disks of nodes B, C are full, and without them there is no quorum; "
         "the command was not applied"
     )
     assert open_batch.take() == [refused, b"1"]
@@ -521,7 +521,7 @@ def test_who_is_silent_does_not_hold_anything_either() -> None:
     assert write.take() == [b"OK"]
     cluster.crash("C")
     cluster.run(1100)
-    assert "the disk of node B is full, and without it there is no majority" in cluster.client("A").ask("SET k 3")
+    assert "the disk of node B is full, and without it there is no quorum" in cluster.client("A").ask("SET k 3")
     assert cluster.client("A").ask("GET k") == b"2"
     cluster.start("C")
     cluster.run(300)

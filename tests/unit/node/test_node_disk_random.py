@@ -1,7 +1,7 @@
-"""Disks that fill up, stop and slow down at random, with links that are held and nodes that crash: every command is
-answered once and truthfully, no read is older than what was acknowledged before it, and in the end all is well.
+"""Randomized tests with full, stalled and slow disks, delayed messages and crashes.
 
-A failure names its seed; KVNODE_DISK_STORIES=n runs n seeds.
+Every command must get exactly one correct reply, no read may be stale, and the cluster must recover at the end. A
+failure prints its seed. KVNODE_DISK_STORIES=n runs n seeds.
 """
 
 from __future__ import annotations

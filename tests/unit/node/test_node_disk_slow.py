@@ -1,4 +1,4 @@
-"""A disk that does not keep up: a leader makes way for a member whose disk does, and where there is none it goes on."""
+"""Tests that a leader with a slow disk transfers leadership to a faster member, or continues if there is none."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A log that is whole in itself and not the cluster's: found by checksums, set aside where a majority has another one.
+"""Tests that checksums detect a diverged log, and that the node resyncs if a quorum agrees on a different log.
 
-A forged log has one record changed, and all later ones made anew so that every checksum and the chain hold.
+A forged log has one changed record. All later records are rebuilt so that the checksum chain remains valid.
 """
 
 from __future__ import annotations
@@ -91,10 +91,10 @@ def test_a_follower_that_differs_sets_itself_aside_and_heals() -> None:
     cluster.run(1000)
     (error,) = errors(cluster.hosts["A"])
     assert (error["member"], error["seq"], error["record_ends_at"]) == ("C", 4, 4)
-    assert error["verdict"] == "C differs from the majority (A, B) and is set aside"
+    assert error["verdict"] == "C has diverged from the quorum (A, B) and will resync automatically"
     assert len(set(error["checksums"].split())) == 3
     (aside,) = errors(cluster.hosts["C"], "set aside: this log is not the cluster's")
-    assert aside == {"after_seq": 3, "reason": "the log differs from that of A, B from seq 4 on"}
+    assert aside == {"after_seq": 3, "reason": "the log has diverged from the quorum (A, B) at seq 4"}
     assert agree(cluster, "A", "B", "C")
     assert cluster.local("C", "k") == b"8"
     assert cluster.leaders == ["A"]
@@ -110,7 +110,7 @@ def test_a_leader_that_differs_sets_itself_aside_and_another_is_elected() -> Non
     cluster.elect("A")
     cluster.run(3000)
     (error,) = errors(cluster.hosts["A"])
-    assert error["verdict"] == "A, which leads, differs from the majority (B, C) and sets itself aside"
+    assert error["verdict"] == "leader A has diverged from the quorum (B, C) and will resync automatically"
     assert error["seq"] == 7
     assert not was_set_aside(cluster, "B")
     assert not was_set_aside(cluster, "C")
@@ -135,7 +135,10 @@ def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
     assert cluster.hosts["A"].raws[:20] == before["A"]
     (error,) = errors(cluster.hosts["A"])
     assert error["seq"] == 7
-    assert error["verdict"] == "no majority can be named, nothing is cut; no word that counts from: B"
+    assert error["verdict"] == (
+        "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
+        " (see docs/TROUBLESHOOTING.md)"
+    )
     cluster.run(60_000)
     assert len(errors(cluster.hosts["A"])) == 2  # repeated, and rarely
 
@@ -156,7 +159,7 @@ def test_three_different_logs_have_no_majority() -> None:
     cluster.run(10_000)
     assert not any(was_set_aside(cluster, member) for member in "ABC")
     assert {error["member"] for error in errors(cluster.hosts["A"])} == {"B", "C"}
-    assert all("no majority can be named" in error["verdict"] for error in errors(cluster.hosts["A"]))
+    assert all("no quorum agrees on one log" in error["verdict"] for error in errors(cluster.hosts["A"]))
     assert {cluster.hosts[member].log.last_seq for member in "BC"} == {20}
 
 
@@ -190,7 +193,8 @@ def test_one_of_two_can_not_be_judged() -> None:
     cluster.elect("A")
     cluster.run(5000)
     assert [error["verdict"] for error in errors(cluster.hosts["A"])] == [
-        "no majority can be named, nothing is cut; no word that counts from: nobody"
+        "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: none"
+        " (see docs/TROUBLESHOOTING.md)"
     ]
     assert cluster.hosts["B"].log.last_seq == 5
 
@@ -396,7 +400,7 @@ def test_a_leader_tells_others_only_when_it_has_committed() -> None:
     cluster.elect("A")
     cluster.run(3000)
     (error,) = errors(cluster.hosts["A"])
-    assert error["verdict"] == "C differs from the majority (A, B)"
+    assert error["verdict"] == "C has diverged from the quorum (A, B); waiting for a commit"
     assert not was_set_aside(cluster, "C")
     assert cluster.hosts["C"].log.last_seq == 20
     cluster.let_go_link(link)
@@ -669,7 +673,7 @@ def test_it_may_be_killed_before_it_has_joined_again() -> None:
     for _ in range(3):
         log = cluster.hosts["C"].log
         assert (log.last_seq, log.identity.may_vote) == (6, False)
-        assert log.identity.set_aside == "the log differs from that of A, B from seq 7 on"
+        assert log.identity.set_aside == "the log has diverged from the quorum (A, B) at seq 7"
         cluster.crash("C")
         cluster.start("C")
         cluster.run(500)
@@ -717,7 +721,7 @@ def test_nobody_is_set_aside_while_another_has_no_right() -> None:
     assert not cluster["C"].raft.may_vote
     assert cluster["C"].raft.index.last_seq == 3  # and has the record in question
     assert not was_set_aside(cluster, "B")
-    assert "no word that counts from: C" in errors(cluster.hosts["A"])[-1]["verdict"]
+    assert "unreachable or non-voting members: C" in errors(cluster.hosts["A"])[-1]["verdict"]
     cluster.start_disk("C")
     cluster.run(3000)
     assert was_set_aside(cluster, "B")

@@ -1,4 +1,4 @@
-"""Keys with deadlines in a cluster: the leader says when they go, and nobody sees anything else."""
+"""Tests for key expiry in a cluster: the leader decides when a key expires, and all nodes agree."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def test_what_an_earlier_version_does_not_know_is_refused() -> None:
     cluster = with_c_at_version_0()
     client = cluster.client("A").send("HSET h f v")
     cluster.run(5_000)
-    assert "earlier version" in str(client.take())
+    assert "older version" in str(client.take())
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
@@ -211,7 +211,7 @@ def test_nothing_new_is_logged_while_a_member_may_not_know_it() -> None:
     refused, done, also_refused = client.take()
     assert done == b"OK"
     assert refused == also_refused
-    assert refused.startswith("-CLUSTERDOWN not all members are known to understand it yet: C may be of an earlier")
+    assert refused.startswith("-CLUSTERDOWN this needs cluster version 1, but C may be down or limited to an older")
     assert cluster.log("A")[1:] == [("SET", b"k", b"v")]
 
 

@@ -1,4 +1,4 @@
-"""What must not end a healthy node, and what must not end one that failed as if it had been told to stop."""
+"""Tests that recoverable errors do not stop a node, and that fatal errors are not mistaken for a clean shutdown."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeyp
     works = log.scrub
 
     def fails(*_: object) -> Any:
-        raise DiskError("Can not read 00000000000000000001.log: Too many open files.")
+        raise DiskError("Cannot read 00000000000000000001.log: Too many open files.")
 
     monkeypatch.setattr(log, "scrub", fails)
     cluster.run(5 * PAUSE_MS)
@@ -131,7 +131,7 @@ HOLE = Hole(
     100,
     1,
     39,
-    "the checksum does not match",
+    "checksum mismatch",
     RecordEnd(),
     4711,
     1,

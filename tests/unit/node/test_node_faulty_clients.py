@@ -1,4 +1,4 @@
-"""Clients that break the protocol: the error comes in its place, and nobody else notices."""
+"""Tests that a client's protocol error is reported in reply order and does not affect other clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checkpoints that are made of a log: the same bytes in any number of steps, and whole or not there."""
+"""Tests that building a checkpoint from the log is atomic and produces the same bytes in any number of steps."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_a_bad_checkpoint_before_is_passed_over_as_long_as_the_log_is_there() ->
     assert make_checkpoint(disk, DIRECTORY, seqs[2]) == wanted
     disk.remove(wanted.path)
     disk.remove(segment_paths(disk)[0])
-    with pytest.raises(FoldError, match="data ends within"):
+    with pytest.raises(FoldError, match="truncated record"):
         make_checkpoint(disk, DIRECTORY, seqs[2])
     assert checkpoint_seqs(disk, DIRECTORY) == [seqs[1]]
 

@@ -1,4 +1,4 @@
-"""Reads at a follower: asked about after earlier writes were answered, evaluated before later ones leave."""
+"""Tests that a follower confirms a read after earlier writes complete, and runs it before forwarding later writes."""
 
 from __future__ import annotations
 

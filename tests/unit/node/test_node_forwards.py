@@ -1,4 +1,7 @@
-"""Safety: A forward is for one leader and term: refused, it had no effect; in doubt, it is never sent again."""
+"""Safety tests: a forwarded request is valid for only one leader and term.
+
+A refused forward has no effect, and a forward with an unknown outcome is never resent.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +119,7 @@ def test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice(broken:
     cluster.cut_off(broken)
     cluster.settle()
     (reply,) = client.take()
-    assert reply.startswith("-UNKNOWN the command may have been applied or not")
+    assert reply.startswith("-UNKNOWN the command may or may not have been applied")
     cluster.heal()
     cluster.run(500)
     assert client.replies == []

@@ -1,4 +1,4 @@
-"""Pipelines of GETs at the leader, which are run in one go while nobody writes: answered as if each came by itself."""
+"""Tests that the leader's fast path for pipelined GETs returns the same replies as individual GETs."""
 
 from __future__ import annotations
 

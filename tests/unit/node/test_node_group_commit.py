@@ -1,4 +1,4 @@
-"""Clients that are answered together ask again together: when a batch waits for company, and when it does not."""
+"""Tests for group commit: when a batch waits for more writes, and when it is proposed immediately."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node says keeps it from serving."""
+"""Tests for the reasons that a node reports when it cannot serve requests."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_full_disks_refuse_writes_and_keep_the_leader() -> None:
     (leader,) = cluster.leaders
     assert [cluster[at].status.state() for at in "ABC"] == ["disk full", "disk full", ""]
     assert cluster[leader].status.why_no_leader() == ""
-    why = "the disks of nodes A, B are full, and without them there is no majority"
+    why = "the disks of nodes A, B are full, and without them there is no quorum"
     assert cluster[leader].status.why_no_writes() == why
 
 
@@ -33,7 +33,7 @@ def test_slow_disks_of_a_majority() -> None:
     cluster.client("A").send("SET k 1")
     cluster.run(2000)
     assert [cluster[at].status.state() for at in "ABC"] == ["", "slow disk", "slow disk"]
-    assert "no majority has written anything for" in cluster["A"].status.why_no_writes()
+    assert "nothing has been committed for" in cluster["A"].status.why_no_writes()
     cluster.start_disk("B", "C")
     cluster.run(100)
     assert cluster["A"].status.why_no_writes() == ""
@@ -44,7 +44,7 @@ def test_who_hears_of_no_majority_names_the_members_that_are_missing() -> None:
     cluster.crash("A", "B")
     cluster.run(3000)
     assert cluster["C"].status.state() == "cut off"
-    why = "C hears nothing of A, B, and a majority is 2 of 3: start them"
+    why = "C cannot reach A, B, and a quorum is 2 of 3: start the missing nodes"
     assert cluster["C"].status.why_no_leader().startswith(why)
     assert cluster["C"].status.why_no_writes() == cluster["C"].status.why_no_leader()
 
@@ -53,7 +53,8 @@ def test_a_new_cluster_waits_for_all_members() -> None:
     cluster = Cluster(may_vote=False, down="C")
     cluster.run(3000)
     assert cluster["A"].status.state() == "no vote"
-    assert cluster["A"].status.why_no_leader() == "A may not vote before it has heard of C: start what does not run"
+    why = "A is a non-voter until it gets a reply from C: start any nodes that are down"
+    assert cluster["A"].status.why_no_leader() == why
 
 
 def test_a_member_that_holds_what_its_leader_lacks() -> None:
@@ -64,11 +65,11 @@ def test_a_member_that_holds_what_its_leader_lacks() -> None:
     while cluster["C"].raft.divergence is None:
         cluster.run(20)
     assert cluster["C"].status.state() == "strays"
-    assert "committed here, and A, which leads, has other ones" in cluster["C"].status.why_no_writes()
+    assert "but leader A has different or no entries" in cluster["C"].status.why_no_writes()
     cluster.crash("B")
     cluster.run(1500)
     assert cluster.leaders == ["A"]
-    why = "B, C do not take what A writes, and without them there is no majority"
+    why = "the leader A has no quorum: B, C may be unreachable, behind or non-voting"
     assert cluster["A"].status.why_no_writes() == why
 
 

@@ -1,4 +1,4 @@
-"""Reads of large hashes take long: they are answered in their order, wherever and in whatever mode they are asked."""
+"""Tests that slow reads of large hashes are answered in order, on any node and in any connection mode."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replies larger than a session may be given in one turn: all of them come, in order, wherever they are asked for."""
+"""Tests that replies above a session's per-turn limit arrive complete and in order, on any node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a leader's answers wait for: the commit of what they wrote or saw, or a round sent after they were asked."""
+"""Tests that a leader's replies wait for the commit of the data they depend on, or for a later quorum confirmation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Links: what a stranger hears, what the operator reads of it and how often, and how much each channel takes."""
+"""Tests for peer links: handshake refusals, their rate-limited log lines and the size limits of each channel."""
 
 from __future__ import annotations
 
@@ -54,8 +54,8 @@ REFUSED = ["refused", "another cluster or another set of members", "closed"]
 @pytest.mark.parametrize(
     ("members", "name", "told"),
     [
-        (None, "other name", "'B' does not say what it has"),
-        (["A", 5], "other name", "'B' does not say what it has"),
+        (None, "other name", "'B' did not send its configuration"),
+        (["A", 5], "other name", "'B' did not send its configuration"),
         ("ABD", "", "'B' has the members A, B, D and no cluster name"),
         ("ABD", "ours", "'B' has the members A, B, D and the cluster name 'ours'"),
         ("ABC", "other name", "'B' has the members A, B, C and the cluster name 'other name'"),
@@ -137,7 +137,7 @@ def test_who_always_says_something_else_has_no_more_lines_written(host: Host) ->
     assert len(dropped(host)) == links.LINES_MAX + 1
     host.cluster.run(links.REPEAT_MS + 100)
     assert dropped(host)[links.LINES_MAX + 1 :] == [
-        {"member": "?", "address": "somewhere:1", "reason": "several others", "times": 998 - links.LINES_MAX - 1}
+        {"member": "?", "address": "somewhere:1", "reason": "various other reasons", "times": 998 - links.LINES_MAX - 1}
     ]
 
 

@@ -1,4 +1,4 @@
-"""Reads of all keys beside what is not committed yet."""
+"""Tests for reads of the whole key space while there are uncommitted writes."""
 
 from __future__ import annotations
 

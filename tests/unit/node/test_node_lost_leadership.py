@@ -1,4 +1,4 @@
-"""Safety: On loss of leadership nothing is answered that was not committed, nothing runs twice, nothing overtakes."""
+"""Safety tests: a loss of leadership never causes a reply from uncommitted data, a repeated command or reordering."""
 
 from __future__ import annotations
 
@@ -123,11 +123,11 @@ def test_what_was_logged_is_unknown_and_what_was_not_is_refused_at_the_deadline(
     assert (logged.replies, only_evaluated.replies, read.replies) == ([], [], [])
     cluster.run(150)
     write, read_behind_it = logged.take()
-    assert write.startswith("-UNKNOWN the command may have been applied or not")
+    assert write.startswith("-UNKNOWN the command may or may not have been applied")
     assert read_behind_it.startswith("-CLUSTERDOWN")
     for client in (only_evaluated, read):
         (reply,) = client.take()
-        assert reply == "-CLUSTERDOWN no leader took it within the time of the request; the command was not applied"
+        assert reply == "-CLUSTERDOWN no leader accepted the request before it timed out; the command was not applied"
 
 
 def test_what_was_never_logged_runs_again_at_once() -> None:

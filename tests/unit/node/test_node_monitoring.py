@@ -1,6 +1,7 @@
-"""What a node counts and times for monitoring: INFO stats and commandstats, SLOWLOG, LATENCY, MEMORY.
+"""Tests for INFO stats, INFO commandstats, SLOWLOG, LATENCY and MEMORY.
 
-The clock of these nodes goes on by a millisecond whenever it is read."""
+The clock in these tests advances by 1 ms each time it is read.
+"""
 
 from __future__ import annotations
 
@@ -164,12 +165,12 @@ def test_slow_commands() -> None:
     assert (name, at_s, last_ms) == (b"command", scan[1], scan[2] // 1000)
     assert max_ms >= last_ms
     assert client.ask("LATENCY HISTORY command") == [[mset[1], mset[2] // 1000], [at_s, last_ms]]
-    assert b"command: 2 noted" in client.ask("LATENCY DOCTOR")
+    assert b"command: 2 recorded" in client.ask("LATENCY DOCTOR")
     assert client.ask("LATENCY RESET fsync") == 0
     assert client.ask("LATENCY RESET") == 1
     assert client.ask("SLOWLOG RESET") == b"OK"
     assert client.ask("SLOWLOG GET") == client.ask("LATENCY LATEST") == client.ask("LATENCY HISTORY command") == []
-    assert b"Nothing took long" in client.ask("LATENCY DOCTOR")
+    assert b"No latency spikes" in client.ask("LATENCY DOCTOR")
 
 
 # Memory

@@ -1,4 +1,4 @@
-"""Safety: A new leader evaluates nothing and confirms no read until the no-op of its term is committed and applied."""
+"""Safety tests: a new leader runs no command and confirms no read until its term's no-op is committed and applied."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members that were restored from different states never join one cluster."""
+"""Tests that members restored from different states never join the same cluster."""
 
 from dataclasses import replace
 from functools import cache

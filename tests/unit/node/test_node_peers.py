@@ -1,4 +1,4 @@
-"""Links: who is refused at the handshake; records leave in order, whole, and in the term that asked for them."""
+"""Tests for handshake validation, and that records are sent to peers complete, in order and in the right term."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ def test_a_member_is_welcome(pieces: int) -> None:
 @pytest.mark.parametrize(
     ("position", "value", "reason"),
     [
-        (0, "kvnode", "not a member of a kvnode cluster"),
-        (0, None, "not a member of a kvnode cluster"),
-        (1, 2, "protocol version 2, this node speaks 1"),
+        (0, "kvnode", "not a kvnode peer handshake"),
+        (0, None, "not a kvnode peer handshake"),
+        (1, 2, "unsupported protocol version 2: this node uses 1"),
         (1, "1", "protocol version"),
         (2, cluster_id("ABC", "other name"), "another cluster"),
         (2, cluster_id("ABCD"), "another set of members"),
         (2, 7, "another cluster"),
-        (3, "A", "is not another member"),
-        (3, "D", "is not another member"),
-        (3, 1, "is not another member"),
-        (4, "C", "meant for member 'C', this is A"),
-        (5, "bulk", "is not a channel"),
-        (5, None, "is not a channel"),
+        (3, "A", "is not a known peer"),
+        (3, "D", "is not a known peer"),
+        (3, 1, "is not a known peer"),
+        (4, "C", "meant for member 'C', but reached A"),
+        (5, "bulk", "is not a known channel"),
+        (5, None, "is not a known channel"),
     ],
 )
 def test_a_stranger_is_refused_with_the_reason(position: int, value: Any, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""Members whose log has holes, on real files: they heal from each other, and from nobody who gives other records."""
+"""Tests on real files that members repair log gaps from their peers and reject records that do not match."""
 
 from __future__ import annotations
 

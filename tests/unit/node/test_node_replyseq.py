@@ -1,4 +1,4 @@
-"""CLIENT REPLYSEQ: the seq told with a reply is one at which it is the truth, was committed, and never goes back."""
+"""Tests for CLIENT REPLYSEQ: the reported seq is committed, never decreases, and is consistent with the reply."""
 
 from __future__ import annotations
 

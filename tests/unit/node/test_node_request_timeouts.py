@@ -1,4 +1,4 @@
-"""Everything is answered by its deadline, and truthfully: "was not applied" only of what never will be."""
+"""Tests that every request gets a reply by its timeout, and that a command reported as "not applied" never is."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import pytest
 from kvnode.node.wire import Forward
 from tests.unit.node.small_cluster import Cluster, led_by
 
-REFUSED = "-CLUSTERDOWN no leader took it within the time of the request; the command was not applied"
-UNKNOWN = "-UNKNOWN the command may have been applied or not: the leader was lost before it was known"
+REFUSED = "-CLUSTERDOWN no leader accepted the request before it timed out; the command was not applied"
+UNKNOWN = "-UNKNOWN the command may or may not have been applied: the leader was lost or the request timed out"
 
 
 @pytest.mark.parametrize("request_", ["SET k 1", "GET k", "KEYS *", "WAIT 1 0", "DBSIZE"])

@@ -1,4 +1,4 @@
-"""What a node takes from its disk when it begins: whom it has voted for, and what it knows to be committed."""
+"""Tests that a node restores its vote and commit index from disk at startup."""
 
 from __future__ import annotations
 

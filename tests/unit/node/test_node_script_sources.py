@@ -1,4 +1,4 @@
-"""EVALSHA finds its script on any connection that used it, and at any member after SCRIPT LOAD."""
+"""Tests that EVALSHA finds a script on any connection that used it, and on any member after SCRIPT LOAD."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Damage that is found while a node serves: told, healed from memory or a member, never guessed."""
+"""Tests that corruption found on a running node is reported and repaired only from memory or from a peer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node says of itself and of its connections, and how connections are chosen."""
+"""Tests for the commands that report on a node and its connections, and for their connection filters."""
 
 from __future__ import annotations
 
@@ -264,7 +264,7 @@ def test_more_words_than_make_sense_are_refused(request_: bytes) -> None:
 def test_the_patterns_of_one_command_are_bounded_together() -> None:
     client = led_by("A", pattern_bytes_max=19).client("A")
     assert client.ask("CONFIG GET save* appendonly port") == [b"save", b"", b"appendonly", b"yes", b"port", b"3000"]
-    refusal = "-ERR the patterns are too long (20 bytes together, the limit is 19: pattern_bytes_max)"
+    refusal = "-ERR the patterns are too long (20 bytes in total, the limit is 19: pattern_bytes_max)"
     assert client.ask("CONFIG GET save* appendonly port*") == refusal
 
 

@@ -1,7 +1,7 @@
-"""Members whose directories are set back to older copies forget what was committed. A member that was not knows it.
+"""Tests for data directories that are rolled back to older copies and so lose committed entries.
 
-It is right to a client that asks it, and wrong to all who ask the others: so it says nothing, and what a majority has
-is the truth.
+A member that was not rolled back still has those entries, and its replies would contradict those of the others. It
+therefore stops serving, and the quorum's log prevails.
 """
 
 from __future__ import annotations
@@ -106,13 +106,13 @@ def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
     assert strays is not None
     assert (strays.leader, strays.leader_seq, strays.commit_seq) == ("A", 11, 22)
     assert str(strays) == (
-        "entries up to seq 22 are committed here, and A, which leads, has other ones or none after seq 11"
+        "this node has committed entries up to seq 22, but leader A has different or no entries after seq 11"
     )
     cluster.run(3000)
     (lacks,) = notes(cluster.hosts["C"], "the leader lacks entries that are committed here")
     assert lacks == {"leader": "A", "its_seq": 11, "commit_seq": 22}
     (differ,) = notes(cluster.hosts["A"], "histories differ")
-    assert differ["verdict"] == "C differs from the majority (A, B) and is set aside"
+    assert differ["verdict"] == "C has diverged from the quorum (A, B) and will resync automatically"
     assert (differ["member"], differ["seq"]) == ("C", 12)
 
 
@@ -133,7 +133,7 @@ def test_it_serves_nothing_and_says_why() -> None:
     client.send(*commands)
     reader.send("GET k")
     cluster.run(4100)
-    refusal = f"-CLUSTERDOWN {text}: this node does not serve. The command was not applied"
+    refusal = f"-CLUSTERDOWN {text}, so this node is not serving requests. The command was not applied"
     assert client.take() == [refusal] * len(commands)
     assert reader.take() == [refusal]
 
@@ -197,7 +197,10 @@ def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_
     assert heard(cluster, "C", 10_000) == {"-CLUSTERDOWN"}
     assert cluster.hosts["C"].raws == before
     verdicts = [each["verdict"] for host in cluster.hosts.values() for each in notes(host, "histories differ")]
-    assert set(verdicts) == {"no majority can be named, nothing is cut; no word that counts from: B"}
+    assert set(verdicts) == {
+        "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
+        " (see docs/TROUBLESHOOTING.md)"
+    }
     cluster.start("B")
     cluster.run(5000)
     assert is_one(cluster, "A", "B", "C")

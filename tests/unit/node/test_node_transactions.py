@@ -1,4 +1,4 @@
-"""WATCH, MULTI, EXEC in a cluster: all or nothing, and nothing where a watched key may have changed."""
+"""Tests for WATCH, MULTI and EXEC in a cluster: EXEC is atomic and aborts if a watched key may have changed."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_a_script_that_ran_over_its_time_has_done_nothing(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)
     script = b"redis.call('SET', KEYS[1], 'half') while true do end"
-    assert client.ask([b"EVAL", script, b"1", b"k"]).startswith("-ERR script ended: it ran for more than")
+    assert client.ask([b"EVAL", script, b"1", b"k"]).startswith("-ERR script aborted: it ran for more than")
     assert client.ask("GET k") is None
     assert cluster.log("A") == [("VERSION", 2)]
 
@@ -257,14 +257,14 @@ def test_a_script_that_is_ended_after_reading_its_own_write_is_answered_at_once(
     client = led_by("A").client("A")
     client.ask("CONFIG SET script_time_max_ms 70")
     reply = client.ask([b"EVAL", b"while true do redis.call('INCR', 'n') end", b"0"])
-    assert reply.startswith("-ERR script ended: it ran for more than 70 ms")
+    assert reply.startswith("-ERR script aborted: it ran for more than 70 ms")
 
 
 @pytest.mark.parametrize(
     ("script", "reply"),
     [
         (b"return tostring((struct.unpack('>L', string.rep('\\255', 8))))", b"1.844674407371e+19"),
-        (b"local t, s = {}, string.rep('x', 1e6) for i = 1, 200 do t[i] = s end return t", "-ERR script ended"),
+        (b"local t, s = {}, string.rep('x', 1e6) for i = 1, 200 do t[i] = s end return t", "-ERR script aborted"),
         (b"error('not enough memory for the order')", "-ERR user_script:1: not enough memory for the order"),
         (b"error('quota: not enough memory')", "-ERR user_script:1: quota: not enough memory"),
         (b"return select(2, pcall(error, 'quota: not enough memory'))", b"quota: not enough memory"),
@@ -280,7 +280,7 @@ def test_keys_count_for_what_a_transaction_changes_and_a_refused_one_for_nothing
     key = "k" * 64_000
     client.ask([b"SET", b"large", bytes(CHANGED_BYTES_MAX // 4 - 64_000)])
     commands = ["COPY large copy REPLACE"] * 4 + [f"SET {key} 1 EX 100"] * 3
-    assert str(execute(client, *commands)).startswith("-ERR too much is changed at once")
+    assert str(execute(client, *commands)).startswith("-ERR transaction or script writes too much data")
     assert execute(client, "EXISTS copy") == [0]
 
 
@@ -310,7 +310,7 @@ def test_a_long_transaction_pauses_for_others_and_is_done_once() -> None:
 def test_one_that_takes_too_long_has_done_nothing() -> None:
     client = led_by("A").client("A")
     client.host.work_ms = 10
-    assert str(execute(client, *["INCR n"] * 300)).startswith("-ERR the transaction takes too long")
+    assert str(execute(client, *["INCR n"] * 300)).startswith("-ERR transaction took too long")
     assert client.ask("INCR n") == 1
 
 

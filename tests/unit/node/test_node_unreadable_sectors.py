@@ -1,4 +1,4 @@
-"""Sectors of the last records that the disk does not give: the node starts without a vote, and rejoins by a leader."""
+"""Tests that a node whose last records are unreadable starts as a non-voter and catches up from a leader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Safety: How a directory without a past comes to vote: nobody may vote twice because its disk was lost."""
+"""Safety tests: a node with an empty data directory becomes a voter only when it cannot vote twice in a term."""
 
 from __future__ import annotations
 

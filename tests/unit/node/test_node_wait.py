@@ -1,4 +1,4 @@
-"""WAIT: how many members other than the leader hold this connection's last write durably."""
+"""Tests for WAIT, which counts the followers that have durably stored the connection's last write."""
 
 from __future__ import annotations
 

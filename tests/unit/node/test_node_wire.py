@@ -1,4 +1,4 @@
-"""Every message survives the wire, and nothing that is not one gets through."""
+"""Tests that every peer message survives encoding and decoding, and that invalid messages are rejected."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_a_missing_field_is_refused(kind: type[Any], data: st.DataObject) -> Non
 
 @pytest.mark.parametrize("code", [-1, len(wire._TYPES), 10**6, None, "0", 0.0, True, [0], b"\x00"])
 def test_an_unknown_kind_is_refused(code: Any) -> None:
-    with pytest.raises(FrameError, match="unknown type"):
+    with pytest.raises(FrameError, match="unknown message type"):
         wire.decode(msgpack.packb([code, 1, 2, 3]))
 
 

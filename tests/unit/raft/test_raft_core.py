@@ -1,4 +1,4 @@
-"""What a scenario tells badly: randomness, timers, refusals of what only a bug can ask for, and costs."""
+"""Raft tests that do not fit scenario files: randomness, timers, checks against API misuse, and performance."""
 
 from __future__ import annotations
 
@@ -216,7 +216,7 @@ def test_a_large_append_does_not_delay_a_round() -> None:
     [
         ({"members": ("B", "C")}, "not one of the members"),
         ({"terms": (1, 2), "term": 1}, "older than the log's"),
-        ({"terms": (1, 2), "commit_seq": 3}, "beyond the log's end"),
+        ({"terms": (1, 2), "commit_seq": 3}, "beyond the last seq"),
     ],
 )
 def test_a_past_that_can_not_be_is_refused(arguments: dict[str, object], message: str) -> None:
@@ -229,7 +229,7 @@ def test_only_a_leader_proposes_and_in_its_own_term() -> None:
     with pytest.raises(InvariantError, match="only a leader"):
         raft.propose(next_record(raft))
     elect(raft)
-    with pytest.raises(InvariantError, match="another term"):
+    with pytest.raises(InvariantError, match="not from the current term"):
         raft.propose(Record(2, 2, raft.term - 1, raft.index.last_checksum))
 
 
@@ -250,7 +250,7 @@ def test_a_second_vote_of_one_term_is_refused() -> None:
 
 def test_a_disk_that_reports_what_was_never_written_stops_the_node() -> None:
     raft = elect(make())
-    with pytest.raises(InvariantError, match="not cut"):
+    with pytest.raises(InvariantError, match="no truncation is pending"):
         raft.durable(1, raft.term + 1)
 
 
@@ -295,7 +295,7 @@ def test_a_term_that_no_cluster_reaches_is_the_fault_of_who_speaks_of_it(message
     output = raft.take_output()
     ((peer, reason),) = output.drop_links
     assert peer == "B"
-    assert "which no cluster reaches" in reason
+    assert "implausibly high term" in reason
     assert (raft.term, raft.leader, output.messages, output.disk) == (1, None, [], [])
     assert raft.term_for("B") == 1
 
@@ -312,7 +312,7 @@ def test_a_member_that_was_away_for_a_century_is_believed() -> None:
 def test_the_right_is_granted_once() -> None:
     raft = make(may_vote=False)
     raft.grant_right_to_vote()
-    with pytest.raises(InvariantError, match="twice"):
+    with pytest.raises(InvariantError, match="already a voter"):
         raft.grant_right_to_vote()
 
 

@@ -1,4 +1,4 @@
-"""The columns of LogIndex say what a plain list of records says."""
+"""Tests LogIndex against a plain list of records."""
 
 from __future__ import annotations
 

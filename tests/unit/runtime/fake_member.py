@@ -1,4 +1,4 @@
-"""Something that gives records as a member does, on a real socket, and may have faults of its own."""
+"""A fake member that serves records on a real socket, with optional faults."""
 
 from __future__ import annotations
 

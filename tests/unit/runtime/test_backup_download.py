@@ -1,4 +1,4 @@
-"""A backup that is taken from members of which one or the other stops answering, at every question."""
+"""Tests for downloading a backup when a member stops responding, at each possible request."""
 
 from __future__ import annotations
 
@@ -202,5 +202,5 @@ def test_a_damaged_checkpoint_is_taken_from_the_next_member_or_named(monkeypatch
     rotten = Giver([9])
     rotten.disk.file(checkpoint_path(DIRECTORY, 20)).data[-60] ^= 1
     assert fetch(monkeypatch, rotten, Giver([9]))[0] == 20
-    with pytest.raises(RecordsError, match="the checkpoint of member:0 is damaged"):
+    with pytest.raises(RecordsError, match="the checkpoint from member:0 is corrupt"):
         fetch(monkeypatch, rotten)

@@ -1,4 +1,4 @@
-"""Two real threads, and the CPUs that the kernel lets them use."""
+"""Tests for CPU affinity, using two real threads."""
 
 from __future__ import annotations
 

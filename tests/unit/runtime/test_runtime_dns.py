@@ -1,4 +1,4 @@
-"""Look-ups that take long, fail late, or are of names that cannot be; and the dialing of members that have them."""
+"""Tests for slow DNS lookups, late failures and invalid hostnames, and for connecting to peers that have them."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_all_addresses_of_a_name_in_their_order(names: FakeNames) -> None:
 
 @pytest.mark.parametrize("host", ["node-b..internal", "x" * 64 + ".test"])
 def test_a_name_that_can_not_be_is_an_ordinary_failure(names: FakeNames, host: str) -> None:
-    with pytest.raises(socket.gaierror, match="there can be no such name"):
+    with pytest.raises(socket.gaierror, match="invalid hostname"):
         look_up(host).result(10)
     assert names.asked == []
 

@@ -1,4 +1,4 @@
-"""The mark under load: a start after a loss of power can tell damage from a torn write only up to the durable one."""
+"""Tests the durable marker under load. After a power loss, corruption is detectable only up to the synced marker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ends a node, what the operator reads of it, and what ends one connection alone."""
+"""Tests which errors make a node exit, how they are logged, and which errors close only one connection."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ def caused_by(number: int) -> DiskError:
 @pytest.mark.parametrize(
     ("error", "code", "event", "words"),
     [
-        (MemoryError(), 1, "this node has stopped itself", "no memory left"),
+        (MemoryError(), 1, "this node has stopped itself", "Out of memory"),
         (RuntimeError("can't start new thread"), 1, "this node has stopped itself", "ulimit -u"),
         (OSError(errno.EMFILE, "Too many open files"), 1, "this node has stopped itself", "ulimit -n"),
-        (caused_by(errno.EMFILE), 3, "this node has stopped itself", "Could not append to the log. What to do: this"),
+        (caused_by(errno.EMFILE), 3, "this node has stopped itself", "Could not append to the log. The process"),
         (caused_by(errno.ENFILE), 3, "this node has stopped itself", "fs.file-max"),
         (caused_by(errno.EIO), 3, "this node has stopped itself", "Could not append to the log."),
         (KeyError("x"), 1, "this node has stopped itself: a defect in kvnode", "KeyError('x')"),

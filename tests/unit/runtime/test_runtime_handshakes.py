@@ -1,4 +1,4 @@
-"""Connections to the members' port that do not say who they are."""
+"""Tests for connections to the peer port that never complete the handshake."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the kernel says of this process's own memory after it was gone through."""
+"""Tests for huge pages, based on the kernel's reports about this process's memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients hear while there is no node."""
+"""Tests for the replies that clients get while the node is not ready to serve."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node that reads its log leaves the processors to those that serve."""
+"""Tests that a node replays its log at low priority, so that it does not slow down running nodes."""
 
 from __future__ import annotations
 

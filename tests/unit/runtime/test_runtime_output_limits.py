@@ -1,4 +1,4 @@
-"""Who is cut off, and who reads slowly."""
+"""Tests for output buffer limits: which clients are disconnected, and how slow readers are treated."""
 
 from __future__ import annotations
 

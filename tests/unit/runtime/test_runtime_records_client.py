@@ -1,4 +1,4 @@
-"""A member that gives records, in as many ways as one can be wrong: on a real socket, in a thread."""
+"""Tests for fetching records from a faulty member, which runs in a thread on a real socket."""
 
 from __future__ import annotations
 
@@ -119,22 +119,22 @@ def test_an_answer_in_many_pieces_and_larger_than_any_buffer() -> None:
 def test_nothing_listens() -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as listener:
         address = Address("127.0.0.1", listener.getsockname()[1])
-    with pytest.raises(Unreachable, match=rf"{address} can not be reached: connection refused"):
+    with pytest.raises(Unreachable, match=rf"cannot connect to {address}: connection refused"):
         connect(address)
 
 
 def test_no_such_host() -> None:
     with fake_names() as names:
         names.tell("b.test", error=socket.gaierror(socket.EAI_NONAME, "Name or service not known"))
-        with pytest.raises(Unreachable, match=r"b\.test:1 can not be reached: name or service not known"):
+        with pytest.raises(Unreachable, match=r"cannot connect to b\.test:1: name or service not known"):
             connect(Address("b.test", 1))
-        with pytest.raises(Unreachable, match=r"b\.\.test:1 can not be reached: there can be no such name"):
+        with pytest.raises(Unreachable, match=r"cannot connect to b\.\.test:1: invalid hostname"):
             connect(Address("b..test", 1))
 
 
 def test_a_silent_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records_client, "NAME_S", 0.01)
-    with fake_names(), pytest.raises(Unreachable, match=r"b\.test:1 can not be reached: its name was not found within"):
+    with fake_names(), pytest.raises(Unreachable, match=r"cannot connect to b\.test:1: DNS lookup timed out after"):
         connect(Address("b.test", 1))
 
 
@@ -156,19 +156,19 @@ def test_a_port_for_clients() -> None:
         other.link.recv(4)
         other.answer(b"-ERR Protocol error\r\n")
 
-    with member(behave) as address, pytest.raises(ClientPort, match="is a port for clients"):
+    with member(behave) as address, pytest.raises(ClientPort, match="is a client port"):
         connect(address)
 
 
 @pytest.mark.parametrize(
     ("answer", "text"),
     [
-        (frame(["refused", "another cluster"]), "refuses: another cluster"),
-        (frame(["refused"]), "refuses: it does not say why"),
-        (frame(["hello"]), "refuses: it does not say why"),
-        (b"SSH-2.0-OpenSSH_9.2\r\n", "is no member of a kvnode cluster"),
-        (b"\x00\x00\x00\x05hello", "is no member of a kvnode cluster"),
-        (b"\x00\x00\x08\x00", "is no member of a kvnode cluster"),
+        (frame(["refused", "another cluster"]), "refused the handshake: another cluster"),
+        (frame(["refused"]), "refused the handshake: no reason given"),
+        (frame(["hello"]), "refused the handshake: no reason given"),
+        (b"SSH-2.0-OpenSSH_9.2\r\n", "is not a kvnode peer port"),
+        (b"\x00\x00\x00\x05hello", "is not a kvnode peer port"),
+        (b"\x00\x00\x08\x00", "is not a kvnode peer port"),
     ],
 )
 def test_what_does_not_welcome_us(answer: bytes, text: str) -> None:
@@ -183,11 +183,11 @@ def test_what_does_not_welcome_us(answer: bytes, text: str) -> None:
 @pytest.mark.parametrize(
     ("answer", "text"),
     [
-        (wire.encode(Fetched(99, b"x", "", False)), "answers what it was not asked: Fetched"),
-        (wire.encode(Fetch(1, 0, 0, 1)), "answers what it was not asked: Fetch"),
-        (frame([99, 1]), "answers what no member does"),
-        (b"\xff\xff\xff\xff", "answers what no member does"),
-        (b"\x00\x00\x00\x01\xc1", "answers what no member does"),
+        (wire.encode(Fetched(99, b"x", "", False)), "sent an unexpected reply: Fetched"),
+        (wire.encode(Fetch(1, 0, 0, 1)), "sent an unexpected reply: Fetch"),
+        (frame([99, 1]), "sent an invalid reply"),
+        (b"\xff\xff\xff\xff", "sent an invalid reply"),
+        (b"\x00\x00\x00\x01\xc1", "sent an invalid reply"),
     ],
 )
 def test_what_is_no_answer(answer: bytes, text: str) -> None:
@@ -221,7 +221,7 @@ def test_it_falls_silent() -> None:
         ended.wait(10)
 
     with member(behave) as address, closing(connect(address, silence_s=0.05)) as client:
-        with pytest.raises(Unreachable, match=r"nothing came from .* for 0.05 s"):
+        with pytest.raises(Unreachable, match=r"no data received from .* for 0.05 s"):
             client.fetch(0, 0, 1000)
         ended.set()
 

@@ -1,4 +1,4 @@
-"""The operator's log goes on, whatever becomes of a line."""
+"""Tests that the server log keeps working when a line cannot be written."""
 
 from __future__ import annotations
 
@@ -25,4 +25,4 @@ def test_a_line_that_can_not_be_written_is_counted_and_not_the_last() -> None:
         lines.write(text)
     lines.close()
     said = file.getvalue().splitlines()
-    assert said == ["first", "(2 lines were dropped: nobody read them, or there was no room)", "last"]
+    assert said == ["first", "(2 log lines were dropped: stderr was blocked or could not be written)", "last"]

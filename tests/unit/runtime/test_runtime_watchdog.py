@@ -1,4 +1,4 @@
-"""A turn that never ends, in code that neither gives up the interpreter's lock nor has a Python frame."""
+"""Tests that the watchdog detects a turn that is stuck in code that holds the GIL and has no Python frame."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_turn_that_never_ends_ends_the_process_with_its_stack() -> None:
     assert (done.returncode, done.stdout) == (1, "")
     line, *stack = done.stderr.splitlines()
     assert "this node has stopped itself: a defect in kvnode" in line
-    assert "one turn took more than 1 s of processor time" in line
+    assert "One event-loop iteration used more than 1 s of CPU time" in line
     assert any("computes_in_a_turn" in frame for frame in stack), "Python's frames"
     assert any("PyEval" in frame for frame in stack), "and those of C"
 
