@@ -16,7 +16,7 @@ class Damage:
     """One problem found in a data directory.
 
     - `check`: the name of the `kvnode verify` check that reports it.
-    - `severity`: WARNING if the node fixes it by itself at startup, such as a torn write. Otherwise FAILURE.
+    - `severity`: WARNING if the node fixes it automatically at startup, such as a torn write. Otherwise FAILURE.
     - `offset`: the byte offset in `path`, or None if the problem has no particular position.
     - `first_seq`, `last_seq`: the affected entries, or None if unknown.
     """

@@ -224,7 +224,7 @@ class Node:
     # The turn
 
     def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
-        """Process the events in order. The caller must carry out all outputs. Any exception is fatal to the node."""
+        """Process the events in order. The caller must perform all outputs. Any exception is fatal to the node."""
         turn = self.present
         turn.begin(now_ms, wall_ms)
         self.applier.budget = applying.ENTRIES_PER_TURN

@@ -98,7 +98,7 @@ class VoterAdmission:
     def adopt_origin(self, origin: str) -> None:
         """Take the origin of a new cluster or of the first leader, unless this member already has one.
 
-        Safety: the disk saves it before the leader's records and the right to vote, which are queued after it."""
+        Safety: the disk saves it before the leader's records and the voter status, which are queued after it."""
         links = self._peers.links
         if origin and not links.compatibility.origin:
             self._turn.outputs.disk.append(SaveOrigin(origin))

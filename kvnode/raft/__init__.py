@@ -3,7 +3,7 @@
 `Raft` (core.py) owns the state that survives a role change: the hard state, the log positions, the durable seq and the
 commit index. Each role is a separate object (follower.py, candidate.py, leader.py), and read_index.py confirms the
 leader's reads. The caller delivers messages with `step`, time with `tick`, and disk completions with `durable` and
-`hard_state_saved`. It then carries out the disk writes and sends the messages listed in `Output`.
+`hard_state_saved`. It then performs the disk writes and sends the messages listed in `Output`.
 
 A seq is a log index. A record is a batch of entries that is written and replicated as a unit, so every log position
 tracked here is the end of a record. A turn is one iteration of the node's event loop.

@@ -9,7 +9,7 @@
     truncation_done()                     report that the oldest pending truncation is durable
     link_up(), link_down()         report that a peer has connected or disconnected
     flush()                        end the turn and queue the messages that are due
-    take_output()                  collect the work to carry out
+    take_output()                  collect the work to perform
 
 The state that all roles share is in state.py.
 """

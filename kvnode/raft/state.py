@@ -51,7 +51,7 @@ class TruncateSuffix:
 
 
 class Output:
-    """Work for the node to carry out. `disk` operations must run in order. `messages` may be sent immediately."""
+    """Work for the node to perform. `disk` operations must run in order. `messages` may be sent immediately."""
 
     def __init__(self) -> None:
         self.disk: list[SaveHardState | TruncateSuffix | RecordHead] = []
