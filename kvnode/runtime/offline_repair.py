@@ -43,10 +43,10 @@ class RecordsUnavailableError(Exception):
     """No member supplied the records for a gap. `answers` holds each member's reason as a short phrase."""
 
     def __init__(self, hole: Hole, answers: Mapping[Address, str]) -> None:
-        told = "; ".join(f"{address}: {why}" for address, why in answers.items())
+        reasons = "; ".join(why if str(address) in why else f"{address}: {why}" for address, why in answers.items())
         super().__init__(
-            f"no member could supply {entries(hole.first_seq, hole.last_seq)}: {told}. Retry with other members, or "
-            "start the node, which asks all members and reports an error if none has the entries."
+            f"no member could supply {entries(hole.first_seq, hole.last_seq)}: {reasons}. Retry with other members, "
+            "or start the node, which asks all members and reports an error if none has the entries."
         )
 
 

@@ -233,10 +233,7 @@ def test_a_member_that_stays_away_and_once_more_later(good: Path, data: Path, mo
     spoil_two_places(data)
     with member(hangs_up_after=3) as giver:
         result = repair(data, giver.address)
-    assert (
-        f"no member could supply entries 55 to 72: {giver.address}: {giver.address} closed the connection"
-        in result.stderr
-    )
+    assert f"no member could supply entries 55 to 72: {giver.address} closed the connection" in result.stderr
     assert "repaired 1 of 2 ranges" in result.stdout
     assert result.exit_code == 1
     with member() as giver:
