@@ -1,4 +1,4 @@
-"""Fixtures of real clusters. A failed test shows what its nodes have printed."""
+"""Fixtures for real clusters. When a test fails, its report includes the nodes' server logs."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Real nodes for tests: processes of `python -m kvnode start` on loopback, killed and restarted by process id.
+"""Runs real nodes for tests, as `python -m kvnode start` processes on loopback that can be killed and restarted.
 
-Nothing here sleeps for a fixed time: `eventually` asks until the answer is there or the deadline has passed. Ports lie
-below the range from which the kernel takes those of outgoing connections: there, a client could occupy the port of a
-node that is down, and a node that dials a member that is down could be connected with itself.
+The harness never sleeps for a fixed time: `eventually` polls until a condition holds or a timeout expires.
+
+Ports are allocated below the kernel's ephemeral range. Inside that range, a client could take the port of a stopped
+node, and a node that dials a stopped peer could connect to itself.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Clients that write all the time and remember, for each write, what they were told.
+"""Clients that write continuously and record the outcome of each write.
 
-acknowledged   answered OK: must be there, for ever
-unknown        -UNKNOWN, or the connection ended before the answer: may be there
-refused        -CLUSTERDOWN, -LOADING or -MISCONF: must never be there
+acknowledged   the reply was OK, so the write must never be lost
+unknown        the reply was -UNKNOWN, or the connection closed first, so the write may have been applied
+refused        the reply was -CLUSTERDOWN, -LOADING or -MISCONF, so the write must never be applied
 """
 
 from __future__ import annotations

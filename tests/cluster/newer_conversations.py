@@ -1,4 +1,4 @@
-"""Conversations on what came after version 0.1.0; test_commands.py holds them with every kind of client."""
+"""Steps for the commands added after 0.1.0. test_commands.py runs them with every kind of client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kvnode` with something planted that it cannot do anything about: `python -m tests.cluster.planted WHAT start …`."""
+"""Runs `kvnode` with an injected problem: `python -m tests.cluster.planted FUNCTION start ...`."""
 
 from __future__ import annotations
 

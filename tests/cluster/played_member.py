@@ -1,7 +1,6 @@
-"""A member that a test plays towards real nodes: it speaks their protocol, and says whatever the test wants said.
+"""A fake peer that lets a test send arbitrary peer protocol messages to real nodes.
 
-It listens where the member would, so the nodes dial it, and it dials their channels. Nothing is answered by itself but
-the handshake.
+It listens on the member's peer port and dials the nodes' channels. Only the handshake is answered automatically.
 """
 
 from __future__ import annotations

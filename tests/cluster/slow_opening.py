@@ -1,6 +1,6 @@
-"""`kvnode` that reads its log and has not done so before a file is there.
+"""Runs `kvnode` and keeps it in the loading state until FILE exists.
 
-python -m tests.cluster.slow_opening FILE start --id A …
+Usage: python -m tests.cluster.slow_opening FILE start --id A ...
 """
 
 from __future__ import annotations

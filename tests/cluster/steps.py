@@ -1,4 +1,4 @@
-"""What a client of redis-py is told to do, and what has to come of it."""
+"""Describes a test step: a redis-py call and its expected result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The CPUs that the threads of real nodes may use, as the kernel tells them."""
+"""Tests the CPU affinity of a real node's threads, as reported by the kernel."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Everything is lost and comes back: from a backup, and from directories that were copied while their nodes ran."""
+"""Tests restoring a lost cluster from a backup, and from directories copied while their nodes were running."""
 
 from __future__ import annotations
 
@@ -104,7 +104,9 @@ def test_directories_that_were_copied_while_clients_wrote(make_cluster: MakeClus
     for id in "ABC":
         cluster.wipe(id)
     for id in "AB":
-        assert "after the copying began\n- whether files vanished" in restore(cluster, id, *copies)
+        report = restore(cluster, id, *copies)
+        assert "after the copying began\n- all writes after " in report
+        assert "if files vanished during the copy" in report
     cluster.options["cluster_name"] = NAME
     started(cluster)
     cluster.wait_until_equal()
@@ -143,7 +145,7 @@ def test_a_cluster_of_one_at_any_moment(make_cluster: MakeCluster, tmp_path: Pat
     client.flushall()
     peer_port = f"{cluster.host}:{cluster.peer_ports['A']}"
     told = kvnode("backup", peer_port, tmp_path / "full").stderr
-    assert told == f"kvnode: {peer_port} is a port for members: give that node's port for clients\n"
+    assert told == f"kvnode: {peer_port} is a peer port; use the node's client port\n"
     done("backup", address(cluster, "A"), tmp_path / "full", "--with-log")
     cluster.kill("A")
     cluster.wipe("A")
@@ -160,7 +162,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     cluster.kill("A", "B")
     run = kvnode("backup", address(cluster, "C"), tmp_path / "last")
     assert run.returncode == 0, run.stderr
-    assert "others may have acknowledged more (CLUSTERDOWN " in run.stderr
+    assert "may lack some acknowledged writes (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
     assert len(backing_up._choose_node(address(cluster, "C")).addresses) == 1, "no other member may supply its log"
 

@@ -1,8 +1,7 @@
-"""X11: a member that asks for what it has missed, and asks nonsense, or a hundred times at once.
+"""Tests invalid and excessive catch-up requests from a peer.
 
-The member is played by the test, towards a leader and a follower that run. It asks in two ways: its LogPosition, which
-a leader answers with records or with where to back up to, and Fetch, which any member answers, on the channel of
-records.
+A fake peer sends two kinds of request to a real leader and follower. The leader answers LogPosition with records or
+with an earlier position to try. Any node answers Fetch, on the records channel.
 """
 
 from __future__ import annotations

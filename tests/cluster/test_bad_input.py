@@ -1,6 +1,6 @@
-"""What no client should send: an error, at worst the end of that connection, never more.
+"""Tests that invalid client input causes an error reply or, at worst, closes that connection.
 
-After each case the node must live, answer another client at once, and hold about as much memory as before.
+After each case, the node must still be running, answer another client promptly, and use about as much memory as before.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What no member should send: the link is dropped with one line in the log, and the node goes on."""
+"""Tests that a node drops a connection with invalid peer messages, logs one line, and keeps running."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member that was away catches up while the others go on: it ends, and costs them little (X10)."""
+"""Tests that a restarted node catches up under load without slowing the others much."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real nodes whose logs get shorter: members make the same, and who was away for too long takes a checkpoint."""
+"""Tests log compaction on real nodes: checkpoints match, and a node that is too far behind installs one."""
 
 from __future__ import annotations
 
@@ -57,7 +57,9 @@ def test_logs_get_shorter_and_members_agree(cluster: Cluster) -> None:
     cluster.wait_for_leader()
     told.check(cluster.client("B"))
     assert digests(cluster) == before
-    assert "damage" not in "".join(cluster.log_text(id) for id in cluster.ids)
+    logs = "".join(cluster.log_text(id) for id in cluster.ids)
+    assert "damage" not in logs
+    assert "corrupt" not in logs
 
 
 def test_all_are_asked_for_one_and_compared(cluster: Cluster) -> None:
@@ -85,7 +87,7 @@ def test_who_was_away_for_too_long_takes_a_checkpoint_and_goes_on_where_it_broke
         eventually(lambda: "fetching a checkpoint" in cluster.log_text(away), "it hears that it is behind")
         cluster.kill(away)
         cluster.start(away)
-        eventually(lambda: "was installed" in cluster.log_text(away), "it has a checkpoint", 30)
+        eventually(lambda: "Installed a checkpoint" in cluster.log_text(away), "it has a checkpoint", 30)
         told = writers.stop()
     cluster.wait_until_equal()
     told.check(cluster.client(away))
@@ -110,7 +112,7 @@ def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
         data[len(data) // 2] ^= 1
         path.write_bytes(data)
     cluster.start(rotten)
-    eventually(lambda: "was installed" in cluster.log_text(rotten), "it has another one")
+    eventually(lambda: "Installed a checkpoint" in cluster.log_text(rotten), "it has another one")
     cluster.wait_until_equal()
     told.check(cluster.client(rotten))
     assert len(digests(cluster)) == 1

@@ -1,4 +1,4 @@
-"""kvclient against real nodes: the one-shot commands, a pipe, the command table, and a leader that is killed."""
+"""Tests kvclient against real nodes: one-shot commands, piped input, the command table and failover."""
 
 from __future__ import annotations
 

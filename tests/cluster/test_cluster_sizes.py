@@ -1,4 +1,4 @@
-"""Clusters of one, two and five, and logs of more than one segment."""
+"""Tests clusters of 1, 2 and 5 nodes, and logs with several segments."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The order of commands and replies, reads that see every write before them, and the numbers that tell when."""
+"""Tests the order of commands and replies, that reads see all earlier writes, and the seqs that replies report."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Every command of the table through redis-py 8: RESP3 and RESP2, sync and asyncio, at the leader and at a follower.
+"""Tests every command through redis-py 8: RESP2 and RESP3, sync and asyncio, on the leader and on a follower.
 
-The conversation is a list of steps, so that the four kinds of client hold the same one.
+The calls are written as lists of steps so that all four kinds of client can share them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Many connections, and clients that do not read, or read slowly: nobody else notices."""
+"""Tests that large numbers of connections and slow or stalled readers do not affect other clients."""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""A stopped node's log is forged: one record is another one, and every checksum and the chain hold. Once it runs again
-the others find out by comparing checksums, and it heals in the same process, whoever leads, under load."""
+"""Tests that a diverged log is detected and resynced, under load and whichever node is the leader.
+
+The tests replace one record in a stopped node's log and keep the checksum chain valid. After the node starts, the
+cluster must detect the difference by comparing checksums, and the node must resync without exiting.
+"""
 
 from __future__ import annotations
 

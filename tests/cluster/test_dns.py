@@ -1,4 +1,4 @@
-"""Members and clients whose names are found late, or not at all, by real nodes: names.c is their name server."""
+"""Tests slow and failing DNS resolution in nodes and clients, using the fake resolver in names.c."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_members_with_names_that_are_found_late_or_never(named: Cluster, names: 
 @pytest.mark.parametrize(
     ("command", "answer"),
     [
-        ("kvnode status --node silent.test:1 --node {node}", "A leads; 1 of 2 answer."),
+        ("kvnode status --node silent.test:1 --node {node}", "A is the leader; 1 of 2 members up."),
         ("kvclient --timeout 1 --node silent.test:1 --node {node} ping", "PONG"),
         ("kvclient --timeout 1 --node silent.test:1 --node {node} status", "leader"),
     ],

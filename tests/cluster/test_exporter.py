@@ -1,5 +1,4 @@
-"""Debian's prometheus-redis-exporter as it comes, beside a node: it finds a healthy Redis, and all that Grafana's
-dashboard 763 draws."""
+"""Tests that prometheus-redis-exporter reports a healthy node and all metrics for Grafana dashboard 763."""
 
 from __future__ import annotations
 

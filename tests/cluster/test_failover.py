@@ -1,4 +1,4 @@
-"""The leader is killed, frozen or asked to stop, or the majority is gone: what clients then see."""
+"""Tests what clients see when the leader is killed, paused or shut down, or when quorum is lost."""
 
 from __future__ import annotations
 

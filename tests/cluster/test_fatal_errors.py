@@ -1,4 +1,4 @@
-"""How a node ends that does not by itself, and what it says of what it lacks."""
+"""Tests that a stuck node exits, and how a node runs without the CRC32C extension or standard error."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_turn_that_never_ends_ends_the_node(make_cluster: MakeCluster) -> None
     cluster.send_signal("A", signal.SIGUSR1)
     assert cluster.wait_for_exit("A", 30) == 1
     said = cluster.log_text("A")
-    assert "one turn took more than 1 s of processor time" in said
+    assert "One event-loop iteration used more than 1 s of CPU time" in said
     assert "in defective" in said
 
 

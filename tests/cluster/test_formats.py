@@ -1,4 +1,4 @@
-"""What was stored with earlier versions opens whole: every key, and all of the log."""
+"""Tests that data written by earlier versions loads completely, including every key and the whole log."""
 
 from __future__ import annotations
 

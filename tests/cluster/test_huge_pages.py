@@ -1,4 +1,4 @@
-"""The memory of real nodes, as the kernel tells it."""
+"""Tests that real nodes use huge pages, as reported by the kernel."""
 
 from __future__ import annotations
 

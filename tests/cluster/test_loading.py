@@ -1,4 +1,4 @@
-"""A node that reads a long log: what its clients hear, and what becomes of their connections."""
+"""Tests the replies and connections of clients while a node is loading its log."""
 
 from __future__ import annotations
 

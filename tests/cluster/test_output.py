@@ -1,4 +1,4 @@
-"""What the commands print, of real nodes and into whatever a shell gives them."""
+"""Tests command-line output with closed pipes, full devices and different environment variables."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_the_state_of_standard_files_changes_no_exit_code(cluster: Cluster, comm
     assert run(cluster, command, "<&- >&- 2>&-") == (0, "", "")
     code, output, errors = run(cluster, command, ">/dev/full")
     assert (code, output, errors.count("\n")) == (74, "", 1)
-    assert "can not write to standard output: No space left on device" in errors
+    assert "cannot write to standard output: No space left on device" in errors
 
 
 def test_a_bad_answer_stays_one_when_nobody_reads_it(cluster: Cluster) -> None:
@@ -88,7 +88,7 @@ def test_no_colour_means_none(cluster: Cluster, command: str, monkeypatch: pytes
 
 
 def test_what_is_odd_about_a_configuration_is_told_once(tmp_path: Path) -> None:
-    warning = "kvnode: warning: KVNODE_VERSION is no variable of kvnode: it is ignored\n"
+    warning = "kvnode: warning: KVNODE_VERSION is not a kvnode setting and is ignored\n"
     odd = Cluster(tmp_path, "A")
     odd.environments["A"] = {"KVNODE_VERSION": "7"}
     try:

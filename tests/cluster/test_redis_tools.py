@@ -1,4 +1,4 @@
-"""redis-cli and redis-benchmark as they come, at the leader and at a follower."""
+"""Tests unmodified redis-cli and redis-benchmark against the leader and a follower."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kvnode repair` of a stopped node's directory from the nodes that run; `kvnode verify` of directories in use."""
+"""Tests `kvnode repair` of a stopped node from running peers, and `kvnode verify` on directories in use."""
 
 from __future__ import annotations
 
@@ -105,6 +105,7 @@ def check_whole(cluster: Cluster, id: str) -> None:
     text = cluster.log_text(id)[before:]
     assert "set aside" not in text
     assert "damage" not in text
+    assert "corrupt" not in text
 
 
 def test_a_stopped_node_is_repaired_while_the_others_serve(cluster: Cluster) -> None:
@@ -118,8 +119,8 @@ def test_a_stopped_node_is_repaired_while_the_others_serve(cluster: Cluster) -> 
         told = writers.stop()
     assert (done.returncode, done.stderr) == (0, "")
     first, *_, healed, last = done.stdout.splitlines()
-    assert first == f"{data}: node {stopped}, 3 places in its log to heal"
-    assert healed.startswith("healed 3 of 3 places: ")
+    assert first == f"{data}: node {stopped}, 3 ranges to repair"
+    assert healed.startswith("repaired 3 of 3 ranges: ")
     assert f" entries from {peer(cluster, leader)}, " in healed
     assert last == "`kvnode start` would start this node."
     check_whole(cluster, stopped)
@@ -135,7 +136,7 @@ def test_a_node_that_runs_is_refused_and_the_port_for_clients_will_do(cluster: C
     client_port = f"{HOST}:{cluster.client_ports[leader]}"
     done = run("repair", cluster.data(stopped), "--from", client_port)
     assert done.returncode == 0, done.stdout + done.stderr
-    text = f"kvnode: {client_port} is a port for clients, so {peer(cluster, leader)} is asked, for members\n"
+    text = f"kvnode: {client_port} is a client port; using the peer port {peer(cluster, leader)} instead\n"
     assert done.stderr == text
     check_whole(cluster, stopped)
 
@@ -146,7 +147,7 @@ def test_a_member_of_another_cluster_is_refused(cluster: Cluster, make_cluster: 
     other.start("A")
     done = run("repair", cluster.data(stopped), "--from", peer(other, "A"))
     assert done.returncode == 2
-    assert f"the member at {peer(other, 'A')} refuses: another cluster" in done.stderr
+    assert f"the member at {peer(other, 'A')} refused the handshake: another cluster" in done.stderr
 
 
 # Interrupted
@@ -247,10 +248,10 @@ def test_interrupted_in_the_middle_and_again(cluster: Cluster) -> None:
     data = cluster.data(stopped)
     code, error = interrupt(cluster, stopped, leader, 3 * MIB // 2, signal.SIGINT)
     assert code == 130
-    assert error == "kvnode: interrupted. What was healed stays healed; run it again for the rest.\n"
+    assert error == "kvnode: interrupted. Completed repairs are kept; run the command again to continue.\n"
     assert not list(data.glob("*.tmp"))
     done = run("verify", data)
-    assert "not right at 2 places" in done.stdout, "the first of three was healed before"
+    assert "; 2 errors" in done.stdout, "the first of three was healed before"
     assert run("repair", data, "--from", peer(cluster, leader)).returncode == 0
     check_whole(cluster, stopped)
 
@@ -309,7 +310,7 @@ def test_the_member_dies_in_between_and_comes_back(cluster: Cluster) -> None:
         cluster.start(leader)
         output, error = process.communicate(timeout=RUN_S)
     assert (process.returncode, error) == (0, "")
-    assert "healed 3 of 3 places" in output
+    assert "repaired 3 of 3 ranges" in output
     check_whole(cluster, stopped)
 
 
@@ -326,7 +327,7 @@ def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> Non
         before.open()
         output, error = process.communicate(timeout=RUN_S)
     assert (process.returncode, error) == (0, "")
-    healed = next(line for line in output.splitlines() if line.startswith("healed"))
+    healed = next(line for line in output.splitlines() if line.startswith("repaired"))
     assert before.address in healed
     assert peer(cluster, other) in healed
     cluster.start(leader)
@@ -343,5 +344,5 @@ def test_directories_in_use_are_in_order(cluster: Cluster) -> None:
                 writers.wait_for(20)
                 done = run("verify", cluster.data(id))
                 assert done.returncode == 0, done.stdout + done.stderr
-                assert f"OK       lock       process {cluster.pid(id)} has it open\n" in done.stdout
+                assert f"OK       lock       locked by process {cluster.pid(id)}\n" in done.stdout
         writers.stop()

@@ -1,4 +1,4 @@
-"""SCAN over real nodes: processes that agree about nothing but the keys."""
+"""Tests that a SCAN cursor remains valid on other nodes and after a restart."""
 
 from __future__ import annotations
 

@@ -104,6 +104,6 @@ def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, v
     for number in range(100):
         pipeline.script_load(f"local a = {number} return a" + " or a" * 16_000)
     # On a slow machine, one script alone exceeds the time limit for compiling.
-    with pytest.raises(redis.ResponseError, match=r"take more than|takes too long|compiling took more than"):
+    with pytest.raises(redis.ResponseError, match=r"take more than|took too long|compiling took more than"):
         pipeline.execute()
     assert client.get("k") is None

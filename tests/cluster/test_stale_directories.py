@@ -1,6 +1,7 @@
-"""Two of three data directories are set back to older copies: what was written since is gone, but for the third member.
+"""Tests a cluster in which 2 of 3 data directories are rolled back to older copies.
 
-It never tells a client what the cluster does not have, says why, and comes back by itself.
+The third node still has the writes that the cluster lost. It must never return them to a client, and it must log the
+reason and resync automatically.
 """
 
 from __future__ import annotations

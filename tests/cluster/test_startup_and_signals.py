@@ -1,4 +1,4 @@
-"""Where a node listens, and which signals end it, from its first moment on."""
+"""Tests a node's listening addresses, and its handling of signals during and after startup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a node refuses to start with: exit code 2, or 5 for what may come by itself, one clear line, nothing touched."""
+"""Tests that a node that cannot start prints one clear line and changes nothing.
+
+The exit code is 2, or 5 if the problem may be temporary.
+"""
 
 from __future__ import annotations
 
@@ -151,7 +154,7 @@ def test_a_host_that_is_not_here(stopped: Cluster) -> None:
 
 def test_a_name_that_does_not_resolve(stopped: Cluster) -> None:
     spec = stopped.spec.replace(f"A={HOST}", "A=node-a.invalid")
-    check_refused(stopped, "A", "can not listen on node-a.invalid", expected=5, cluster=spec)
+    check_refused(stopped, "A", "cannot listen on node-a.invalid", expected=5, cluster=spec)
 
 
 def test_a_name_that_can_not_be_one(stopped: Cluster) -> None:

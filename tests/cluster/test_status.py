@@ -1,4 +1,4 @@
-"""`kvnode status` and `kvclient status` of clusters that do not serve."""
+"""Tests `kvnode status` and `kvclient status`, mainly on unavailable clusters."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_one_node_names_the_others(cluster: Cluster) -> None:
     code, text = run("kvnode", "--node", node(cluster, "B"), "--writes")
     assert code == 0
     assert [line.split()[0] for line in text.splitlines() if "127.0.0.1" in line] == ["A", "B", "C"]
-    assert "3 of 3 answer" in text
+    assert "3 of 3 members up" in text
     assert all(node(cluster, id) in run("kvclient", "--node", node(cluster, "B"))[1] for id in "ABC")
 
 
@@ -66,8 +66,8 @@ def test_why_nobody_leads(cluster: Cluster) -> None:
     where = ("--node", node(cluster, "A"))
     eventually(lambda: run("kvnode", *where)[0] == 1, "it has given up its leader, who does not answer")
     _, text = run("kvnode", *where)
-    assert "There is no leader; 1 of 3 answer.\nA hears nothing of B, C, and a majority is 2 of 3: start" in text
-    assert "A hears nothing of B, C" in run("kvclient", "--node", node(cluster, "A"), "--pretty")[1]
+    assert "There is no leader; 1 of 3 members up.\nA cannot reach B, C, and a quorum is 2 of 3: start" in text
+    assert "A cannot reach B, C" in run("kvclient", "--node", node(cluster, "A"), "--pretty")[1]
 
 
 def test_a_node_that_reads_its_log(cluster: Cluster) -> None:
@@ -90,5 +90,5 @@ def test_nodes_that_were_given_different_names_say_so_once(make_cluster: MakeClu
         members = "has the members A, B and the cluster name"
         told = f"{members} {other!r}; this node {members} {name!r}"
         assert told in cluster.log_text(id)
-    eventually(lambda: "were given to B" in run("kvnode", "--node", node(cluster, "A"))[1], "status tells it, too")
+    eventually(lambda: "is different on B" in run("kvnode", "--node", node(cluster, "A"))[1], "status tells it, too")
     assert cluster.log_text("A").count("the cluster name 'other'") == 1

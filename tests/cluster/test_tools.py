@@ -1,4 +1,4 @@
-"""The tools on the log of a stopped node, as processes of what is installed."""
+"""Tests the installed command-line tools on the log of a stopped node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member whose disk was lost comes back under its id: it does not vote until a leader has brought it up to date."""
+"""Tests that a node that rejoins with an empty disk is a non-voter until it has caught up with a leader."""
 
 from __future__ import annotations
 

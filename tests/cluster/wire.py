@@ -1,4 +1,4 @@
-"""A bare connection, for tests about bytes."""
+"""A raw client connection for byte-level tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes whose calls are noted: the same as those whose disks fail."""
+"""Reuses the disk fault fixtures, whose shim can also record system calls."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""What a small cluster does for some pipelines, counted: no clock, no noise, the same at every run.
+"""Deterministically counts the work that an in-process cluster does for a series of pipelines.
 
     counts = count_pipelines(led_by("A"), pipelines)
-    counts["A"].events    of the node A, for all of these pipelines together
+    counts["A"].events    # The total for node A over all pipelines.
 
-One connection sends one pipeline after the other, each when the one before it is answered, so that each becomes one
-record. The cluster is that of the unit tests, in this process, with its disks in memory.
+One connection sends each pipeline after the previous one is answered, so each pipeline becomes one record. The cluster
+is the one from the unit tests, with in-memory disks.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""How many instructions commands take at a node, counted by callgrind: the same on a busy machine as on an idle one,
-where a time tells nothing.
+"""Count a node's instructions per command with callgrind. Unlike timings, the counts barely depend on machine load.
 
-    python -m tests.costs.instructions                       of the kvnode that is installed beside this Python
-    python -m tests.costs.instructions /other/bin/python     of another one, to compare with
+    python -m tests.costs.instructions                       measure the kvnode installed for this Python
+    python -m tests.costs.instructions /other/bin/python     measure another installation for comparison
 
-The node is a cluster of one: nothing is sent to members. What it does by the clock, and turns that a busy machine parts
-in two, only add to a command; what it puts off may fall into the next round. So the least and the median of many short
-rounds are shown.
+The cluster has one node, so replication is not measured. Timers, and turns that are split on a busy machine, can only
+add instructions, and deferred work can fall into the next round. The report therefore shows the minimum and the median
+of many short rounds.
 """
 
 from __future__ import annotations
@@ -197,11 +196,11 @@ def measure(python: str, works: Sequence[Work], rounds: int, kept: Path | None) 
 @click.command(help=(__doc__ or "").split("\n\n", 1)[0])
 @click.argument("python", default=sys.executable)
 @click.option("--rounds", default=ROUNDS, show_default=True, type=click.IntRange(1))
-@click.option("--only", help="Works whose name begins so.", default="")
-@click.option("--keep", type=click.Path(path_type=Path, file_okay=False), help="Leave counts here, to be annotated.")
+@click.option("--only", help="Run only the workloads whose name starts with this prefix.", default="")
+@click.option("--keep", type=click.Path(path_type=Path, file_okay=False), help="Save the callgrind output here.")
 def main(python: str, rounds: int, only: str, keep: Path | None) -> None:
     if shutil.which("vgdb") is None:
-        raise click.ClickException("there is no valgrind here (Debian: apt-get install valgrind)")
+        raise click.ClickException("valgrind is not installed (Debian: apt-get install valgrind)")
     click.echo(f"{'clients x pipeline':<24}{'least':>10}{'median':>10}")
     works = [work for work in WORKS if str(work).startswith(only)]
     for work, each in measure(python, works, rounds, keep):

@@ -1,7 +1,7 @@
-"""System calls of real nodes: what goes to the disk and to other nodes for one record, and that it is not less.
+"""Checks lower and upper bounds on the disk and network system calls that real nodes make per record.
 
-One client sends one pipeline after the other, so that each is one record. tests/faults/shim.c notes the calls that
-concern the data directory and the connections; what heartbeats do meanwhile is told apart by the types of messages.
+One client sends pipelines one at a time, so each becomes one record. tests/faults/shim.c records the calls on the data
+directory and on sockets. Heartbeats are distinguished by their message type.
 """
 
 from __future__ import annotations

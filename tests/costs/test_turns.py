@@ -1,7 +1,7 @@
-"""What a node does for one pipeline does not grow: turns, events, messages, bytes, calls of functions, kept memory.
+"""Guards against regressions in the cost of a pipeline: turns, events, messages, bytes, function calls and memory.
 
-Figures are for one pipeline, of a run that is the same each time. Those that say how often something is done are exact;
-bytes and calls have some room above what they are now. Who makes something cheaper lowers the bound.
+The figures are per pipeline and come from a deterministic run. Operation counts are exact, while the limits for bytes
+and function calls have some headroom. Lower the limit when you make something cheaper.
 """
 
 from __future__ import annotations

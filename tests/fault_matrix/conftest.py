@@ -1,4 +1,4 @@
-"""Clusters for the rows of the fault matrix."""
+"""Cluster fixtures for the fault matrix."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""`kvnode` with defects planted: from SIGUSR1 on a method raises what nobody expects.
+"""Runs `kvnode` with an injected bug: after SIGUSR1, a chosen method raises an unexpected exception.
 
-    python -m tests.fault_matrix.defective FILE start --id A …
+    python -m tests.fault_matrix.defective FILE start --id A ...
 
-FILE then holds the name of one of PLACES.
+When the signal arrives, FILE must contain a key of PLACES, which selects the method.
 """
 
 from __future__ import annotations

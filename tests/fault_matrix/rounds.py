@@ -1,22 +1,23 @@
-"""One run of a row of the fault matrix: real nodes under traffic, a fault, its end, and what must hold then.
+"""Runs one row of the fault matrix: puts real nodes under traffic during a fault, then checks the invariants.
 
     with under_traffic(cluster, "p02") as traffic:
         traffic.wait_for(100)
         cluster.kill("A")
-        …
-        cluster.start("A")          the fault is over when the block ends
+        ...
+        cluster.start("A")          # The fault must be over when the block ends.
 
-Then every node takes a write again, nobody asks any more, and all of this is checked (tests/torture/judge.py):
+After the block, every node must accept a write. The traffic then stops, and tests/torture/judge.py checks:
 
-    I1  the history is linearizable: C1 with the log on the disk, C2 without believing it
-    I2  every acknowledged write is in the log of every node, and every node answers what that log says
-    I3  the logs are the same, byte for byte; no term has had two leaders
-    I4  nothing was applied twice, and I5, nothing that failed was applied: C1 again
-    I7  all nodes serve and are equal within CONVERGE_S
-    I8  no traceback; all nodes run, within limits of memory, and with as few descriptors as before
-    I9  every call was answered in time, unless its node stood still
+    I1  The history is linearizable. C1 checks this using the log on disk, and C2 without trusting the log.
+    I2  Every acknowledged write is in every node's log, and every node's replies match that log.
+    I3  The logs are byte-for-byte identical, and no term had two leaders.
+    I4  No write was applied twice (checked by C1).
+    I5  No failed write was applied (checked by C1).
+    I7  All nodes are available and have converged within CONVERGE_S.
+    I8  All nodes are running, have printed no traceback, are within memory limits, and have leaked no descriptors.
+    I9  Every call was answered in time, unless its node was stalled.
 
-I6, that a minority serves nothing, is part of I1; rows that cut off a minority ask it themselves.
+I6 (a minority serves no requests) is implied by I1. Rows that partition a minority also check it directly.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The rows of clocks: the wall clock jumps, runs fast or slow; the monotonic clock of each node begins elsewhere.
+"""Clock faults: wall clocks that jump or drift, and monotonic clocks with different origins.
 
-Keys go by log time, which never goes back and follows the median of the members' clocks: so the wrong clock of one
-member lets no key go early, and keeps none.
+Keys expire by cluster time, which never decreases and follows the median of the members' clocks. One wrong clock must
+therefore neither expire a key early nor keep it alive.
 """
 
 from __future__ import annotations

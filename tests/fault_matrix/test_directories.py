@@ -1,4 +1,4 @@
-"""The rows of disks about what a node finds in its directory: strange, another's, gone at two members, endless."""
+"""Disk faults found at startup: unexpected, foreign, missing and very large files in the data directory."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ def test_d22_endless_end(make_cluster: MakeCluster) -> None:
             said_before = len(cluster.log_text(id))
             cluster.launch(id)
             eventually(lambda: cluster.maybe_info(id), "it serves", scaled(60, 1200))  # noqa: B023
-            assert ("were cut off" in cluster.log_text(id)[said_before:]) == bool(junk)
+            assert ("Truncated " in cluster.log_text(id)[said_before:]) == bool(junk)
             assert cluster.peak_bytes(id) < PEAK_BYTES_MAX
 
 

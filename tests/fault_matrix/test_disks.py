@@ -1,7 +1,4 @@
-"""The rows of disks that have no run elsewhere: see rows.py.
-
-What a node finds at its start, damaged, strange or endless: test_directories.py.
-"""
+"""Disk faults from rows.py that no other suite covers. See test_directories.py for faults found at startup."""
 
 from __future__ import annotations
 

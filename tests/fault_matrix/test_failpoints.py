@@ -1,7 +1,7 @@
-"""P7: SIGKILL before and after whatever a node does that others hear of, or that is on its disk afterwards.
+"""Row P7: kills a node with SIGKILL before and after each action that sends a message or changes the disk.
 
-Other tests cover disk calls (test_crashes.py and test_corruption_repair.py in tests/faults) and recovery (test_p09).
-By default this covers messages, replies and log truncation. KVNODE_TEST_MATRIX=full covers every point in every role.
+Other tests cover disk calls (test_crashes.py and test_corruption_repair.py in tests/faults) and recovery (test_p09). By
+default this covers messages, replies and log truncation. KVNODE_TEST_MATRIX=full covers every point in every role.
 """
 
 from __future__ import annotations

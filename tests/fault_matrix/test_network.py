@@ -1,6 +1,6 @@
-"""The rows of the network: links that are cut, one way or both, that are slow, lose, repeat, or lead into nothing.
+"""Network faults: one-way and two-way partitions, delays, lost and duplicated messages, and black holes.
 
-Real loss of packets, N9: test_packet_loss.py.
+See test_packet_loss.py for row N9 with real packet loss.
 """
 
 from __future__ import annotations
@@ -213,6 +213,7 @@ def test_n12_cut_in_the_middle_of_a_frame(make_network: MakeNetwork) -> None:
         cluster.links.heal()
     for id in cluster.ids:
         assert "damage" not in cluster.log_text(id)
+        assert "corrupt" not in cluster.log_text(id)
         assert "link dropped" not in cluster.log_text(id)
 
 

@@ -1,4 +1,4 @@
-"""The rows of which nothing else is asked than what always holds: a torture run each, with one kind of fault."""
+"""Rows that need only the standard invariants. Each is a torture run with a single kind of fault."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""N9 with real packets: the nodes live in a network namespace of their own, whose packet filter drops some of what they
-send each other. Clients come in through a pair of virtual links that loses nothing.
+"""Row N9 with real packet loss.
+
+The nodes run in a network namespace whose packet filter drops some peer traffic. Clients connect through a lossless
+veth pair.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The rows of processes: killed, paused, told to stop, restarted; one, all at once, in turn, again and again.
+"""Process faults: nodes are killed, paused, shut down and restarted, singly, together and repeatedly.
 
-P7, killed at each failpoint: test_failpoints.py.
+See test_failpoints.py for row P7.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ def test_p09_killed_while_it_recovers_and_catches_up(make_cluster: MakeCluster) 
             cluster.launch(killed)
             assert cluster.wait_for_exit(killed) == KILLED, rules
             traffic.wait_for(10)
-        assert "were cut off" in cluster.log_text(killed), "it has mended a torn write"
+        assert "Truncated " in cluster.log_text(killed), "it has mended a torn write"
         cluster.mend_disk(killed)
         cluster.start(killed)
         eventually(lambda: "caught up" in cluster.log_text(killed), "it catches up")

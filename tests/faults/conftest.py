@@ -1,4 +1,4 @@
-"""Fixtures of clusters whose disks fail to order."""
+"""Fixtures for clusters with disk fault injection."""
 
 from __future__ import annotations
 

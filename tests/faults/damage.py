@@ -1,6 +1,6 @@
-"""What may happen to the files of a stopped node, or of a running one behind its back.
+"""Helpers that corrupt the files of a stopped or running node.
 
-`places` says where the records of an undamaged log are, `flip_records` spoils some.
+`places` locates the records of an intact log, and `flip_records` corrupts selected records.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Real nodes on small disks of their own, which a ballast file fills: `fill("A", room_bytes)` and `make_room("A")`.
+"""Real nodes on separate small disks. `fill("A", room_bytes)` fills a disk, and `make_room("A")` frees the space.
 
-A tmpfs, or an ext4 in a file: there, space is promised at the write and taken at the fsync, in whole blocks.
+Each disk is a tmpfs or an ext4 image. On ext4, space is reserved by the write and allocated in whole blocks by the
+fsync.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Damage in the data directory of a real node: it is named, and healed from the other members, while these serve.
+"""Tests that a real node reports corruption in its data directory and repairs it from peers, which keep serving.
 
-Afterwards `kvnode verify` finds nothing, all nodes hold the same, and no acknowledged write is lost.
+Afterward, `kvnode verify` must pass, all nodes must have the same data, and no acknowledged write may be lost.
 """
 
 from __future__ import annotations
@@ -366,7 +366,7 @@ def test_lost_at_every_member(make_faulty: MakeFaulty) -> None:
         if spoilt.record.first_seq == spoilt.record.last_seq:
             entries = f"entry {spoilt.record.first_seq}"
         assert entries in errors[-1]
-        assert "lost at every member" in errors[-1]
+        assert "No other member has an intact copy of these entries" in errors[-1]
         assert {path.name: path.read_bytes() for path in damage.segments(cluster.data(id))} == names[id]
     for path, data in files.items():
         if path.read_bytes() != data:

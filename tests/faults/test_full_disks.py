@@ -1,5 +1,7 @@
-"""Disks that fill up while clients write, and have room again: nothing acknowledged is lost, nobody ends, no half
-record stays, and everything resumes by itself.
+"""Tests disks that fill up while clients write.
+
+No acknowledged write may be lost, no node may exit, and no partial record may remain. Writes must resume automatically
+when space is freed.
 """
 
 from __future__ import annotations

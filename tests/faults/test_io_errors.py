@@ -1,8 +1,9 @@
-"""A call to the disk that fails ends the node at once: the others carry on, nothing acknowledged is lost, and once the
-disk works again the node takes part as before.
+"""Tests that a node exits immediately after a disk I/O error and rejoins once the disk works again.
 
-Of five nodes the leader and others fail at the same time, and are started again for the next fault. KVNODE_TEST_FSYNCS
-sets how many of the first fsyncs have their turn (the suite: 4).
+The other nodes must keep serving, and no acknowledged write may be lost. In a five-node cluster, the leader and other
+nodes fail together and are restarted before the next fault.
+
+KVNODE_TEST_FSYNCS sets how many of the first fsync calls are tested (default: 4).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A leader that is lost for good, and a member that has only a part of what it had: X5 and X7."""
+"""Tests the permanent loss of a leader while another node has only part of its log."""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Any fault at any node at any time, while clients write: whatever happens, nothing acknowledged is lost, no node ends
-in another way than is documented, and once the disks work again all nodes hold the same.
+"""Injects random faults into random nodes while clients write.
 
-KVNODE_TEST_FAULT_ROUNDS sets how many rounds (the suite does a few), KVNODE_TEST_SEED what happens in them.
+No acknowledged write may be lost, nodes may exit only in documented ways, and all nodes must converge once the disks
+work again.
+
+KVNODE_TEST_FAULT_ROUNDS sets the number of rounds, and KVNODE_TEST_SEED selects the faults.
 """
 
 from __future__ import annotations

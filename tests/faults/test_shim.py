@@ -1,4 +1,4 @@
-"""What stands between a node and its disk must not itself stop the node."""
+"""Tests that the fault injection library, shim.c, does not itself block a node."""
 
 from __future__ import annotations
 

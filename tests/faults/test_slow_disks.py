@@ -1,5 +1,7 @@
-"""Disks that take long: a leader whose fsync lasts beyond the election timeout makes way; a slow follower holds up
-nobody. What was slow is told with its number.
+"""Tests slow disks.
+
+A leader whose fsync outlasts the election timeout must be replaced, and a slow follower must not delay writes. The node
+must log how slow its disk was.
 """
 
 from __future__ import annotations

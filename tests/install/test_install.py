@@ -1,4 +1,4 @@
-"""The wheel that `make build` has made, installed as people do it: with pip, into an empty environment, elsewhere."""
+"""Tests the wheel from `make build` by installing it with pip into an empty environment outside the checkout."""
 
 from __future__ import annotations
 

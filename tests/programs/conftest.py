@@ -1,4 +1,4 @@
-"""The cluster that programs use."""
+"""Provides the cluster fixture for the third-party library tests."""
 
 from tests.cluster.conftest import _for_all, cluster, pytest_runtest_makereport
 

@@ -1,4 +1,4 @@
-"""Django's cache over Redis, and its sessions in it: https://docs.djangoproject.com/en/stable/topics/cache/"""
+"""Django's Redis cache backend and cached sessions: https://docs.djangoproject.com/en/stable/topics/cache/"""
 
 from __future__ import annotations
 

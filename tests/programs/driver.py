@@ -1,9 +1,9 @@
-"""What the drivers in Python share. One runs a program against a server for so many seconds, at least one round:
+"""Shared code for the Python drivers. A driver exercises one library against a server for a given number of seconds:
 
     python tests/programs/django_cache.py 127.0.0.1:6379 10
 
-A round calls functions that use the program as its documentation says, each with keys that begin with the name it is
-given. More arguments choose some of them. At the end a line of JSON tells what was done.
+It runs at least one round. A round calls functions that use the library as documented, each with its own key prefix.
+Further arguments select which functions run. The driver prints a summary as one line of JSON.
 """
 
 from __future__ import annotations

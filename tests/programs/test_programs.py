@@ -1,7 +1,8 @@
-"""Programs that others have written for Redis, as they come, at a node that does not lead. Each is driven by a process
-of its own (`driver.py`), and the leader is killed meanwhile: that may cost the commands under way, and nothing else.
+"""Tests unmodified third-party Redis libraries against a follower while the leader is killed.
 
-With `KVNODE_PROGRAMS_SERVER=127.0.0.1:6379` they use that server, which a Redis has to pass.
+Each library runs in its own process (see `driver.py`). Only the commands in flight during the failover may fail.
+
+Set `KVNODE_PROGRAMS_SERVER=127.0.0.1:6379` to use that server instead. The tests must also pass against Redis.
 """
 
 from __future__ import annotations

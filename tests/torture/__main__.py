@@ -1,4 +1,4 @@
-"""See run.py. Exit code 0: no violation; 1: one was found, and is kept to be looked at."""
+"""Command line for the torture test in run.py. On a violation, it keeps the cluster's files and exits with 1."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from tests.torture.run import Run
 
 
 @click.command()
-@click.option("--minutes", type=float, help="How long; 1 where neither this nor --rounds is given.")
-@click.option("--rounds", type=int, help="How many rounds.")
-@click.option("--seed", default=1, show_default=True, help="What is drawn: clusters, options, faults.")
-@click.option("--cluster", default=1, show_default=True, help="Which cluster of the seed to begin with.")
-@click.option("--members", type=click.IntRange(1, 9), help="How many in each cluster; else drawn.")
+@click.option("--minutes", type=float, help="Duration of the run. Defaults to 1 unless --rounds is given.")
+@click.option("--rounds", type=int, help="Number of rounds to run.")
+@click.option("--seed", default=1, show_default=True, help="Random seed for the clusters, settings and faults.")
+@click.option("--cluster", default=1, show_default=True, help="Number of the first generated cluster to run.")
+@click.option("--members", type=click.IntRange(1, 9), help="Nodes per cluster. Random by default.")
 @click.option(
-    "--fault", multiple=True, type=click.Choice(sorted(FAULTS)), help="Only these; may be given several times."
+    "--fault", multiple=True, type=click.Choice(sorted(FAULTS)), help="Inject only this fault. May be repeated."
 )
-@click.option("--directory", type=click.Path(path_type=Path), help="Where to work; else in a new temporary directory.")
+@click.option("--directory", type=click.Path(path_type=Path), help="Working directory. Temporary by default.")
 def main(
     minutes: float | None,
     rounds: int | None,
@@ -31,7 +31,7 @@ def main(
     fault: tuple[str, ...],
     directory: Path | None,
 ) -> None:
-    """Torture clusters of real nodes, and check everything that clients were told."""
+    """Inject random faults into real clusters and check every reply that the clients receive."""
     if minutes is None and rounds is None:
         minutes = 1.0
     directory = (directory or Path(tempfile.mkdtemp(prefix="kvnode-torture-"))).resolve()

@@ -1,15 +1,17 @@
-"""Clients that ask real nodes all the time, and write down what they were told: the history to check.
+"""Clients that continuously send requests to real nodes and record the history for the checkers.
 
     shared = Shared(all_workloads("first"))
     with Clients(shared, addresses, specs(ids, Random(1)), answer_s_max=6, seed=1):
-        …
+        ...
     shared.recorder.history()
 
-All of them share one thread; tests/torture/libraries.py has clients with threads of their own, and fleet.py puts both
-together. What they write down has one clock, the monotonic one. Each has one connection, on which it lets each reply
-tell its seq (CLIENT REPLYSEQ ON); where that ends it makes another, with another process id, and so it does after an
-unknown outcome. A client whose oldest request has waited for `answer_s_max` closes the connection, and notes the call
-in `overdue`: a node that lives answers in time, be it with an error.
+These clients share one thread. libraries.py has clients with their own threads, and fleet.py combines both kinds. All
+timestamps come from the monotonic clock.
+
+Each client has one connection, on which every reply includes its seq (CLIENT REPLYSEQ ON). After a disconnect or an
+unknown outcome, the client reconnects under a new process id in the history. A healthy node always replies in time,
+even if only with an error. So if a request has waited for `answer_s_max`, the client closes the connection and adds the
+call to `overdue`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Real nodes whose disks fail to order, and that reach each other through proxies: the cluster to torture."""
+"""The cluster for torture tests: real nodes with disk fault injection, connected through proxies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fixtures of tortured clusters."""
+"""Cluster fixtures for the torture tests."""
 
 from __future__ import annotations
 

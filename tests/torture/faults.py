@@ -1,6 +1,6 @@
-"""The table of faults: what the nemesis may do to a cluster. Each is given its own generator, and how long it may last.
+"""The faults that the nemesis can inject. Each receives its own random generator and a maximum duration.
 
-A fault that finds nobody to hit (all are down, no leader) does nothing.
+A fault does nothing if it has no target, for example when all nodes are down or there is no leader.
 """
 
 from __future__ import annotations

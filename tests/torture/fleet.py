@@ -1,12 +1,14 @@
-"""The clients of a torture run: eight, as etcd has them, of which two are libraries that people use; a reader at each
-node; traders, which need workloads of transactions, and fuzzers, if wanted.
+"""The full set of clients for a torture run.
 
-with Fleet(addresses, all_workloads("first"), seed=1, answer_s_max=6) as fleet:
-    …
-    fleet.pause()                   nothing is under way any more
-    fleet.use(all_workloads("second"))
-    fleet.go_on()
-fleet.shared.recorder.history()
+There are 8 general clients, as in etcd's tests, 2 of which use real client libraries. Each node also has a reader.
+Transaction clients (traders.py, which needs transaction workloads) and fuzzers are optional.
+
+    with Fleet(addresses, all_workloads("first"), seed=1, answer_s_max=6) as fleet:
+        ...
+        fleet.pause()                   # Returns when no request is in flight.
+        fleet.use(all_workloads("second"))
+        fleet.go_on()
+    fleet.shared.recorder.history()
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Clients that say anything, at any real node, and leave in the middle of a word. See tests/checker/conversation.py.
+"""Protocol fuzzers that send arbitrary commands to real nodes and disconnect mid-request.
 
-What they are told is checked as it comes: another reply than the one that was due is in `Shared.faults`. What did not
-come, and a connection that was closed without a reason, are in `Shared.overdue`: the node may not have been able to do
-better. Their keys begin with SAID, and nobody else's do.
+Each reply is checked on arrival (see tests/checker/conversation.py), and a wrong one is added to `Shared.faults`.
+Missing replies and unexpected disconnects are added to `Shared.overdue`, because an injected fault may explain them.
+Only the fuzzers use keys with the prefix SAID.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""What must hold once everything is healed. Each check raises Violation, whose text is for people.
+"""Checks the invariants that must hold after all faults are cleared. Each check raises Violation on failure.
 
-converge(cluster)                   all nodes vote, one leads, all have applied the same log; its last seq
-read_logs(cluster)                  the same records in all files, nothing damaged; the entries
-check_history(...)                  C1 over all, C2 key by key, what the workloads say
-check_values(cluster, entries)      every node answers what the log says
-check_nulls(...)                    an EXEC that did nothing had a reason
-check_processes(cluster)            no traceback, nothing that grows without end
-check_replies(...)                  every call was answered as it should be, and in time, if the node could
+converge(cluster)                 all nodes vote, have a leader and have applied the same log; returns its last seq
+read_logs(cluster)                all logs are intact and have the same records; returns the entries
+check_history(...)                C1 on the whole history, C2 per key, and the workloads' own checks
+check_values(cluster, entries)    every node's values match the log
+check_nulls(...)                  every EXEC that returned null had a reason to abort
+check_processes(cluster)          no tracebacks, and memory and descriptor use are bounded
+check_replies(...)                every reply was valid, and on time unless a fault explains the delay
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ def _logs(cluster: Cluster, timeout_s: float) -> dict[str, list[Record]]:
             found = eventually(lambda id=id: whole_log(cluster.data(id)), "", timeout_s, 0.2)  # type: ignore[misc]
         except AssertionError:
             faults = [str(item) for item in items_of(cluster.data(id)) if not _is_found(item)]
-            raise Violation(f"{id} still has damage in its log: {faults}") from None
+            raise Violation(f"{id} still has a corrupt log: {faults}") from None
         logs[id] = found
     return logs
 
@@ -258,7 +258,7 @@ def check_nulls(nulls: Iterable[Null], history: History, entries: Entries) -> No
             for key in null.watched
             for other in writes[key]
         )
-        require(has_reason, f"EXEC answers null, and nothing has changed: {null}")
+        require(has_reason, f"EXEC returned null although nothing has changed: {null}")
 
 
 # Nodes
@@ -303,7 +303,7 @@ def check_values(cluster: Cluster, entries: Entries, *, has_fuzzers: bool = True
             part = keys[start : start + KEYS_PER_QUESTION]
             found = client.mget(part)
             wrong = [key for key, value in zip(part, found, strict=True) if value != state[key]]
-            require(not wrong, f"{id} answers something else than the log says for {wrong[:FAULTS_SHOWN]}")
+            require(not wrong, f"{id} returned values that differ from the log for {wrong[:FAULTS_SHOWN]}")
         client.close()
 
 

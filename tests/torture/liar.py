@@ -1,6 +1,8 @@
-"""A node that lies, to see that it is found out: it stands before the client port of a real one, and answers some reads
-with what the key held earlier. Writes, and the seqs that replies tell, are the real node's. A garbler changes the very
-bytes of the replies, whatever was asked."""
+"""Proxies that falsify a real node's replies, to test that the checkers notice.
+
+The liar answers some reads with a stale value, and passes writes and reply seqs through unchanged. The garbler modifies
+the raw bytes of any reply.
+"""
 
 from __future__ import annotations
 

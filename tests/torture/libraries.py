@@ -1,15 +1,15 @@
-"""Recording clients that are somebody's library: each call blocks, in a thread of its own.
+"""Recording clients built on real client libraries. Each makes blocking calls in its own thread.
 
-    redis-py    one connection to one node, its retries switched off, CLIENT REPLYSEQ ON
-    kvclient    all nodes, with the retries that it makes by itself; its replies tell no seq
+    redis-py    one connection to one node, with retries disabled and CLIENT REPLYSEQ ON
+    kvclient    all nodes, with its built-in retries; replies have no seq
 
-They are callables `(request) -> (result, seq)` that raise what the tree below says; `Caller` asks them all the time and
-writes down what happens, as tests/torture/clients.py does.
+Each client is a callable `(request) -> (result, seq)`. `Caller` invokes it continuously and records the history, as
+clients.py does. A call can raise:
 
-Failed
-├── NotSent      it never left, or no node took it: it was not applied
-├── NoAnswer     it may have been applied
-└── Refused      an error reply, whole
+    Failed
+    ├── NotSent      the request was not sent or no node accepted it, so it was not applied
+    ├── NoAnswer     the request may have been applied
+    └── Refused      the node sent an error reply
 """
 
 from __future__ import annotations

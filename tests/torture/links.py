@@ -1,12 +1,12 @@
-"""The links between the members of a real cluster, and what happens on them: the hand on tests/torture/proxy.py.
+"""Controls the proxies (proxy.py) that inject network faults between the nodes of a real cluster.
 
-    links = Links({"A": 13001, "B": 13002, "C": 13003})     where the members listen for each other
-    links.ports["A", "B"]                                   where A finds B
-    trouble = links.impose(isolate(ids, "A"), held=True)    a Rule of the proxy, from now on
+    links = Links({"A": 13001, "B": 13002, "C": 13003})     # The nodes' peer ports.
+    links.ports["A", "B"]                                   # The port that A dials to reach B.
+    trouble = links.impose(isolate(ids, "A"), held=True)    # Apply a proxy Rule.
     links.lift(trouble); links.heal()
 
-What was imposed adds up: a link that has a delay and then loses frames does both. Pairs are directed: ("A", "B") is
-what A sends to B. The shapes below give sets of them.
+Rules accumulate, so a link can both delay and drop frames. Pairs are directed: ("A", "B") is the traffic from A to B.
+Functions such as `isolate` return sets of pairs.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Who does all this to a cluster: carries out a plan of which fault happens when, drawn ahead from a seed.
-
-What a fault hits is drawn when it happens, from a generator of its own. Disks that lose what was durable (wiped,
-rotten) are kept to a minority of the members, the same as long as the cluster lives, as every promise assumes; who of
-them is hit can be spared by the others.
+"""The nemesis injects faults into a cluster, following a schedule generated from a seed.
 
     nemesis = Nemesis(cluster, seed)
     nemesis.carry_out(plan(Random(7), sorted(FAULTS), seconds=2), seconds=4)
-    nemesis.heal()                                            no fault holds any more, all nodes run
+    nemesis.heal()                      # Clear all faults and start all nodes.
 
-A node that ends is noted with its exit code, and must have had a reason to end so.
+Each fault chooses its target when it starts, using its own random generator. Faults that destroy durable data (wiped or
+corrupted disks) affect only a fixed minority of the nodes, because kvnode's guarantees assume that.
+
+The nemesis records each node's exit code, and reports a violation if no injected fault explains the exit.
 """
 
 from __future__ import annotations
@@ -192,10 +191,10 @@ class Nemesis:
     def _note_end(self, id: str, why: str = "") -> None:
         code = self.cluster.wait_for_exit(id, END_S)
         self._down[id] = self._ending.pop(id, time.monotonic())
-        self.say(f"{id} has ended with {code}")
+        self.say(f"{id} exited with {code}")
         self.exits[why or f"code {code}"] += 1
         end = self.cluster.log_text(id)[-2000:]
-        require(code in self._may_end[id], f"{id} ended with {code}, which nobody made it do:\n{end}")
+        require(code in self._may_end[id], f"{id} exited unexpectedly with {code}:\n{end}")
 
     def start(self, id: str) -> None:
         if id in self.cluster.running:
@@ -300,7 +299,7 @@ class Nemesis:
         for id, copy in copies.items():
             self.cluster.wipe(id)
             copy.rename(self.cluster.data(id))
-            self.say(f"{id} is set back")
+            self.say(f"{id} is rolled back to an old copy")
         for id in self.cluster.ids:
             self.start_later(id, random.uniform(0, STAGGER_S))
         return time.monotonic()
@@ -318,7 +317,7 @@ class Nemesis:
 
     def heal(self) -> None:
         """No fault holds any more. All nodes run, and answer."""
-        self.say("-- everything heals")
+        self.say("-- all faults are cleared")
         self._due.clear()
         self.rotten.clear()
         self.cluster.links.heal()

@@ -1,4 +1,4 @@
-"""What a seed draws for one cluster: how it is made, and which faults it will meet (swarm testing)."""
+"""Generates one cluster's size, settings and kinds of fault from a seed (swarm testing)."""
 
 from __future__ import annotations
 

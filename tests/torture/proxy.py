@@ -1,26 +1,23 @@
-"""TCP proxies between members, one for each directed link, all in one process: a network that misbehaves to order.
+"""TCP proxies that inject network faults between nodes. One process runs a proxy for each directed link.
 
-Member A dials B at the port of A->B, and this process dials B. The rule of the link A->B holds for all bytes that go
-from A to B, on the connections that A dialed and on those that B did. A new rule holds at once, also for what is
-already on its way.
+Node A dials the port of the link A->B, and the proxy dials B. The rule for A->B applies to all bytes from A to B,
+whichever side opened the connection. A new rule takes effect immediately, including for data in flight.
 
-    python -m tests.torture.proxy '{"targets": {"B": 13001, …}, "seed": 1}'
+    python -m tests.torture.proxy '{"targets": {"B": 13001, ...}, "seed": 1}'
 
-It first prints the ports, {"A B": port, …}; then each line of standard input, {"do": name, …}, is a call of one of the
-methods of Network, and is answered with one line. It ends with its standard input. tests/torture/links.py speaks with
-it.
+The process first prints its ports as {"A B": port, ...}. Each input line, {"do": name, ...}, then calls a method of
+Network and gets a one-line reply. The process exits when standard input closes. links.py is the client.
 
-How it is unlike a network:
-    - Loss, repetition and reordering concern whole frames, as over several connections in a row. The first frame of a
-      stream (the handshake) is left alone, and so are forwarded commands: there exactly-once rests on the stream.
-    - The sender's kernel sees its bytes acknowledged, whatever becomes of them here. So this process does what that
-      kernel would do: it resets the sender's end of a connection whose bytes have not got through for `gives_up_s`
-      (in kvnode TCP_USER_TIMEOUT). The other end hears nothing of it: half-open.
-    - A dial is accepted at once. Where no way leads to the target it is reset after CONNECT_S.
+Differences from a real network:
+    - Whole frames are lost, duplicated and reordered, as can happen across successive connections. The handshake is
+      exempt. So are forwarded requests, whose exactly-once delivery relies on the TCP stream.
+    - The sender's kernel sees all bytes as acknowledged. To emulate TCP_USER_TIMEOUT, the proxy resets the sender's
+      end if no bytes have got through for `gives_up_s`. The other end is not notified and stays half-open.
+    - A connection is accepted immediately. If the target is unreachable, it is reset after CONNECT_S.
 
-For servers that are not kvnode: with "is_framed": false what one read brings counts as a frame; with "is_named": false
-all dial a member at the same port, {" B": port, …}, and who dials is looked up in /proc, by the process ids that the
-call `processes` told last. An unknown one is reset.
+Two options support servers other than kvnode. With "is_framed": false, the data from each read counts as one frame.
+With "is_named": false, all peers dial a node at the same port, {" B": port, ...}. The proxy then identifies the dialer
+through /proc, using the process ids from the latest `processes` call, and resets connections from unknown dialers.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""What becomes of the durable bytes of a member of the minority whose disk may lie: of a stopped one, or of a running
-one behind its back.
+"""Corrupts durable data on a stopped or running node that belongs to the minority with unreliable disks.
 
-Only what the mark covers is hit: above it damage cannot be told from a torn write, and what a member of the majority
-had acknowledged would be gone.
+Only data covered by the durable marker is corrupted. Beyond the marker, corruption is indistinguishable from a torn
+write, so the node would silently drop writes that it had acknowledged as part of a quorum.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""A torture run: clusters of real nodes, each with what the seed draws for it, tortured round after round until it is
-old, then a fresh one. A round:
+"""Runs a torture test: generates real clusters from a seed and puts each through several rounds of faults.
 
-    traffic, faults, traffic, everything heals, every node takes writes again, nobody asks any more, converge, check
+A round injects faults under traffic, clears them, and waits until every node accepts a write. It then stops the
+traffic, waits for the nodes to converge, and checks the invariants.
 
-What a round is to do is drawn from the seed, the number of the cluster and that of the round; when exactly what meets
-what is not. A failed round leaves the data directories, the output of the nodes, the history and what was done in a
-directory of its own.
+The seed, the cluster number and the round number determine the faults, but their exact timing is not reproducible. A
+failed round keeps a directory with the nodes' data, their server logs, the history and the list of injected faults.
 """
 
 from __future__ import annotations
@@ -82,12 +81,13 @@ class Totals:
             (
                 f"minutes {self.seconds / 60:.1f}, clusters {self.clusters}, rounds {self.rounds}, "
                 f"operations {self.operations:,} ({shown(self.outcomes)}), "
-                f"commands of fuzzers {self.said:,}",
+                f"fuzzer commands {self.said:,}",
                 f"faults {sum(self.faults.values())}: {shown(self.faults)}",
-                f"ends of processes: by {shown(self.exits)}",
+                f"process exits: {shown(self.exits)}",
                 f"frames and connections: {shown(self.links)}",
-                f"longest time without an answer {self.longest_gap_s:.1f} s; from the healing to a write at every node "
-                f"{self.longest_recovery_s:.1f} s at most, longer than {SLOW_S:.0f} s: {self.slow_recoveries}",
+                f"longest time without a successful reply: {self.longest_gap_s:.1f} s",
+                f"time from clearing the faults until every node acknowledged a write: "
+                f"{self.longest_recovery_s:.1f} s at most; recoveries over {SLOW_S:.0f} s: {self.slow_recoveries}",
                 f"violations: {len(self.violations)}",
                 *self.violations,
             )
@@ -330,6 +330,6 @@ class Run:
         self.totals.violations.append(
             f"seed {self._seed}, cluster {number}, round {tortured.rounds}: {type(error).__name__}: {error}\n{place}"
             f"  faults: {'; '.join(tortured.faults)}\n"
-            f"  everything is in {tortured.directory}: data, what.txt, history.jsonl, *.out\n"
-            f"  again (as far as chance allows): {again}{members}"
+            f"  saved in {tortured.directory}: data, what.txt, history.jsonl, *.out\n"
+            f"  to reproduce (timing may differ): {again}{members}"
         )

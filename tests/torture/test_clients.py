@@ -1,4 +1,4 @@
-"""The clients of a torture run write down what happened, and the judge finds what does not fit."""
+"""Tests that the torture clients record an accurate history, and that judge.py detects inconsistencies in it."""
 
 from __future__ import annotations
 
@@ -156,5 +156,5 @@ def test_the_judge_finds_what_is_lost_or_from_nowhere(cluster: TorturedCluster) 
     with pytest.raises(Violation, match="C1"):  # a node that answered no
         judge.check_history(failed, 0, entries, workloads)
     there = min(judge.state_after(entries))
-    with pytest.raises(Violation, match="answers something else"):
+    with pytest.raises(Violation, match="returned values that differ"):
         judge.check_values(cluster, [*entries, (len(entries) + 1, ("SET", there, b"another"))])

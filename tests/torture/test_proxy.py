@@ -1,4 +1,4 @@
-"""The proxies between members: what a rule says happens to frames, and nothing else does."""
+"""Tests that the proxies apply each rule to frames and otherwise leave the traffic unchanged."""
 
 from __future__ import annotations
 

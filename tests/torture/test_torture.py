@@ -1,6 +1,6 @@
-"""A short torture run of a fixed seed, and canaries: what the run is there to find is found.
+"""Runs a short torture test with a fixed seed, and checks that the harness detects deliberate violations.
 
-KVNODE_TEST_TORTURE_ROUNDS and KVNODE_TEST_SEED choose another one; `make torture` runs for as long as one likes.
+KVNODE_TEST_TORTURE_ROUNDS and KVNODE_TEST_SEED vary the run. Use `make torture` for longer runs.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ def test_a_node_that_ends_without_a_reason_is_found(cluster: TorturedCluster) ->
     nemesis.kill("A", restart_s=None)
     nemesis.note_ended()
     os.kill(cluster.pid("B"), signal.SIGKILL)
-    with pytest.raises(Violation, match="B ended with -9, which nobody made it do"):
+    with pytest.raises(Violation, match="B exited unexpectedly with -9"):
         nemesis.carry_out([], 1.0)
 
 

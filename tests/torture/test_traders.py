@@ -1,4 +1,4 @@
-"""Transactions and deadlines at real nodes: all is written down, holds, and what does not hold is found."""
+"""Tests that transactions and key expiry on real nodes are recorded and checked, and that violations are detected."""
 
 from __future__ import annotations
 

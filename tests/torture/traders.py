@@ -1,10 +1,7 @@
-"""Clients that ask transactions, at any real node, as libraries do:
+"""Clients that run transactions on real nodes as libraries do: WATCH and MGET, then MULTI ... EXEC in one write.
 
-    WATCH, MGET; then MULTI, the commands and EXEC in one write
-
-What they are told goes into the same history as that of all others, an EXEC as one operation (tests/checker/models.py).
-Where it answers null it was not applied, and is in the history as one that failed; `Shared.nulls` has what it takes to
-say whether it had a reason.
+Each EXEC is one operation in the shared history (see tests/checker/models.py). An EXEC that returns null was not
+applied and is recorded as failed. `Shared.nulls` keeps the data needed to check that the abort was justified.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""See run.py. Exit code 0: nothing was found; 1: something was, as it must be with Redis."""
+"""Command line for the control experiment in run.py. Exits with 1 on a violation, which is expected for Redis."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ SERVERS = {"etcd": (etcd, control_etcd, "etcd-server"), "redis": (redis_server, 
 @click.command()
 @click.argument("server", type=click.Choice(sorted(SERVERS)))
 @click.option("--seed", default=1, show_default=True)
-@click.option("--rounds", type=int, help="How many; else what takes less than a minute.")
+@click.option("--rounds", type=int, help="Number of rounds. The default takes less than a minute.")
 def main(server: str, seed: int, rounds: int | None) -> None:
-    """Torture another server than kvnode, to see what is found."""
+    """Run the torture workload against etcd or Redis to validate the checkers."""
     module, control, package = SERVERS[server]
     if not module.is_installed():
-        raise click.ClickException(f"there is no {module.PROGRAM} here (Debian: apt-get install {package})")
+        raise click.ClickException(f"{module.PROGRAM} is not installed (Debian: apt-get install {package})")
     with tempfile.TemporaryDirectory(prefix="kvnode-control-") as directory:
         options = {} if rounds is None else {"rounds": rounds}
         findings: Findings = control(Path(directory) / server, seed, **options)

@@ -1,7 +1,7 @@
-"""Three members of etcd behind the same proxies, and a client: its JSON gateway over HTTP, with linearizable reads.
+"""A three-node etcd cluster behind the torture proxies, and a client for its JSON gateway with linearizable reads.
 
-They know each other by one address each, so that all dial a member at the same port; who it was that dialed, the
-proxies look up.
+Each etcd member has a single peer address, so all its peers dial the same proxy port. The proxy looks up which process
+dialed.
 """
 
 from __future__ import annotations

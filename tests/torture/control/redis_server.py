@@ -1,7 +1,7 @@
-"""A Redis master with two replicas behind the same proxies, and a client of theirs. AOF, fsync always.
+"""A Redis master and two replicas (AOF, appendfsync always) behind the torture proxies, and a client for them.
 
-Who is master is for the harness to say, as Sentinel would: it promotes the replica that has come furthest, lets the
-others follow it, and tells the clients, near the old master later than the others.
+The harness performs failover as Sentinel would. It promotes the most advanced replica, points the other servers at it,
+and notifies the clients. Clients on the old master's side of the partition are notified later.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""The control: the same clients, faults and checkers against other servers. What they find there, and what they do not,
-says whether they can be believed.
+"""A control experiment that validates the torture clients, faults and checkers against servers with known behavior.
 
-    etcd    kills, pauses and partitions, by the nemesis of the torture runs: nothing
-    Redis   a master and two replicas, AOF with fsync always. The master is cut off, its clients go on writing to it, a
-            replica is promoted, the old master comes back as a replica: what it had acknowledged meanwhile is gone
+    etcd    The nemesis kills, pauses and partitions nodes. No violation is expected.
+    Redis   A master with two replicas (AOF, appendfsync always) is partitioned while clients keep writing to it.
+            A replica is promoted and the old master rejoins as a replica. Those writes are expected to be lost.
 
-Clients write and read registers (C2 and C3), and add keys that nobody ever touches again: each that was acknowledged is
-looked for in the end, at every server.
+Clients read and write registers, which C2 and C3 check. They also add keys that are never modified. At the end, every
+server is checked for each such key that was acknowledged.
 """
 
 from __future__ import annotations
@@ -103,11 +102,11 @@ class Findings:
     def __str__(self) -> str:
         lines = [
             f"{self.server}: {self.operations:,} operations; {len(self.happened)} faults: {', '.join(self.happened)}",
-            f"acknowledged writes that are gone: {len(self.lost)} of {self.acknowledged:,}",
+            f"acknowledged writes lost: {len(self.lost)} of {self.acknowledged:,}",
             *(f"    {operation}" for operation in self.lost[:SHOWN]),
             f"registers that are not linearizable (C2): {len(self.not_linearizable)}",
             *(f"    {text}" for text in self.not_linearizable[:SHOWN]),
-            f"reads and writes that no order explains (C3): {len(self.unexplained)}",
+            f"ordering anomalies (C3): {len(self.unexplained)}",
             *(f"    {text}" for text in self.unexplained[:SHOWN]),
         ]
         return "\n".join(lines)

@@ -1,6 +1,6 @@
-"""The harness finds what Redis with replicas loses, and nothing in etcd; where these servers are installed.
+"""Tests that the harness detects lost writes in replicated Redis and no violations in etcd.
 
-KVNODE_TEST_CONTROL_ROUNDS and KVNODE_TEST_SEED choose another run of etcd.
+Each test is skipped if its server is not installed. KVNODE_TEST_CONTROL_ROUNDS and KVNODE_TEST_SEED vary the etcd run.
 """
 
 from __future__ import annotations
