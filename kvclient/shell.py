@@ -183,7 +183,7 @@ class Shell:
             name = command[0].decode("utf-8", "replace")
             # The node's error shows unprintable characters as spaces, so show what was really sent.
             typed = "" if name.isprintable() else f"the command was {name!r}"
-            if remarks := [*filter(None, (typed, words.did_you_mean(name, self._table)))]:
+            if remarks := [*filter(None, (typed, words.unknown_command_hint(name, self._table)))]:
                 self._output.note("; ".join(remarks))
         if seconds >= SLOW_REPLY_S:
             self._output.note(f"({seconds:.2f}s)")
@@ -199,7 +199,7 @@ class Shell:
             self._output.text(command_table.overview(self._table))
             self._output.note("Type `help <command>` for details. Tab completes, and Ctrl-R searches the history.")
         elif command is None or count < len(topics):
-            near = "" if command else words.did_you_mean(topics[0], self._table)
+            near = "" if command else words.unknown_command_hint(topics[0], self._table)
             self._output.error(f"no help for {' '.join(topics)!r}{near and '; '}{near}")
         else:
             self._output.text(command_table.describe(command))

@@ -52,10 +52,23 @@ def summary(statuses: Sequence[NodeStatus]) -> list[str]:
     leader = next((fields for fields in alive if fields.get("role") == "leader"), None)
     lines: list[str] = []
     if leader is None:
-        lines += dict.fromkeys(str(why) for fields in alive if (why := fields.get("why_no_leader")))
+        lines += why_no_leader(alive)
     elif why := leader.get("why_no_writes"):
         lines.append(f"Writes are refused: {why}")
     return lines + details(alive, leader or next(iter(alive), {}))
+
+
+def why_no_leader(members: Sequence[Fields]) -> list[str]:
+    """Return the reasons why these members have no leader. No single member can tell that too few voters remain."""
+    non_voters = [fields for fields in members if fields.get("state") == "no vote" and not fields.get("leader")]
+    has_data = any(fields.get("last_seq") for fields in members)  # All members of a new cluster start as non-voters.
+    if non_voters and has_data and 2 * len(non_voters) >= len(str(non_voters[0]["members"]).split(",")):
+        names = ", ".join(str(fields["node"]) for fields in non_voters)
+        return [
+            f"Quorum is lost permanently: too few voters remain without {names}. Stop all members and create a new "
+            "cluster with `kvnode restore`. If you have just restored, check that you restored a quorum of the members."
+        ]
+    return list(dict.fromkeys(str(why) for fields in members if (why := fields.get("why_no_leader"))))
 
 
 def details(members: Sequence[Fields], main: Fields) -> list[str]:
@@ -63,6 +76,8 @@ def details(members: Sequence[Fields], main: Fields) -> list[str]:
     conflicts = main.get("incompatible_members") if main.get("leader") else None
     lines = [f"Incompatible members: {conflicts}"] if conflicts else []
     for fields in members:
+        if main.get("leader") and fields.get("why_no_leader") and not fields.get("incompatible_members"):
+            lines.append(str(fields["why_no_leader"]))
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
     return lines + usage_lines(main) + _restorable(main) + _clock_skew(members) + _versions(members)

@@ -150,6 +150,13 @@ def look_alikes(text: str) -> list[str]:
     return found
 
 
+def unknown_command_hint(word: str, names: Collection[str]) -> str:
+    """Explain why `word` is not one of the commands in `names`: kvnode lacks it, or it is a typo. May return ""."""
+    if word.upper() in _UNSUPPORTED_NAMES.split():
+        return f"kvnode does not support the Redis command {word.upper()}"
+    return did_you_mean(word, names)
+
+
 def did_you_mean(word: str, names: Collection[str]) -> str:
     """Return "did you mean X?" for a mistyped command, or "" if there is no safe suggestion.
 

@@ -38,7 +38,7 @@ from kvnode.members import (
     parse_members,
     split_members,
 )
-from kvnode.parsing import COUNTS, KIB, MIB, SIZES, TIMES, clean, decode_file, parse_number
+from kvnode.parsing import COUNTS, KIB, MIB, REDIS_SETTING_HINTS, SIZES, TIMES, clean, decode_file, parse_number
 
 __all__ = ["DEFAULT_CLUSTER", "KIB", "MIB", "PEER_PORT_OFFSET", "SETTINGS", "Config", "ConfigError", "Member", "load"]
 __all__ += ["load_members", "parse_address", "parse_members", "without_ignored"]
@@ -198,7 +198,7 @@ def load(
     elif not node_id:
         which = f"one of {ids}" if members else "this node's member id"
         sources.faults.append(f"id is missing: set --id, KVNODE_ID or id in the config file to {which}")
-    elif members and node_id not in {member.id for member in members}:
+    elif members and node_id not in sources.listed_ids:
         sources.faults.append(f"{source}: {node_id!r} is not a member of the cluster ({ids})")
     data = sources.data(node_id)
     values = {name: sources.value(name) for name in SETTINGS}
@@ -275,6 +275,7 @@ class _Sources:
     ) -> None:
         self.faults: list[str] = []
         self.is_complete = True
+        self.listed_ids: set[str] = set()  # includes members whose address is invalid
         self.warn = warn
         if file is None and (name := clean(environment.get("KVNODE_CONFIG", ""))):
             file = Path(name).expanduser()
@@ -319,7 +320,8 @@ class _Sources:
                 self.warn(f"{source} is not a kvnode setting and is ignored")
                 return
             near = ENVIRONMENT_PREFIX + near.upper()
-        self.faults.append(f"{source}: unknown setting" + (f"; did you mean {near}?" if near else ""))
+        hint = REDIS_SETTING_HINTS.get(name) or (near and f"did you mean {near}?")
+        self.faults.append(f"{source}: unknown setting" + (f"; {hint}" if hint else ""))
 
     def text(self, name: str) -> tuple[str, str]:
         """Return the value of a string or path setting ("" if it is not set) and its source."""
@@ -370,6 +372,7 @@ class _Sources:
             pairs = list(value.items())
         else:
             faults.append('expected a table like A = "host:port" or a string like "A=host:port,B=host:port"')
+        self.listed_ids = {member_id for member_id, _ in pairs}
         members = make_members(pairs, faults)
         self.faults.extend(f"{source}: {fault}" for fault in faults)
         return members

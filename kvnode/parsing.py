@@ -18,6 +18,17 @@ SIZES: Final = {"": 1, "b": 1, "k": 1000, "m": 1000**2, "g": 1000**3} | {
 }
 TIMES: Final = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 COUNTS: Final = {"": 1}
+REDIS_SETTING_HINTS: Final = {
+    "appendfsync": "kvnode always fsyncs a write before it replies",
+    "appendonly": "kvnode always keeps a write-ahead log",
+    "bind": "use listen",
+    "dir": "use data",
+    "maxclients": "use clients_max",
+    "maxmemory": "kvnode has no memory limit yet",
+    "port": "ports are part of the cluster setting",
+    "requirepass": "kvnode has no authentication yet",
+}
+"""Advice for settings that are carried over from redis.conf."""
 _SWITCHES: Final = {"true": 1, "yes": 1, "on": 1, "false": 0, "no": 0, "off": 0}
 _EXAMPLES: Final = {id(SIZES): "size (like 65536, 64KiB, 16MB)", id(TIMES): "time (like 100, 100ms, 5s)"}
 

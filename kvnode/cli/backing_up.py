@@ -81,8 +81,8 @@ def _keep_newer_backup(target: Path, made: Summary) -> None:
         return
     if old.cluster_id == made.cluster_id and old.end.seq > made.end.seq:
         raise Failure(
-            f"backup failed: the node has no leader and its log ends at seq {made.end.seq:,}, but {target} goes "
-            f"up to seq {old.end.seq:,}. Use another file name"
+            f"backup failed: the node has no leader and its log ends at seq {made.end.seq}, but {target} goes "
+            f"up to seq {old.end.seq}. Use another file name"
         )
 
 
@@ -104,7 +104,7 @@ def _read(directory: Path, made: Path, *, with_log: bool) -> None:
             break
     if copy.why:
         click.echo(
-            f"kvnode: the backup ends at seq {copy.source.end.seq:,} because {directory} has a gap: {copy.why}. Other "
+            f"kvnode: the backup ends at seq {copy.source.end.seq} because {directory} has a gap: {copy.why}. Other "
             "members may have later entries",
             err=True,
         )

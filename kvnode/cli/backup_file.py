@@ -106,7 +106,7 @@ def describe_backup(summary: Summary, path: Path) -> str:
     log = summary.log
     since = f", with the log from seq {log[0]:,}" if log else ""
     return (
-        f"{path}: {count(summary.keys, 'key')} at seq {summary.end.seq:,} ({time_text(summary.time_ms)})"
+        f"{path}: {count(summary.keys, 'key')} at seq {summary.end.seq} ({time_text(summary.time_ms)})"
         f"{since}; {count(summary.size, 'byte')}\ndigest {summary.digest}"
     )
 
@@ -151,14 +151,14 @@ def _lines(found: dict[str, Any]) -> Iterator[str]:
         return
     log = found["log"]
     state = (
-        f"{count(found['keys'], 'key')} at seq {found['seq']:,} of term {found['term']}, {time_text(found['time_ms'])}"
+        f"{count(found['keys'], 'key')} at seq {found['seq']} of term {found['term']}, {time_text(found['time_ms'])}"
     )
     rows = {
         "file": f"intact, {count(found['bytes'], 'byte')}",
         "cluster": found["cluster_id"],
         "state": state,
         "digest": found["digest"],
-        "log": f"from seq {log['first_seq']:,} to {log['last_seq']:,}" if log else "not included",
+        "log": f"from seq {log['first_seq']} to {log['last_seq']}" if log else "not included",
     }
     for name, text in rows.items():
         yield f"{styled('OK      ', fg='green')} {name:<10} {text}"

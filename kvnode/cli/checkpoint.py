@@ -59,7 +59,7 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
     width = max(map(len, made))
     for id, fields in made.items():
         bytes_ = size(int(fields["checkpoint_bytes"]))
-        click.echo(f"{id:{width}}  seq {fields['checkpoint_seq']:,}  digest {fields['checkpoint_digest']}  {bytes_}")
+        click.echo(f"{id:{width}}  seq {fields['checkpoint_seq']}  digest {fields['checkpoint_digest']}  {bytes_}")
     if len({fields["checkpoint_digest"] for fields in made.values()}) > 1:
         raise Failure("the digests differ: these members do not all have the same data")
     sys.exit(1 if silent else 0)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from types import FrameType
@@ -73,6 +74,14 @@ def address_of(option: str, text: str) -> Address:
         return parse_address(text)
     except ValueError as error:
         raise Refusal(f"{option}: {text!r} {error}") from None
+
+
+def warn_if_not_owner(directory: Path) -> None:
+    """Warn after writing to another user's directory, as with sudo, because that user's node cannot open the files."""
+    with suppress(OSError):
+        if (owner := directory.stat().st_uid) != os.geteuid():
+            fix = f"chown -R {owner} {shlex.quote(str(directory))}"
+            warn(f"the new files do not belong to the owner of {directory}. Before you start the node, run: {fix}")
 
 
 class NoAnswer(Exception):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from kvnode.cli.common import Failure, NoAnswer, Refusal, address_of, ask_info
+from kvnode.cli.common import Failure, NoAnswer, Refusal, address_of, ask_info, warn_if_not_owner
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import find_holder, require_data_directory
 from kvnode.cli.views import count
@@ -74,6 +74,8 @@ def repair_log(data: Path, members: Sequence[str]) -> None:
             except LogError as error:
                 raise Failure(str(error)) from None
         _print_result(work, len(holes))
+        if work.closed:
+            warn_if_not_owner(data)
 
 
 def _read_owner(data: Path) -> Identity:

@@ -15,7 +15,7 @@ from kvnode.backup.data_dir import Copy, NoStateError, read_copy
 from kvnode.backup.file import read_backup
 from kvnode.backup.source import Source, contradicts, latest
 from kvnode.cli.backup_file import path_of, refuse_other_files
-from kvnode.cli.common import Failure, Refusal
+from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar
 from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_at
@@ -81,6 +81,7 @@ def restore_member(
     if copies:
         click.echo("\n".join(_possible_losses(copies, best, summary)))
     click.echo("\n".join(_next_steps(config, again)))
+    warn_if_not_owner(config.data)
 
 
 @contextmanager
@@ -192,12 +193,12 @@ def _commit_seq(found: Source | Copy) -> int:
 def _describe_copy(copy: Copy) -> str:
     source = copy.source
     why = f", followed by a gap: {copy.why}" if copy.why else ""
-    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq:,} ({time_text(source.end_ms)}){why}"
+    return f"{source.path}: node {copy.node_id}, up to seq {source.end.seq} ({time_text(source.end_ms)}){why}"
 
 
 def _summary_lines(config: Config, source: Source, summary: Summary) -> Iterator[str]:
     yield f"{config.data}: member {config.id} of the new cluster {config.cluster_name!r}"
-    yield f"{count(summary.keys, 'key')} from {source.path} at seq {summary.end.seq:,}, {time_text(summary.time_ms)}"
+    yield f"{count(summary.keys, 'key')} from {source.path} at seq {summary.end.seq}, {time_text(summary.time_ms)}"
     yield f"digest {summary.digest}"
 
 
@@ -205,10 +206,10 @@ def _possible_losses(copies: Sequence[Copy], source: Source, summary: Summary) -
     """Yield warnings about the writes that a restore from copied directories may lack."""
     seq = source.end.seq
     yield ""
-    yield f"All entries up to seq {summary.end.seq:,} were restored. The following may be missing:"
+    yield f"All entries up to seq {summary.end.seq} were restored. The following may be missing:"
     known_seq = max(copy.known_seq for copy in copies)
     if known_seq > seq:
-        yield f"- entries after seq {seq:,}: the log reached at least seq {known_seq:,}, but no copy has them"
+        yield f"- entries after seq {seq}: the log reached at least seq {known_seq}, but no copy has them"
     members = {member for copy in copies for member in copy.members}
     voters = {copy.node_id for copy in copies if copy.may_vote}
     if 2 * len(voters) > len(members) > 0:
@@ -223,7 +224,7 @@ def _possible_losses(copies: Sequence[Copy], source: Source, summary: Summary) -
     here = {copy.node_id for copy in copies}
     reasons = [f"no copy of {', '.join(sorted(members - here)) or 'other members'} was given"] * (here != members)
     reasons += [f"{node_id} was a non-voter (it was new or had lost data)" for node_id in sorted(here - voters)]
-    yield f"- writes committed after seq {agreed_seq:,}: {'; '.join(reasons)}"
+    yield f"- writes committed after seq {agreed_seq}: {'; '.join(reasons)}"
 
 
 def _next_steps(config: Config, again: Sequence[str]) -> Iterator[str]:

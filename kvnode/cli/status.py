@@ -16,7 +16,7 @@ from typing import Any
 
 import click
 
-from kvclient.status import details, state_label
+from kvclient.status import details, state_label, why_no_leader
 from kvnode.cli.common import NoAnswer, Refusal, address_of, ask_info, cluster_option, config_option, styled, warn
 from kvnode.config import ConfigError, load_members, parse_members
 
@@ -151,7 +151,7 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
     who = f"{leader} is the leader" if leader else "There is no leader"
     lines = [f"{who}; {len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up."]
     if leader is None:
-        lines += dict.fromkeys(why for member in alive if (why := member.get("why_no_leader")))
+        lines += why_no_leader(alive)
     elif why := _why_no_writes(statuses, leader):
         lines.append(f"Writes are refused: {why}")
     lines += [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -106,7 +107,8 @@ def locking(files: Files, directory: Path, wanted: Identity, *, may_be_new: bool
     except OSError as error:
         failure = DiskError if error.errno in READ_ERRORS else LogError
         what = f"{error.filename or directory}: {error.strerror or error}"
-        raise failure(f"Cannot use the data directory: {what}.") from error
+        advice = " Run kvnode as its owner, or correct the owner with chown -R." if error.errno == errno.EACCES else ""
+        raise failure(f"Cannot use the data directory: {what}.{advice}") from error
 
 
 def sync_and_evict_directory(files: Files, directory: Path) -> None:

@@ -85,7 +85,7 @@ def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
             "node with the original members."
         )
     if found.cluster_id != wanted.cluster_id:
-        advice = "Start the node with its original --cluster-name"
+        advice = "Set --cluster-name to the name with which the directory was created or restored"
         if not (found.may_vote or found.set_aside):
             advice += ", or move the directory away if that name was a mistake (the node has never been a voter)"
         raise ForeignLogError(

@@ -46,6 +46,7 @@ LINES_MAX: Final = 50
 """Limit on distinct server log lines per REPEAT_MS. Any further lines are combined into one."""
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
 """Peers compare this text, including those that run older releases. Do not change it."""
+WRONG_PORT: Final = b"-ERR this is a kvnode peer port; use the node's client port\r\n"
 
 
 class Link:
@@ -243,7 +244,16 @@ class Links:
             self.close(link, str(error))
             return
         if link.frames.fault is not None:
-            self.close(link, link.frames.fault)
+            self._close_malformed(link, data, link.frames.fault)
+
+    def _close_malformed(self, link: Link, data: bytes, reason: str) -> None:
+        """Close a link that sent an invalid frame. RESP in place of a handshake means that the ports were mixed up."""
+        if not link.is_open and not link.is_dialed and data.startswith(b"*"):
+            self._turn.outputs.link_writes.append((link.id, WRONG_PORT))
+            reason = "a Redis client connected to the peer port"
+        elif not link.is_open and link.is_dialed and data.startswith(b"-"):
+            reason = "this address is a client port, not a peer port; check the cluster setting on both members"
+        self.close(link, reason)
 
     def _take(self, link: Link, body: bytes) -> None:
         if link.is_dialed and link.channel != wire.RECORDS:

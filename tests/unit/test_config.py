@@ -303,3 +303,16 @@ def test_members_read_back_as_they_were_written(text: str) -> None:
     except ConfigError:
         return
     assert parse_members(",".join(map(str, members))) == members
+
+
+def test_redis_settings_get_specific_advice(tmp_path: Path) -> None:
+    file = write(tmp_path / "kvnode.toml", 'id = "A"\nbind = "0.0.0.0"\nrequirepass = "x"\n')
+    assert faults({}, file=file) == [
+        f"bind in {file}: unknown setting; use listen",
+        f"requirepass in {file}: unknown setting; kvnode has no authentication yet",
+    ]
+
+
+def test_a_member_with_an_invalid_address_is_reported_once() -> None:
+    (fault,) = faults({"id": "A", "cluster": "A=a:60000,B=b:3000"})
+    assert "invalid peer port" in fault

@@ -366,3 +366,12 @@ def test_a_name_that_will_not_do_is_refused_and_nothing_is_touched(name: str) ->
     Path("mine.unfinished").mkdir()
     Path("mine.unfinished/novel").write_text("Once")
     assert name in refused("backup", "A", name)
+
+
+@pytest.mark.root
+def test_restore_warns_if_the_directory_belongs_to_another_user() -> None:
+    Path("new").mkdir()
+    os.chown("new", 65534, -1)
+    result = run("restore", "A", *NEW, "--data", "new")
+    assert result.exit_code == 0
+    assert "run: chown -R 65534 new" in result.stderr

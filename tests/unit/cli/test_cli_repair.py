@@ -342,3 +342,13 @@ def test_addresses_and_directories_that_are_none(data: Path, tmp_path: Path) -> 
     os.mkfifo(data / "reserve")
     assert "reserve is not a file" in refusal(repair(data, "h:1"))
     assert CliRunner().invoke(main, ["repair", str(data)]).exit_code == 2
+
+
+@pytest.mark.root
+def test_repair_warns_if_the_directory_belongs_to_another_user(data: Path) -> None:
+    segment(data, 19).unlink()
+    os.chown(data, 65534, -1)
+    with member() as giver:
+        result = repair(data, giver.address)
+    assert result.exit_code == 0
+    assert f"run: chown -R 65534 {data}" in result.stderr

@@ -174,3 +174,29 @@ def test_the_table_shows_standard_terms_for_states():
     states = [line.rpartition("  ")[2] for line in shown(statuses).splitlines()[2:]]
     assert states == ["no quorum, disk full, non-voter", "corrupt, diverged", "repairing"]
     assert statuses[1]["state"] == "damage, strays"
+
+
+def leaderless(node: str, state: str, last_seq: int) -> Status:
+    about = {"state": state, "members": "A=a:1,B=b:1,C=c:1", "why_no_leader": f"{node} is waiting"}
+    return member(node, "follower", leader="", last_seq=last_seq) | about
+
+
+def test_too_many_non_voters_are_reported_as_a_permanent_loss_of_quorum() -> None:
+    text = summary([leaderless("A", "", 40), leaderless("B", "no vote", 0), leaderless("C", "no vote", 0)], None)
+    assert "Quorum is lost permanently: too few voters remain without B, C." in text
+    assert "waiting" not in text
+
+
+def test_a_new_cluster_or_a_single_non_voter_is_not_a_permanent_loss_of_quorum() -> None:
+    new = [leaderless(node, "no vote", 0) for node in "ABC"]
+    one_down = [leaderless("A", "", 40), leaderless("B", "no vote", 0), silent("C")]
+    for statuses in (new, one_down):
+        text = summary(statuses, None)
+        assert "permanently" not in text
+        assert "A is waiting" in text
+
+
+def test_a_member_without_a_leader_gives_its_reason_while_the_others_have_one() -> None:
+    assert "C is waiting" in summary(
+        [member("A", "follower"), member("B", "leader"), leaderless("C", "cut off", 0)], "B"
+    )

@@ -153,6 +153,11 @@ class TestShell:
         assert "  GET    Get a value" in printed
         assert printed[-3:] == ["  GET key", "  summary: Get a value", "\x1b[31mno help for 'x'\x1b[0m"]
 
+    def test_an_unsupported_redis_command_is_named_as_such(self, capsys: pytest.CaptureFixture[str]) -> None:
+        with fake_node(answer) as node:
+            printed = type_into(node.address, f"help lpush{ENTER}{CTRL_D}", capsys)
+        assert "kvnode does not support the Redis command LPUSH" in printed[-1]
+
     def test_no_node(self, capsys: pytest.CaptureFixture[str]) -> None:
         with unused_address() as nobody:
             printed = type_into(nobody, f"get a{ENTER}{CTRL_D}", capsys)

@@ -190,3 +190,18 @@ def test_many_large_answers_to_forwards_come_in_several_messages() -> None:
     cluster.let_go("A>B")
     cluster.settle()
     assert [client.take() for client in clients] == [[b"OK", value]] * len(clients)
+
+
+def test_a_redis_client_on_the_peer_port_gets_an_error_reply(host: Host) -> None:
+    host.post("on_accepted", 1000, "somewhere:1")
+    host.post("on_link_bytes", 1000, b"*1\r\n$4\r\nPING\r\n")
+    host.turn()
+    assert [data for link, data in host.outputs.link_writes if link == 1000] == [links.WRONG_PORT]
+    assert 1000 in host.outputs.link_closes
+
+
+def test_dialing_a_client_port_logs_the_cause(host: Host) -> None:
+    host.post("on_dialed", 1000, "B", DATA, "B:1")
+    host.post("on_link_bytes", 1000, b"-ERR Protocol error\r\n")
+    host.turn()
+    assert "client port, not a peer port" in str(dropped(host)[0]["reason"])
