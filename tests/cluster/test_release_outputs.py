@@ -139,6 +139,8 @@ def comparable(command, output):
             return {"totals": re.findall(r"\d+ segments?, \d+ records, \d+ entries", output)}
         if "--records" in command or "--diff" in command:  # The two releases lay these out differently.
             return {"count": len(lines)}
+        if "--state-at" in command:  # Release 0.2.0 labels an expiry time "goes".
+            lines = [line.replace("  goes ", "  expires ") for line in lines]
         # Since 0.2.0, a key that contains a space is quoted.
         return {"rows": [re.sub(r'\S+Z |"', "", line).split() for line in lines if not line.startswith("#")]}
     if command.endswith("--json"):

@@ -97,7 +97,7 @@ def test_all_are_full(small_disks: SmallDisks) -> None:
         eventually(lambda: cluster.ask(id, "SET", "probe", "x") == "MISCONF", f"{id} refuses writes")  # noqa: B023
     told.check(cluster.client(leader))
     cluster.start(killed)
-    assert "torn" not in cluster.log_text(killed)
+    assert "mended while the log was opened" not in cluster.log_text(killed)
     eventually(lambda: cluster.ask(killed, "GET", "before") == b"1", "the killed one answers reads")
     # It has room until it has looked for some, and may be made leader; what the others keep back does for few writes.
     eventually(lambda: cluster.ask(killed, "SET", "probe", "x") == "MISCONF", "the killed one refuses writes")
@@ -166,7 +166,7 @@ def test_a_majority_is_full(small_disks: SmallDisks) -> None:
             assert isinstance(cluster.ask(id, "DBSIZE"), int)
         # Killed while it is full, it has no half record to cut at its next start, and its disk is still full then.
         cluster.restart(others[1])
-        assert "torn" not in cluster.log_text(others[1])
+        assert "mended while the log was opened" not in cluster.log_text(others[1])
         eventually(lambda: cluster.is_full(others[1]), "it finds its disk full")
         cluster.make_room(others[0])
         writers.wait_for(50)
