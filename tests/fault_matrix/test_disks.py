@@ -11,6 +11,8 @@ from random import Random
 
 import pytest
 
+from kvnode.log.directory import read_mark
+from kvnode.log.files import REAL
 from tests.cluster.conftest import started
 from tests.cluster.harness import eventually
 from tests.fault_matrix.conftest import MakeCluster
@@ -61,8 +63,8 @@ def test_d08_misplaced_and_old_chunks(make_cluster: MakeCluster) -> None:
         for kind in ("record", "block", "old segment", "old end"):
             traffic.wait_for(100)
             cluster.kill(id)
-            while (places := list(damage.places(directory)))[-1].path != damage.segments(directory)[-1]:
-                cluster.start(id)  # it had just begun another segment, and there is nothing in that
+            while (places := _durable_places(directory))[-1].path != damage.segments(directory)[-1]:
+                cluster.start(id)  # The node had just started a new segment, which has no durable record yet.
                 traffic.wait_for(100)
                 cluster.kill(id)
             first, *_, last = segments = damage.segments(directory)
@@ -81,6 +83,12 @@ def test_d08_misplaced_and_old_chunks(make_cluster: MakeCluster) -> None:
             cluster.start(id)
             cluster.wait_until_all_vote()
             assert "damage in the" in cluster.log_text(id)[said_before:], kind
+
+
+def _durable_places(directory: Path) -> list[damage.Place]:
+    """Return the records up to the durable marker. Losing a later one is an ordinary torn write, not corruption."""
+    durable_seq = read_mark(REAL, directory).seq
+    return [place for place in damage.places(directory) if place.record.last_seq <= durable_seq]
 
 
 def _overwrite(path: Path, offset: int, data: bytes) -> None:
