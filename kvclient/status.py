@@ -50,19 +50,20 @@ def summary(statuses: Sequence[NodeStatus]) -> list[str]:
     """Return the lines below the table, starting with why there is no leader or why writes are rejected."""
     alive = [status.fields for status in statuses if status.fields is not None]
     leader = next((fields for fields in alive if fields.get("role") == "leader"), None)
-    lines: list[str] = []
-    if leader is None:
-        lines += why_no_leader(alive)
-    elif why := leader.get("why_no_writes"):
+    lines = why_no_leader(alive, has_leader=leader is not None)
+    if leader and (why := leader.get("why_no_writes")):
         lines.append(f"Writes are refused: {why}")
     return lines + details(alive, leader or next(iter(alive), {}))
 
 
-def why_no_leader(members: Sequence[Fields]) -> list[str]:
-    """Return the reasons why these members have no leader. No single member can tell that too few voters remain."""
+def why_no_leader(members: Sequence[Fields], *, has_leader: bool) -> list[str]:
+    """Return the reasons why members have no leader. No single member can tell that too few voters remain."""
+    if has_leader:  # `details` prints the leader's report of incompatible members.
+        members = [fields for fields in members if not fields.get("incompatible_members")]
     non_voters = [fields for fields in members if fields.get("state") == "no vote" and not fields.get("leader")]
     has_data = any(fields.get("last_seq") for fields in members)  # All members of a new cluster start as non-voters.
-    if non_voters and has_data and 2 * len(non_voters) >= len(str(non_voters[0]["members"]).split(",")):
+    lacks_voters = non_voters and 2 * len(non_voters) >= len(str(non_voters[0]["members"]).split(","))
+    if lacks_voters and has_data and not has_leader:
         names = ", ".join(str(fields["node"]) for fields in non_voters)
         return [
             f"Quorum is lost permanently: too few voters remain without {names}. Stop all members and create a new "
@@ -76,8 +77,6 @@ def details(members: Sequence[Fields], main: Fields) -> list[str]:
     conflicts = main.get("incompatible_members") if main.get("leader") else None
     lines = [f"Incompatible members: {conflicts}"] if conflicts else []
     for fields in members:
-        if main.get("leader") and fields.get("why_no_leader") and not fields.get("incompatible_members"):
-            lines.append(str(fields["why_no_leader"]))
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
     return lines + usage_lines(main) + _restorable(main) + _clock_skew(members) + _versions(members)

@@ -150,9 +150,8 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
     alive = [member for member in statuses if member["alive"]]
     who = f"{leader} is the leader" if leader else "There is no leader"
     lines = [f"{who}; {len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up."]
-    if leader is None:
-        lines += why_no_leader(alive)
-    elif why := _why_no_writes(statuses, leader):
+    lines += why_no_leader(alive, has_leader=leader is not None)
+    if leader and (why := _why_no_writes(statuses, leader)):
         lines.append(f"Writes are refused: {why}")
     lines += [
         f"{member['id']} at {member['address']}: {member['problem']}" for member in statuses if not member["alive"]

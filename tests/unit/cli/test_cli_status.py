@@ -200,3 +200,8 @@ def test_a_member_without_a_leader_gives_its_reason_while_the_others_have_one() 
     assert "C is waiting" in summary(
         [member("A", "follower"), member("B", "leader"), leaderless("C", "cut off", 0)], "B"
     )
+
+
+def test_a_reason_is_printed_once_while_another_member_still_follows_the_dead_leader() -> None:
+    statuses = [member("A", "follower"), silent("B"), leaderless("C", "", 0)]
+    assert summary(statuses, find_leader(statuses)).count("C is waiting") == 1
