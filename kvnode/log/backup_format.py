@@ -82,9 +82,10 @@ def _start_of(files: Files, path: Path) -> int:
         fields = msgpack.unpackb(unframe(head)[1])
     except (BadRecord, ValueError):
         return 0  # Reading the checkpoint will report the corruption.
-    if type(fields) is list and len(fields) > 1 and fields[0] == MAGIC:
+    if type(fields) is list and fields[:1] == [MAGIC]:
+        version = fields[1] if len(fields) > 1 else None
         raise ForeignLogError(
-            f"{path} has format version {fields[1]!r}, but this release supports only version {VERSION}. "
+            f"{path} has format version {version!r}, but this release supports only version {VERSION}. "
             "Use a newer release of kvnode."
         )
     return 0
