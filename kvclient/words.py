@@ -66,7 +66,8 @@ _UNSUPPORTED_NAMES = """
     ZPOPMAX ZPOPMIN ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANGESTORE ZRANK ZREM ZREMRANGEBYLEX ZREMRANGEBYRANK
     ZREMRANGEBYSCORE ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION ZUNIONSTORE
 """
-_KNOWN = COMMANDS.union(_UNSUPPORTED_NAMES.split())
+_UNSUPPORTED = frozenset(_UNSUPPORTED_NAMES.split())
+_KNOWN = COMMANDS.union(_UNSUPPORTED)
 """COMMANDS, plus the Redis commands that kvnode does not implement."""
 
 _SAFE_NAMES = """
@@ -152,7 +153,7 @@ def look_alikes(text: str) -> list[str]:
 
 def unknown_command_hint(word: str, names: Collection[str]) -> str:
     """Explain why `word` is not one of the commands in `names`: kvnode lacks it, or it is a typo. May return ""."""
-    if word.upper() in _UNSUPPORTED_NAMES.split():
+    if word.upper() in _UNSUPPORTED:
         return f"kvnode does not support the Redis command {word.upper()}"
     return did_you_mean(word, names)
 

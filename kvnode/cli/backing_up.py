@@ -230,7 +230,7 @@ def _ask_cluster_name(address: str) -> str:
 
 
 def _refuse_peer_port(address: Address) -> None:
-    """Raise Refusal if `address` is a node's peer port."""
+    """Raise Refusal if `address` is a node's peer port. Releases before 0.3.0 do not report this themselves."""
     try:
         RecordsClient(address, "?", "").close()
     except HandshakeRefused:

@@ -28,7 +28,7 @@ from kvnode.log.hard_state import HardState, encode_hard_state
 from kvnode.log.identity import Identity
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, encode_header, read_error_to_bad_record
-from kvnode.log.repair.mend import save_mark
+from kvnode.log.repair.demote import save_mark
 from kvnode.log.repair.runs import read_runs
 from kvnode.log.segment import header_after, read_header, segment_name
 

@@ -64,8 +64,8 @@ from kvnode.log.identity import Identity, encode_identity, refuse_foreign
 from kvnode.log.installing import install_received
 from kvnode.log.mark import BEGINNING, RecordEnd, encode_mark
 from kvnode.log.record import Record, encode_header
+from kvnode.log.repair.demote import revoke_vote, save_mark, truncate_log
 from kvnode.log.repair.layout import resolve
-from kvnode.log.repair.mend import revoke_vote, save_mark, truncate_log
 from kvnode.log.repair.origin import BeginState, find_origin
 from kvnode.log.repair.survey import MetadataFiles, Outcome, Survey, build_survey, read_segments
 from kvnode.log.reserve import Reserve
@@ -292,20 +292,20 @@ class _Opening:
         """Apply the fixes. If the disk is full, which may be why the node last exited, free the reserve and retry."""
         earlier = len(self.findings)
         try:
-            return self._mend(found, notes)
+            return self._apply_fixes(found, notes)
         except OSError as error:
             if error.errno not in NO_ROOM or not Reserve(self.files, self.directory, 0).release():
                 raise
         del self.findings[earlier:]  # The retry reports its findings again.
-        return self._mend(found, notes)
+        return self._apply_fixes(found, notes)
 
-    def _mend(self, found: Survey, notes: MetadataFiles) -> tuple[Identity, HardState, Cut | None]:
+    def _apply_fixes(self, found: Survey, notes: MetadataFiles) -> tuple[Identity, HardState, Cut | None]:
         """Apply the fixes after everything has been read. The directory can be reopened after a crash at any step."""
         files, directory = self.files, self.directory
         discarded(files, directory)
         remove_temporary(files, directory)
         identity = self._demote_if_data_lost(found)
-        hard_state = self._mend_hard_state(found, notes)
+        hard_state = self._repair_hard_state(found, notes)
         cut = self._cut(found, identity)
         if found.end != found.mark:
             # The segments were fsynced before they were read, so the whole log is durable.
@@ -322,7 +322,7 @@ class _Opening:
         self.findings.append("This node is a non-voter until a leader has brought it up to date.")
         return identity
 
-    def _mend_hard_state(self, found: Survey, notes: MetadataFiles) -> HardState:
+    def _repair_hard_state(self, found: Survey, notes: MetadataFiles) -> HardState:
         path = self.directory / hard_states.NAME
         bad = {finding.check for finding in found.forgotten}
         hard_state = found.hard_state

@@ -183,7 +183,7 @@ def test_p09_killed_while_it_recovers_and_catches_up(make_cluster: MakeCluster) 
             cluster.launch(killed)
             assert cluster.wait_for_exit(killed) == KILLED, rules
             traffic.wait_for(10)
-        assert "Truncated " in cluster.log_text(killed), "it has mended a torn write"
+        assert "Truncated " in cluster.log_text(killed), "the torn write was not truncated"
         cluster.mend_disk(killed)
         cluster.start(killed)
         eventually(lambda: "caught up" in cluster.log_text(killed), "it catches up")

@@ -32,9 +32,9 @@ from kvnode.log.identity import Identity
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.operations import Operations
 from kvnode.log.record import BadRecord, Record
+from kvnode.log.repair.demote import revoke_vote, truncate_log
 from kvnode.log.repair.filler import GapFiller
 from kvnode.log.repair.layout import LogLayout, resolve
-from kvnode.log.repair.mend import revoke_vote, truncate_log
 from kvnode.log.repair.origin import Origin, find_origin
 from kvnode.log.repair.runs import Run, SegmentRuns
 from kvnode.log.repair.survey import read_segments
