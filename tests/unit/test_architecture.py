@@ -252,6 +252,14 @@ def test_make_targets_in_the_manual_exist() -> None:
     assert named <= targets
 
 
+def test_shell_commands_in_the_manual_exist() -> None:
+    """Check the first word after each shell prompt. COMMANDS.md is generated from the command table."""
+    text = "\n".join(path.read_text(encoding="utf-8") for path in MANUAL)
+    typed = set(re.findall(r"^[\d.]+:\d+(?:\(TX\))?> ([A-Z]+)", text, re.MULTILINE))
+    assert len(typed) > 5
+    assert typed <= {command.name for command in COMMANDS}
+
+
 @pytest.mark.parametrize("path", MANUAL, ids=lambda path: path.name)
 def test_relative_links_lead_somewhere(path: Path) -> None:
     for file, anchor in re.findall(r"\]\(([^):#\s]*)(?:#([^)]+))?\)", path.read_text(encoding="utf-8")):

@@ -55,7 +55,8 @@ def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str
     assert f"--{name.replace('_', '-')}" in CliRunner().invoke(main, ["start", "--help"]).output
     lines = (DOCS / "CONFIGURATION.md").read_text("utf-8").splitlines()
     row = next(line for line in lines if line.startswith(f"| `{name}`"))
-    assert SETTINGS[name].metadata["summary"].lower() in row.lower()
+    summary = SETTINGS[name].metadata["summary"]
+    assert summary[0].upper() + summary[1:] in row
     assert ("†" in row) == (name in CHANGEABLE)
     assert row.split("|")[2].strip() == describe_default(name, SETTINGS[name].default)
 
