@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from kvnode.reply import CommandAborted, CommandError, Reply
 from kvnode.scripting import values
+from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.functions import call_function
 from kvnode.scripting.texts import Text, compile_error
 
@@ -42,7 +43,7 @@ TIME, MEMORY, BROKEN = 1, 2, 3  # why a script ended
 
 
 class Machine:
-    def __init__(self, time_max_ms: float, memory_max: int, clock: Callable[[], float]) -> None:
+    def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock) -> None:
         self.time_max_ms = time_max_ms
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
@@ -71,7 +72,7 @@ class Machine:
         number = self._last_number = self._last_number + 1
         before = self._lua.get_memory_used()
         try:
-            wrong = self._compile(number, script.code, self._clock() + COMPILE_MS / 1000)
+            wrong = self._compile(number, script.code, self._clock.start(COMPILE_MS))
         except lua51.LuaError:
             wrong = self._abandon()
         if wrong is None:
@@ -91,7 +92,7 @@ class Machine:
 
     def check_time(self) -> None:
         """For a command that takes long. Raises Undone when the script has had its time."""
-        if self._clock() > self._deadline:
+        if self._clock.now() > self._deadline:
             raise self._ended(TIME)
 
     def forget(self, sha: bytes) -> None:
@@ -114,11 +115,11 @@ class Machine:
         self._call = call
         try:
             if count <= WORDS_MAX and count * size <= INTERNING_MAX:
-                self._deadline = self._clock() + self.time_max_ms / 1000
+                self._deadline = self._clock.start(self.time_max_ms)
                 result = self._run(number, self._deadline, size, len(keys), *keys, *args)
             else:
                 self._pass_in_pieces(keys, args, max(1, min(WORDS_MAX, INTERNING_MAX // 4 // size)))
-                self._deadline = self._clock() + self.time_max_ms / 1000
+                self._deadline = self._clock.start(self.time_max_ms)
                 result = self._run(number, self._deadline, size)
         except lua51.LuaError:  # the end came just before the script or after it, where nothing in Lua catches it
             ending = self._abandon()
@@ -140,7 +141,7 @@ class Machine:
     def _pass_in_pieces(self, keys: list[bytes], args: list[bytes], step: int) -> None:
         """Set KEYS and ARGV, `step` strings at a time. Raises Undone if that takes too much time or memory."""
         limit_ms = max(ARGUMENTS_MS, self.time_max_ms)
-        deadline = self._clock() + limit_ms / 1000
+        deadline = self._clock.start(limit_ms)
         self._reset_arguments()
         try:
             for name, words in ((b"KEYS", keys), (b"ARGV", args)):
@@ -148,7 +149,7 @@ class Machine:
                     piece = words[offset : offset + step]
                     if not self._has_room(sum(map(len, piece)) + ARGUMENT_OVERHEAD_BYTES * len(piece)):
                         raise self._ended(MEMORY)
-                    if self._clock() > deadline:
+                    if self._clock.now() > deadline:
                         what = f"passing its {len(keys) + len(args)} keys and arguments"
                         raise CommandAborted(f"ERR script aborted: {what} took more than {limit_ms:g} ms")
                     self._add_arguments(name, offset, *piece)
@@ -261,7 +262,7 @@ class Machine:
                 if type(error) is not CommandError:  # an heir is the node's own
                     raise
                 reply = error
-            if self._clock() > self._deadline:
+            if self._clock.now() > self._deadline:
                 return None, values.ENDED, TIME
             crossing = values.into_lua(reply, self._is_resp3)
             if self._has_room(values.size_of(crossing)):
@@ -281,7 +282,7 @@ class Machine:
 
     def _now(self) -> float:
         try:
-            return self._clock()
+            return self._clock.now()
         except BaseException as error:
             self._failure = error
             return float("inf")

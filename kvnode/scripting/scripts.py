@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.reply import CommandAborted, CommandError, Reply
+from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.known import Known, recognise
 from kvnode.scripting.machine import Machine
 from kvnode.scripting.texts import Text
@@ -20,8 +21,15 @@ class Scripts:
     """`clock` gives seconds, and is asked before, within and after each script. What a script holds may be `memory_max`
     bytes, and for a moment twice that: it is looked at every so many instructions."""
 
-    def __init__(self, time_max_ms: float, memory_max: int, clock: Callable[[], float]) -> None:
-        self._machine = Machine(time_max_ms, memory_max, clock)
+    def __init__(
+        self,
+        time_max_ms: float,
+        memory_max: int,
+        clock: Callable[[], float],
+        stopwatch: Callable[[], float] = float,
+        pulse: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._machine = Machine(time_max_ms, memory_max, ScriptClock(clock, stopwatch, pulse))
         # Compiled they take some ten times as much, and that is of the memory of whatever runs.
         self._bytes_max = memory_max // 32
         self._bytes = 0

@@ -79,6 +79,8 @@ class Evaluation:
         """Evaluates a command within another one (running.py)."""
         self.stopwatch: Callable[[], float] = float
         """Seconds, by which a transaction pauses."""
+        self.pulse: Callable[[], None] = lambda: None
+        """Keeps the node's heartbeats going. Work that cannot yield calls it every few milliseconds."""
         self.scripts: Any = None
         """Who keeps and runs them."""
         self.caller_scripts = RecentScripts()

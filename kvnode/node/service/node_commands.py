@@ -30,9 +30,9 @@ class NodeCommands(SessionCommands):
         self._reads = reads
         self._slow_log = slow_log
         self._status = status
-        config = sessions.config
-        self._scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, sessions.stats.clock)
-        sessions.applier.evaluation.scripts = self._scripts
+        config, evaluation = sessions.config, sessions.applier.evaluation
+        clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
+        self._scripts = evaluation.scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, *clocks)
         sessions.applier.keyspace.on_script_flush = self._scripts.flush
         self.script_commands = ScriptCommands(sessions)
 

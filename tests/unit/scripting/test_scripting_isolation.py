@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from kvnode.reply import CommandError
+from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.machine import Machine
 from kvnode.scripting.scripts import Scripts
 from kvnode.scripting.texts import Text
@@ -45,7 +46,7 @@ def test_the_next_script_gets_all_its_memory(source: str) -> None:
 
 
 def test_compiled_scripts_take_no_memory_from_the_running_one() -> None:
-    machine = Machine(40, 16 * MIB, lambda: 0.0)
+    machine = Machine(40, 16 * MIB, ScriptClock(lambda: 0.0))
     texts = [Text.checked(b"%d" % n, b"return %d, {%b}" % (n, b"function() end," * 10_000)) for n in range(20)]
     for text in texts:
         machine.compile(text)
