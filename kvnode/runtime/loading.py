@@ -20,8 +20,7 @@ from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.scripts import is_eval
-from kvnode.store.commands.session_commands import NEED_DATA
-from kvnode.store.commands.spec import Kind, finish
+from kvnode.store.commands.spec import finish
 from kvnode.store.commands.table import resolve
 from kvnode.store.script_sources import sha_of
 
@@ -122,7 +121,7 @@ class LoadingClient(SessionCommands):
                 self.session.scripts.add(sha_of(command[1]), command[1])
             if spec.name in ("MULTI", "EXEC", "DISCARD") or (queue is not None and spec.name not in ("RESET", "QUIT")):
                 return self._transact(queue, spec.name, refusal)
-            if spec.kind is not Kind.SESSION or spec.name in NEED_DATA:
+            if not spec.loading:
                 return refusal
             reply = self.reply(self.session, spec, command)
             return finish(reply) if isinstance(reply, Generator) else reply

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvnode.net.refused import Refused
-from kvnode.node.service.transactions import NOT_QUEUED, QUEUED, REFUSED
+from kvnode.node.service.transactions import QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.store.commands.table import find, resolve
 
@@ -29,7 +29,7 @@ class Collecting:
             self.is_watching = (self.is_watching or name == "WATCH") and name not in ("UNWATCH", "RESET")
             return None, [command]
         try:
-            resolve(command)
+            row = resolve(command)
         except CommandError as error:
             self._has_fault = True
             if name == "EXEC":
@@ -40,9 +40,9 @@ class Collecting:
                 return AN_ERROR, []
             self._queue, self._has_fault = [], False
             return OK, []
-        if name in NOT_QUEUED:
+        if row.not_queued:
             return self._end(name, command)
-        if resolve(command).name in REFUSED:
+        if row.sets_mode or row.no_multi:
             self._has_fault = True
             return AN_ERROR, []
         self._queue.append(command)

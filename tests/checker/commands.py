@@ -17,7 +17,8 @@ from random import Random
 
 from hiredis import pack_command
 
-from kvnode.store.commands.spec import Arg, CommandSpec
+from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import COMMANDS
 
 ROWS = tuple(row for command in COMMANDS for row in (command.subcommands or (command,))) + tuple(

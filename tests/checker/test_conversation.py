@@ -7,7 +7,8 @@ from random import Random
 
 import pytest
 
-from kvnode.store.commands.spec import Arg, CommandSpec
+from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.commands.syntax import Arg
 from kvnode.store.limits import Limits
 from tests.checker.commands import FAULTS, ROWS, Speech
 from tests.checker.conversation import Conversation, Unexpected

@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from random import Random
 
-from kvnode.store.commands.spec import Arg, CommandSpec
+from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.commands.syntax import Arg
 from tests.differential.words import BY_NAME, INTEGERS, KEYS, MEMBERS, NOT_TIMES, NUMBERS, ODD_NUMBERS, PATTERNS, VALUES
 
 Command = list[bytes]

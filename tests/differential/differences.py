@@ -11,7 +11,8 @@ from itertools import takewhile
 from math import isclose
 from pathlib import Path
 
-from kvnode.store.commands.spec import Arg, CommandSpec
+from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import COMMANDS
 from tests.differential.replies import Typed
 

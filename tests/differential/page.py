@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from kvnode.store.commands.command_docs import usage
-from kvnode.store.commands.spec import Arg, CommandSpec
+from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import COMMANDS
 from tests.differential.differences import ALL, DIFFERENCES, redis_commands
 
@@ -87,7 +87,7 @@ def _notes(row: CommandSpec, known: dict[str, tuple[str, list[str]]]) -> str:
 
 
 def _line(row: CommandSpec, notes: str) -> str:
-    command = f"{_spoken(row.name)} {usage(row.arguments)}".rstrip()
+    command = f"{_spoken(row.name)} {row.usage}".rstrip()
     cells = (f"`{command}`", notes)
     return f"| {' | '.join(cell.replace('|', BAR) for cell in cells)} |".replace("  ", " ")
 

@@ -20,7 +20,6 @@ import kvnode
 from kvclient.cli import main as kvclient_main
 from kvclient.requests import READS
 from kvnode.cli import main as kvnode_main
-from kvnode.node.service import transactions
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.reply import CommandError
 from kvnode.store.commands import command_docs
@@ -190,7 +189,7 @@ def test_the_node_handles_the_session_commands_of_the_table_and_no_others() -> N
     handlers = NodeCommands.handlers
     session_rows = {row.name for row in rows() if row.kind is Kind.SESSION and not needs_subcommand(row)}
     documentation = {row.name for row in rows() if is_documentation(row)}
-    elsewhere = {"WAIT"} | transactions.COMMANDS - {"UNWATCH"}  # WAIT is the leader's
+    elsewhere = {row.name for row in rows() if row.waits_for_replicas or row.controls_transaction} - {"UNWATCH"}
     assert set(handlers) | documentation | elsewhere == session_rows
     assert not set(handlers) & documentation
 

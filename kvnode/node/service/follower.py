@@ -23,7 +23,6 @@ from kvnode.node.forwarded_scripts import ForwardedScripts
 from kvnode.node.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
-from kvnode.node.service.transactions import COMMANDS as TRANSACTION_COMMANDS
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import Command, PendingReply, RemoteSession, RequestBatch, Session
@@ -91,10 +90,10 @@ class FollowerService:
                 reply = CommandError(command.text) if isinstance(command, Refused) else error
                 self._sessions.answer(self._sessions.start(session, batch), reply)
                 continue
-            if spec.name in TRANSACTION_COMMANDS and spec.kind is Kind.SESSION:
+            if spec.controls_transaction:
                 self._transactions.run(session, batch)
                 continue
-            if self.raft.divergence is not None and (spec.kind is not Kind.SESSION or spec.name == "WAIT"):
+            if self.raft.divergence is not None and not spec.is_local:
                 # Safety: This log has diverged from the leader's, so reads could return wrong data. Forwarding writes
                 # would be safe, but they are refused too because the client could not read them back here.
                 if batch.deadline_ms > self._turn.now_ms:
@@ -111,7 +110,7 @@ class FollowerService:
 
     def _run(self, session: Session, batch: RequestBatch, command: Command, spec: CommandSpec) -> bool:
         """Start a run of commands of one kind. Return False if it must wait for a leader."""
-        if spec.kind is Kind.SESSION and spec.name != "WAIT":
+        if spec.is_local:
             is_version_known = self._sessions.applier.applied_seq > 0
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
                 return False  # The cluster version decides whether SCRIPT LOAD is replicated.
@@ -124,7 +123,7 @@ class FollowerService:
         leader = self.raft.leader
         if leader is None or not self._peers.can_forward_to(leader):
             return False
-        if spec.name == "WAIT":
+        if spec.waits_for_replicas:
             pending = self._sessions.start(session, batch)
             pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
             self._forward(leader, pending, may_run_scripts=False)

@@ -21,8 +21,6 @@ from kvnode.node.command_stats import Calls
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
-from kvnode.node.service.session_commands import MODE_COMMANDS
-from kvnode.node.service.transactions import COMMANDS as TRANSACTION_COMMANDS
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import (
@@ -42,9 +40,6 @@ from kvnode.store.commands.strings import set_
 from kvnode.store.commands.table import GET, SET, resolve
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.evaluation import OPEN, NotYet, TakesLong
-
-ALLOWED_WHEN_DISK_FULL: Final = frozenset(("DEL", "UNLINK", "HDEL", "FLUSHALL", "FLUSHDB"))
-"""Commands that are accepted even when the disk is full."""
 
 EXPIRED_KEYS_MAX: Final = 100
 """Maximum keys to expire in one turn, small enough not to delay clients."""
@@ -118,11 +113,7 @@ class LeaderService:
         """Run a command that frees space although the disk is full. Return False if it is not one or cannot run now.
 
         Its record is small enough for the reserved disk space (see runtime/log_writer.py)."""
-        if (
-            spec.name not in ALLOWED_WHEN_DISK_FULL
-            or spec.is_wide(batch.commands[batch.position])
-            or not self._can_evaluate()
-        ):
+        if not spec.frees or spec.is_wide(batch.commands[batch.position]) or not self._can_evaluate():
             return False
         if not self._run_data_commands(session, batch, 1):
             return False  # too much of the log is uncommitted
@@ -321,15 +312,15 @@ class LeaderService:
         is_long = self._takes_long or spec.is_wide(command)
         if not is_long and (spec.kind is WRITE or (spec.kind is READ and not spec.whole and not session.reads_locally)):
             return True
-        if spec.name in MODE_COMMANDS and session.pending_replies:
+        if spec.sets_mode and session.pending_replies:
             return False
-        if spec.name in TRANSACTION_COMMANDS and spec.kind is SESSION:
+        if spec.controls_transaction:
             return self._transactions.run(session, batch)
-        if spec.kind is SESSION and spec.name != "WAIT":
+        if spec.is_local:
             self._session_commands.run(session, batch, spec)
             return True
         pending = self._sessions.start(session, batch)
-        if spec.name == "WAIT":
+        if spec.waits_for_replicas:
             self._waits.start(pending)
         elif spec.kind is WRITE:
             self._wide.append(pending)

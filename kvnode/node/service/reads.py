@@ -28,7 +28,7 @@ from kvnode.node.sessions.session import (
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError
-from kvnode.store.commands.scans import LISTS_KEYS, read_wide
+from kvnode.store.commands.scans import read_wide
 from kvnode.store.commands.spec import CommandSpec, Reading
 from kvnode.store.commands.table import GET, resolve
 from kvnode.store.committed import Committed
@@ -150,23 +150,23 @@ class Reads:
     def start_long(self, pending: PendingReply, reading: Reading, *, sees_keys: bool = True) -> None:
         """Queue a command that runs in slices. If `sees_keys` is False, it does not wait for the key index."""
         command = pending.commands[len(pending.replies)]
-        answering = self._answer_in_slices(pending, reading, sees_keys, resolve(command).name)
+        answering = self._answer_in_slices(pending, reading, sees_keys, resolve(command))
         pending.reading = self._slow_log.timed(pending.session, command, answering)
         self._long.append(pending)
         self._turn.outputs.wants_turn = True
 
     def _answer_in_slices(
-        self, pending: PendingReply, reading: Reading, sees_keys: bool, name: str
+        self, pending: PendingReply, reading: Reading, sees_keys: bool, spec: CommandSpec
     ) -> Generator[Any, None, bytes]:
         """Run a long read and encode its reply, both in slices. Return the encoded reply."""
         session = pending.session
-        if name in LISTS_KEYS and not session.reads_locally:
+        if spec.lists_keys and not session.reads_locally:
             yield from self._wait_for_expiry(pending)
         if sees_keys:
             yield from self.committed.wait()
         seq = self._applier.applied_seq  # with nothing left to merge, the snapshot is taken at once
         reply = yield from reading
-        if name == "MGET" and isinstance(reply, list):
+        if spec.name == "MGET" and isinstance(reply, list):
             self._stats.looked_up(reply)
         if session.is_silent or session.skips_reply:
             return session.encode(reply, seq)

@@ -32,9 +32,6 @@ SESSIONS_PER_SLICE: Final = 500
 """Connections to process in one slice, which takes 1 to 2 ms."""
 CLIENT_TYPES: Final = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
 
-MODE_COMMANDS: Final = frozenset(("CLIENT|REPLY", "CLIENT|REPLYSEQ", "HELLO", "READONLY", "READWRITE", "RESET"))
-"""Commands whose only effect is to change how later commands are run and answered."""
-
 Handler = Callable[[Any, Session, Command], Reply | Reading]
 
 

@@ -16,7 +16,6 @@ from typing import Final
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode
 from kvnode.node.service.node_commands import NodeCommands
-from kvnode.node.service.session_commands import MODE_COMMANDS
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
@@ -25,9 +24,6 @@ from kvnode.store.commands.spec import CommandSpec, Kind, finish
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
 
-COMMANDS: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"))
-NOT_QUEUED: Final = frozenset(("MULTI", "EXEC", "DISCARD", "WATCH", "RESET", "QUIT"))
-REFUSED: Final = MODE_COMMANDS | {"WAIT", "BGSAVE", "DEBUG|DIGEST"}
 QUEUED: Final = Encoded(b"+QUEUED\r\n")
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 SCRIPT_EVICTED: Final = (
@@ -59,7 +55,7 @@ class Queue:
         reply: Reply = QUEUED
         try:
             spec = resolve(command)
-            if spec.name in REFUSED:
+            if spec.sets_mode or spec.no_multi:
                 raise CommandError(f"ERR {spec.name.replace('|', ' ')} is not allowed inside a transaction")
             if spec.kind is Kind.SESSION or spec.group == "scripting":
                 self.needs_node = True
@@ -86,7 +82,7 @@ class Transactions:
         self._store = sessions.applier.evaluation
 
     def run(self, session: Session, batch: RequestBatch) -> bool:
-        """Handle the next command, which is one of `COMMANDS` or any command inside MULTI.
+        """Handle the next command, which controls a transaction or is inside MULTI.
 
         Return False if it must wait for earlier replies."""
         if session.pending_replies:
@@ -95,12 +91,12 @@ class Transactions:
         commands = batch.commands
         queue: Queue | None = session.queue
         bytes_max = self._sessions.config.record_bytes_max
-        name = ""
+        spec: CommandSpec | None = None
         for position in range(batch.position, len(commands)):
             command = commands[position]
-            name = _name(command)
-            if name in NOT_QUEUED:
-                if name != "MULTI" or queue is not None or len(command) > 1:
+            spec = _find(command)
+            if spec is not None and spec.not_queued:
+                if spec.name != "MULTI" or queue is not None or len(command) > 1:
                     break
                 session.queue = queue = Queue()
                 replies.append(OK)
@@ -116,7 +112,7 @@ class Transactions:
         pending = self._sessions.start(session, batch, len(replies))
         pending.replies = [session.encode(reply, self._sessions.known_seq) for reply in replies]
         pending.conditions = 0
-        if name == "EXEC" and session.batch is batch:
+        if spec is not None and spec.name == "EXEC" and session.batch is batch:
             session.kept_back = session.take_replies()  # send these in one write with the reply to EXEC
         else:
             self._sessions.release(session)
@@ -125,7 +121,8 @@ class Transactions:
     def _take(self, session: Session, batch: RequestBatch) -> None:
         """Handle a command that is not queued. WATCH and EXEC are replaced in the batch by commands for the leader."""
         command, queue = batch.commands[batch.position], session.queue
-        name = _name(command)
+        spec = _find(command)
+        name = "" if spec is None else spec.name
         reply: Reply = OK
         try:
             try:
@@ -221,7 +218,6 @@ class Transactions:
         return [ANSWERED, encode(reply, session.protocol)]
 
 
-def _name(command: Command) -> str:
-    """Return the command's name without any subcommand, or "" if it is unknown."""
-    spec = None if isinstance(command, Refused) else find(command[0])
-    return "" if spec is None else spec.name
+def _find(command: Command) -> CommandSpec | None:
+    """Return the command's spec, ignoring any subcommand, or None if it is unknown."""
+    return None if isinstance(command, Refused) else find(command[0])

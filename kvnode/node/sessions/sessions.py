@@ -227,8 +227,7 @@ class Sessions:
             spec = spec or resolve(command)
         except CommandError:
             return False
-        is_local = spec.kind is Kind.SESSION and spec.name != "WAIT"
-        if is_local or (spec.kind is Kind.READ and session.reads_locally):
+        if spec.is_local or (spec.kind is Kind.READ and session.reads_locally):
             return False
         self.stats.of(spec.name).rejected += 1
         refusal = self.disk.refusal if spec.kind is Kind.WRITE else None

@@ -1,1 +1,1 @@
-"""The command table (table.py), its rows by group (*_commands.py), and the functions that evaluate them."""
+"""The commands. Each is declared above its handler with `spec.command`, and table.py collects them."""

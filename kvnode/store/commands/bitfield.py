@@ -8,7 +8,7 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
 from kvnode.store.commands.bits import OFFSET_MAX, offset_of
 from kvnode.store.commands.ranges import allow, read, size_of, string_at, write
-from kvnode.store.commands.spec import WORDS_AT_ONCE, View
+from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, View, command
 from kvnode.store.evaluation import Evaluation
 
 _OPERANDS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
@@ -25,6 +25,14 @@ class Operation(NamedTuple):
     overflow: bytes
 
 
+@command(
+    "BITFIELD key [<GET encoding offset:int|[OVERFLOW <WRAP|SAT|FAIL>] "
+    "<SET encoding offset:int value:int|INCRBY encoding offset:int increment:int>> ...]",
+    WRITE,
+    "Read and modify integers at bit offsets; u8 is unsigned 8-bit, i16 is signed 16-bit",
+    grows=True,
+    complexity="O(N) for N operations",
+)
 def bitfield(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
     operations = _operations(args)
@@ -37,6 +45,12 @@ def bitfield(store: Evaluation, args: list[bytes]) -> Reply:
     return replies
 
 
+@command(
+    "BITFIELD_RO key [GET encoding offset:int [GET encoding offset:int ...]]",
+    READ,
+    "Read integers at bit offsets, like BITFIELD with only GET",
+    complexity="O(N) for N operations",
+)
 def bitfield_ro(view: View, args: list[bytes]) -> Reply:
     operations = _operations(args)
     if any(operation.name != b"GET" for operation in operations):

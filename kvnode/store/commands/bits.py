@@ -12,7 +12,7 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
 from kvnode.store.commands.ranges import is_backward, positions, read, size_of, string_at, write
-from kvnode.store.commands.spec import WORDS_AT_ONCE, View
+from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, View, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.limits import MIB
 from kvnode.store.values import PIECE_BYTES
@@ -41,12 +41,20 @@ def _number(data: bytes, text: str) -> int:
         raise CommandError(f"ERR {text}") from error
 
 
+@command("GETBIT key offset:int", READ, "Return one bit of a string, or 0 if the offset is past its end")
 def getbit(view: View, args: list[bytes]) -> Reply:
     byte, bit = divmod(offset_of(args[2]), 8)
     found = read(string_at(view, args[1]), byte, byte + 1)
     return found[0] >> (7 - bit) & 1 if found else 0
 
 
+@command(
+    "SETBIT key offset:int value:int",
+    WRITE,
+    "Set one bit of a string, padding with zeros if needed, and return the previous bit",
+    grows=True,
+    complexity="O(N) for N bytes of padding",
+)
 def setbit(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, offset, wanted = args
     byte, bit = divmod(offset_of(offset), 8)
@@ -80,6 +88,12 @@ def _check_unit(unit: list[bytes]) -> None:
         raise syntax_error()
 
 
+@command(
+    "BITCOUNT key [start:int end:int [BYTE|BIT]]",
+    READ,
+    "Count the 1 bits in a string or in a range of it",
+    complexity="O(N) for N bytes in the range",
+)
 def bitcount(view: View, args: list[bytes]) -> Reply:
     """BITCOUNT key [start end [BYTE | BIT]]"""
     value = string_at(view, args[1])
@@ -102,6 +116,12 @@ def bitcount(view: View, args: list[bytes]) -> Reply:
     return count - before.bit_count() - behind.bit_count()
 
 
+@command(
+    "BITPOS key bit:int [start:int [end:int [BYTE|BIT]]]",
+    READ,
+    "Return the position of the first 0 or 1 bit in a string or range, or -1 if there is none",
+    complexity="O(N) for N bytes in the range",
+)
 def bitpos(view: View, args: list[bytes]) -> Reply:
     """BITPOS key bit [start [end [BYTE | BIT]]]: the first bit that is 0, or 1; -1 where there is none."""
     wanted = parse_int64(args[2])
@@ -131,6 +151,13 @@ def bitpos(view: View, args: list[bytes]) -> Reply:
     return 8 * size if not wanted and len(args) < 5 else -1  # without an end, zeros follow the value
 
 
+@command(
+    "BITOP <AND|OR|XOR|NOT> destkey:key key [key ...]",
+    WRITE,
+    "Combine strings bitwise, store the result in destkey and return its length",
+    grows=True,
+    complexity="O(N) for N bytes in the values",
+)
 def bitop(store: Evaluation, args: list[bytes]) -> Reply:
     """BITOP AND|OR|XOR|NOT destination key [key ...]. Shorter values have zeros behind them."""
     operation = args[1].upper()

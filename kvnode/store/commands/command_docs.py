@@ -10,8 +10,8 @@ from typing import Final
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands.arguments import parse_int64, syntax_error
-from kvnode.store.commands.session_commands import NEED_DATA
-from kvnode.store.commands.spec import Arg, CommandSpec, Kind
+from kvnode.store.commands.spec import READ, WRITE, CommandSpec
+from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import COMMANDS, CONTAINERS, find_full, resolve
 from kvnode.store.glob import matcher
 from kvnode.store.limits import DEFAULT_LIMITS
@@ -104,9 +104,15 @@ def _info_of(command: CommandSpec) -> Reply:
 
 
 def _flags(command: CommandSpec) -> list[str]:
-    session_flags = [] if command.name in NEED_DATA else ["loading", "stale"]
-    flags = {Kind.SESSION: session_flags, Kind.READ: ["readonly"], Kind.WRITE: ["write"]}[command.kind]
-    return [*flags, "fast"] if command.complexity == "O(1)" else flags
+    flags = {
+        "readonly": command.kind is READ,
+        "write": command.kind is WRITE,
+        "denyoom": command.grows,
+        "loading": command.loading,
+        "stale": command.loading,
+        "fast": command.complexity == "O(1)",
+    }
+    return [flag for flag, is_set in flags.items() if is_set]
 
 
 def names(options: list[bytes]) -> Reply:
@@ -126,27 +132,5 @@ def help_lines(command: CommandSpec) -> Reply:
     container = CONTAINERS[command.name.partition("|")[0]]
     lines = [f"{container.name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     for spec in container.subcommands:
-        lines += [f"{spec.name.partition('|')[2]} {usage(spec.arguments)}".rstrip(), f"    {spec.summary}."]
+        lines += [f"{spec.name.partition('|')[2]} {spec.usage}".rstrip(), f"    {spec.summary}."]
     return [Status(line) for line in lines]
-
-
-def usage(arguments: tuple[Arg, ...]) -> str:
-    """Arguments as one writes them in a synopsis: `key value [NX|XX] [GET]`."""
-    return " ".join(map(_usage_of, arguments))
-
-
-def _usage_of(arg: Arg) -> str:
-    if arg.type == "oneof":
-        text = "|".join(map(_usage_of, arg.arguments))
-        text = text if arg.optional and arg.token is None else f"<{text}>"
-    elif arg.type == "block":
-        text = usage(arg.arguments)
-    else:
-        text = arg.name
-    if arg.type == "pure-token":
-        text = arg.token or arg.name
-    elif arg.token:
-        text = f"{arg.token} {text}"
-    if arg.multiple:
-        text = f"{text} [{text} ...]"
-    return f"[{text}]" if arg.optional else text

@@ -15,7 +15,7 @@ import msgpack
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
 from kvnode.store.commands.expiry import deadline_ms
-from kvnode.store.commands.spec import View
+from kvnode.store.commands.spec import READ, WRITE, View, command
 from kvnode.store.commands.whole_values import FIELDS_MAX, check_size, replace
 from kvnode.store.effects import Entry
 from kvnode.store.evaluation import Evaluation
@@ -28,6 +28,12 @@ OPTIONS: Final = frozenset((b"REPLACE", b"ABSTTL", b"IDLETIME", b"FREQ"))
 RESTORE_WORDS_MAX: Final = 16  # every option twice, and more
 
 
+@command(
+    "DUMP key",
+    READ,
+    "Serialize a value for RESTORE, or return null if the key is missing",
+    complexity="O(N) for N bytes in the value",
+)
 def dump(view: View, args: list[bytes]) -> Reply:
     value = view.lookup(args[1])
     if value is None:
@@ -43,6 +49,13 @@ def _crc(data: bytes) -> bytes:
     return crc.to_bytes(CRC_BYTES, "big")
 
 
+@command(
+    "RESTORE key ttl:int serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ frequency:int]",
+    WRITE,
+    "Create a key from the output of DUMP, with a TTL in milliseconds or 0 for none",
+    grows=True,
+    complexity="O(N) for N bytes in the value",
+)
 def restore(store: Evaluation, args: list[bytes]) -> Reply:
     """RESTORE key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]. Nothing here goes by the last two.
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, printable, syntax_error
-from kvnode.store.commands.spec import View
+from kvnode.store.commands.spec import READ, WRITE, View, command
 from kvnode.store.evaluation import Evaluation
 
 SECONDS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
@@ -29,18 +29,28 @@ def deadline_ms(now_ms: int, unit: bytes, number: bytes, command: str, least: in
 # When a key is to go
 
 
+@command(
+    "EXPIRE key seconds:int [NX|XX|GT|LT]",
+    WRITE,
+    "Set a TTL in seconds; return 0 if the key is missing or the condition fails, 1 otherwise",
+)
 def expire(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"EX", "expire")
 
 
+@command("PEXPIRE key milliseconds:int [NX|XX|GT|LT]", WRITE, "Set a TTL in milliseconds, like EXPIRE")
 def pexpire(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"PX", "pexpire")
 
 
+@command("EXPIREAT key unix-time-seconds:time [NX|XX|GT|LT]", WRITE, "Make a key expire at a Unix time in seconds")
 def expireat(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"EXAT", "expireat")
 
 
+@command(
+    "PEXPIREAT key unix-time-milliseconds:time [NX|XX|GT|LT]", WRITE, "Make a key expire at a Unix time in milliseconds"
+)
 def pexpireat(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"PXAT", "pexpireat")
 
@@ -92,6 +102,7 @@ def _holds(conditions: set[bytes], before: int, deadline: int) -> bool:
     return b"LT" not in conditions or not before or deadline < before
 
 
+@command("PERSIST key", WRITE, "Remove a key's TTL; return 1 if it had one, 0 otherwise")
 def persist(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
     if store.lookup(key) is None or not store.deadline(key):
@@ -104,18 +115,24 @@ def persist(store: Evaluation, args: list[bytes]) -> Reply:
 # When it goes. -2: there is no such key; -1: it stays
 
 
+@command("TTL key", READ, "Return a key's TTL in seconds, -1 if it has none, or -2 if the key is missing")
 def ttl(view: View, args: list[bytes]) -> Reply:
     return _in_seconds(_left(view, args[1]))
 
 
+@command("PTTL key", READ, "Return a key's TTL in milliseconds, -1 if it has none, or -2 if the key is missing")
 def pttl(view: View, args: list[bytes]) -> Reply:
     return _left(view, args[1])
 
 
+@command(
+    "EXPIRETIME key", READ, "Return a key's expiry time in Unix seconds, -1 if it has none, or -2 if the key is missing"
+)
 def expiretime(view: View, args: list[bytes]) -> Reply:
     return _in_seconds(_time(view, args[1]))
 
 
+@command("PEXPIRETIME key", READ, "Return a key's expiry time in Unix milliseconds, like EXPIRETIME")
 def pexpiretime(view: View, args: list[bytes]) -> Reply:
     return _time(view, args[1])
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
-from kvnode.store.commands.spec import View
+from kvnode.store.commands.spec import READ, View, command
 from kvnode.store.types.hashes import Hash
 from kvnode.store.values import Elements
 
@@ -23,6 +23,12 @@ MEASURED: Final = 8
 """Elements of each dict that are measured, where there are many dicts; the others count as much."""
 
 
+@command(
+    "OBJECT|ENCODING key",
+    READ,
+    "Return the encoding that Redis would use: int, embstr, raw, listpack or hashtable",
+    whole=True,
+)
 def encoding(view: View, args: list[bytes]) -> Reply:
     value = view.lookup(args[2])
     if value is None:
@@ -45,14 +51,17 @@ def _fits_listpack(value: Hash) -> bool:
     return max(sizes) <= LISTPACK_BYTES_MAX
 
 
+@command("OBJECT|REFCOUNT key", READ, "Return 1 for an existing key", whole=True)
 def references(view: View, args: list[bytes]) -> Reply:
     return None if view.lookup(args[2]) is None else 1
 
 
+@command("OBJECT|IDLETIME key", READ, "Return 0 for an existing key, because access times are not tracked", whole=True)
 def idle_time(view: View, args: list[bytes]) -> Reply:
     return None if view.lookup(args[2]) is None else 0
 
 
+@command("OBJECT|FREQ key", READ, "Fails for an existing key, because access frequency is not tracked", whole=True)
 def frequency(view: View, args: list[bytes]) -> Reply:
     if view.lookup(args[2]) is None:
         return None
@@ -62,6 +71,13 @@ def frequency(view: View, args: list[bytes]) -> Reply:
     )
 
 
+@command(
+    "MEMORY|USAGE key [SAMPLES count:int]",
+    READ,
+    "Estimate the bytes used by a key and its value",
+    whole=True,
+    group="server",
+)
 def memory_usage(view: View, args: list[bytes]) -> Reply:
     """MEMORY USAGE key [SAMPLES count]. How much is measured is not for the client to say."""
     if len(args) > 3 and (len(args) != 5 or args[3].upper() != b"SAMPLES" or parse_int64(args[4]) < 0):

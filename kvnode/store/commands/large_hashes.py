@@ -13,7 +13,7 @@ from typing import Any, Final
 from kvnode.reply import Pairs, Reply
 from kvnode.store.commands.arguments import syntax_error
 from kvnode.store.commands.scans import SCAN_SLICE, SCAN_SLICES_MAX, cursor_of, parse_cursor, parse_scan_options
-from kvnode.store.commands.spec import Reading
+from kvnode.store.commands.spec import READ, Reading, command
 from kvnode.store.committed import Committed, take_snapshot
 from kvnode.store.glob import Pattern
 from kvnode.store.scan_order import PLACES
@@ -71,6 +71,12 @@ def _read(view: Any, key: bytes, wanted: Callable[[list[Pair]], list[bytes]]) ->
     return found
 
 
+@command(
+    "HSCAN key cursor:int [MATCH pattern] [COUNT count:int]",
+    READ,
+    "Return a batch of hash fields and values, and the next cursor; a scan starts and ends at 0",
+    complexity="O(N) for N fields scanned (COUNT, default 10)",
+)
 def hscan(view: Any, args: list[bytes]) -> Reply | Reading:
     """HSCAN key cursor [MATCH pattern] [COUNT count]. https://redis.io/docs/latest/commands/hscan/"""
     place = parse_cursor(args[2])

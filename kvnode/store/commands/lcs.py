@@ -11,7 +11,7 @@ from typing import Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
-from kvnode.store.commands.spec import View
+from kvnode.store.commands.spec import READ, View, command
 from kvnode.store.limits import KIB, MIB
 from kvnode.store.values import WRONG_TYPE
 
@@ -20,6 +20,12 @@ PAIRS_MAX: Final = 16 * MIB
 """Of each value, and of one times the other: that takes some twenty milliseconds, rarely fifty."""
 
 
+@command(
+    "LCS key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:int] [WITHMATCHLEN]",
+    READ,
+    "Return the longest common subsequence of two strings, its length (LEN) or its ranges (IDX)",
+    complexity="O(N*M) for strings of N and M bytes",
+)
 def lcs(view: View, args: list[bytes]) -> Reply:
     """LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]"""
     try:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Pairs, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
 from kvnode.store.commands.large_hashes import Pair, visit
-from kvnode.store.commands.spec import Reading
+from kvnode.store.commands.spec import READ, Reading, command
 from kvnode.store.types.hashes import Hash, hash_of
 
 PICKS_MAX: Final = 20
@@ -19,6 +19,12 @@ REPEATED_MAX: Final = 1_000_000
 CHOICES_SLICE: Final = 2_000  # a microsecond each
 
 
+@command(
+    "HRANDFIELD key [count:int [WITHVALUES]]",
+    READ,
+    "Return random fields of a hash; a negative count allows repeats",
+    complexity="O(N) for N fields in the hash; O(1) for a small count",
+)
 def hrandfield(view: Any, args: list[bytes]) -> Reply | Reading:
     """HRANDFIELD key [count [WITHVALUES]]. Below 0 the fields need not differ.
     https://redis.io/docs/latest/commands/hrandfield/"""

@@ -6,7 +6,7 @@ from typing import Any
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64
-from kvnode.store.commands.spec import View
+from kvnode.store.commands.spec import READ, WRITE, View, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.values import WRONG_TYPE, LongString
 
@@ -68,16 +68,37 @@ def positions(size: int, start: int, end: int) -> tuple[int, int]:
 # Commands
 
 
+@command("STRLEN key", READ, "Return a string's length in bytes, or 0 if the key is missing", since="0.1.0")
 def strlen(view: View, args: list[bytes]) -> Reply:
     return size_of(string_at(view, args[1]))
 
 
+@command(
+    "GETRANGE key start:int end:int",
+    READ,
+    "Return bytes start to end of a string, inclusive; -1 is the last byte",
+    complexity="O(N) for N bytes in the reply",
+)
+@command(
+    "SUBSTR key start:int end:int",
+    READ,
+    "Return part of a string; the old name of GETRANGE",
+    complexity="O(N) for N bytes in the reply",
+)
 def getrange(view: View, args: list[bytes]) -> Reply:
     start, end = parse_int64(args[2]), parse_int64(args[3])
     value = string_at(view, args[1])
     return b"" if is_backward(start, end) else read(value, *positions(size_of(value), start, end))
 
 
+@command(
+    "APPEND key value",
+    WRITE,
+    "Append to a string and return its new length",
+    grows=True,
+    since="0.1.0",
+    complexity="O(N) for N bytes appended",
+)
 def append(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, operand = args
     value = string_at(store, key)
@@ -92,6 +113,13 @@ def append(store: Evaluation, args: list[bytes]) -> Reply:
     return size
 
 
+@command(
+    "SETRANGE key offset:int value",
+    WRITE,
+    "Overwrite a string at an offset, padding with zeros if needed, and return its length",
+    grows=True,
+    complexity="O(N) for N bytes written, including padding",
+)
 def setrange(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, number, data = args
     offset = parse_int64(number)

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status
-from kvnode.store.commands.scans import LISTS_KEYS
 from kvnode.store.commands.spec import WORDS_AT_ONCE, CommandSpec, Kind, Reading
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.committed import Committed
@@ -51,7 +50,7 @@ def run(store: Evaluation, command: list[bytes], *, is_script: bool = False, may
             view = Committed(store.keyspace)
         reply = evaluate(view, command)
         if reply is not OK and isinstance(reply, Generator):
-            return _as_part(store, _expire_all_and_read(store, reply) if spec.name in LISTS_KEYS else reply)
+            return _as_part(store, _expire_all_and_read(store, reply) if spec.lists_keys else reply)
         _check_changes(store)
     except CommandAborted:
         raise

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, parse_int64, syntax_error
-from kvnode.store.commands.spec import CommandSpec, Reading
+from kvnode.store.commands.spec import READ, CommandSpec, Reading, command
 from kvnode.store.committed import Committed, take_snapshot
 from kvnode.store.glob import Pattern
 from kvnode.store.limits import Limits
@@ -18,9 +18,6 @@ from kvnode.store.scan_order import PLACES, place_of
 from kvnode.store.snapshot import READ_SLICE
 from kvnode.store.types.table import TYPES, type_name
 from kvnode.store.values import string_of
-
-LISTS_KEYS: Final = frozenset(("KEYS", "SCAN", "RANGE", "RANDOMKEY"))
-"""Safety: these commands run after expired keys have been deleted, because they may neither return nor hide one."""
 
 SCAN_COUNT: Final = 10
 SCAN_OPTIONS_MAX: Final = 16  # words: every option twice, and more
@@ -39,10 +36,20 @@ def read_wide(view: Committed, command: CommandSpec, args: list[bytes]) -> Readi
         return (yield from command.in_slices(snapshot, args))
 
 
+@command("DBSIZE", READ, "Count all keys", whole=True, group="server", since="0.1.0")
 def dbsize(view: Committed, args: list[bytes]) -> Reply:
     return len(view)
 
 
+@command(
+    "KEYS pattern",
+    READ,
+    "List the keys that match a glob pattern, in sorted order",
+    whole=True,
+    lists_keys=True,
+    since="0.1.0",
+    complexity="O(N) for N keys in the store",
+)
 def keys(view: Committed, args: list[bytes]) -> Reading:
     view.limits.check_pattern(args[1])
     return _keys(view, Pattern(args[1]))
@@ -61,6 +68,15 @@ def _keys(view: Committed, pattern: Pattern) -> Reading:
     return found
 
 
+@command(
+    "RANGE start end [LIMIT limit:int]",
+    READ,
+    "Return the keys in [start, end) and their values, sorted; use - and + for no bound",
+    whole=True,
+    lists_keys=True,
+    since="0.1.0",
+    complexity="O(log(M)+N) for M keys in the store and N in the reply",
+)
 def range_(view: Committed, args: list[bytes]) -> Reading:
     limit = INT64_MAX
     if len(args) == 5 and args[3][:6].upper() == b"LIMIT":
@@ -92,6 +108,15 @@ def _range(view: Committed, start: bytes | None, end: bytes | None, limit: int) 
     return pairs
 
 
+@command(
+    "SCAN cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]",
+    READ,
+    "Return a batch of keys and the next cursor, valid on any node; a scan starts and ends at 0",
+    whole=True,
+    lists_keys=True,
+    since="0.1.0",
+    complexity="O(N) for N keys scanned (COUNT, default 10)",
+)
 def scan(view: Committed, args: list[bytes]) -> Reading:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]. https://redis.io/docs/latest/commands/scan/"""
     place = parse_cursor(args[1])

@@ -16,7 +16,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.reply import OK, CommandAborted, CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64
-from kvnode.store.commands.spec import Arg, CommandSpec, Kind, Reading, finish
+from kvnode.store.commands.spec import READ, WRITE, Reading, command, finish
 from kvnode.store.committed import Committed
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.script_sources import LOADED_BYTES_MAX, LOADED_SCRIPTS_MAX, RecentScripts, sha_of
@@ -31,8 +31,33 @@ LOAD: Final = b"\0SCRIPTLOAD"
 FLUSH: Final = b"\0SCRIPTFLUSH"
 EXISTS: Final = b"\0SCRIPTEXISTS"
 """From cluster version 2 on, the client's node turns SCRIPT subcommands into these internal commands."""
+INTERNAL_COMMANDS: Final = (LOAD, FLUSH, EXISTS)
 
 
+@command(
+    "EVAL script numkeys:int [key [key ...]] [arg [arg ...]]",
+    WRITE,
+    "Run a Lua script atomically",
+    complexity="Depends on the script",
+)
+@command(
+    "EVALSHA sha1 numkeys:int [key [key ...]] [arg [arg ...]]",
+    WRITE,
+    "Run a loaded or cached script, given its SHA1",
+    complexity="Depends on the script",
+)
+@command(
+    "EVALSHA_RO sha1 numkeys:int [key [key ...]] [arg [arg ...]]",
+    WRITE,
+    "Run a loaded or cached script that is not allowed to write",
+    complexity="Depends on the script",
+)
+@command(
+    "EVAL_RO script numkeys:int [key [key ...]] [arg [arg ...]]",
+    WRITE,
+    "Run a Lua script that is not allowed to write",
+    complexity="Depends on the script",
+)
 def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     """Run EVAL, EVAL_RO, EVALSHA or EVALSHA_RO."""
     is_by_sha = args[0].upper() in BY_SHA
@@ -118,6 +143,7 @@ def _require_shared_scripts(store: Evaluation) -> None:
         raise CommandError(f"ERR replicated scripts need cluster version {versions.SHARED_SCRIPTS}")
 
 
+@command("SCRIPT|LOAD script", WRITE, "Replicate a script", internal_name=LOAD)
 def _load(store: Evaluation, args: list[bytes]) -> Reply:
     _require_shared_scripts(store)
     loaded, sha = store.loaded_scripts(), sha_of(args[1])
@@ -132,6 +158,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
     return sha
 
 
+@command("SCRIPT|FLUSH", WRITE, "Remove the replicated scripts", internal_name=FLUSH)
 def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     """Other connections keep the scripts that they have used, so that none of their transactions commits in part."""
     _require_shared_scripts(store)
@@ -140,6 +167,7 @@ def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     return OK
 
 
+@command("SCRIPT|EXISTS found sha1 [sha1 ...]", READ, "Look up replicated scripts", internal_name=EXISTS)
 def _exists(view: Evaluation | Committed, args: list[bytes]) -> Reply:
     """`args[1]` has one byte for each SHA1 that follows: 1 if the client's node has already found that script."""
     loaded = view.loaded_scripts().sources
@@ -148,28 +176,3 @@ def _exists(view: Evaluation | Committed, args: list[bytes]) -> Reply:
         int(bool(found) or sha.lower() in loaded or sha.lower() in used.sources)
         for found, sha in zip(args[1], args[2:], strict=False)
     ]
-
-
-INTERNAL_COMMANDS: Final = {
-    LOAD: CommandSpec("SCRIPT|LOAD", 2, Kind.WRITE, "Replicate a script", evaluate=_load),
-    FLUSH: CommandSpec("SCRIPT|FLUSH", 1, Kind.WRITE, "Remove the replicated scripts", evaluate=_flush),
-    EXISTS: CommandSpec("SCRIPT|EXISTS", -3, Kind.READ, "Look up replicated scripts", evaluate=_exists),
-}
-
-_KEYS: Final = Arg("key", "key", optional=True, multiple=True), Arg("arg", optional=True, multiple=True)
-
-
-def _row(name: str, summary: str, script: str) -> CommandSpec:
-    arguments = Arg(script), Arg("numkeys", "integer"), *_KEYS
-    complexity = "Depends on the script"
-    return CommandSpec(
-        name, -3, Kind.WRITE, summary, "scripting", evaluate=eval_, arguments=arguments, complexity=complexity
-    )
-
-
-SCRIPT_COMMANDS: Final = (
-    _row("EVAL", "Run a Lua script atomically", "script"),
-    _row("EVAL_RO", "Run a Lua script that is not allowed to write", "script"),
-    _row("EVALSHA", "Run a loaded or cached script, given its SHA1", "sha1"),
-    _row("EVALSHA_RO", "Run a loaded or cached script that is not allowed to write", "sha1"),
-)

@@ -1,184 +1,128 @@
-"""The rows of the command table that the node answers itself: they are about a connection, the node or the cluster."""
+"""Declares the commands that a node answers itself: those about a connection, the node or the cluster.
+
+Their handlers are in node/service/, which the store must not import. A container such as CLIENT needs only a name and
+a summary; table.py gives it its subcommands and a HELP.
+"""
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from kvnode.store.commands.inspection import encoding, frequency, idle_time, memory_usage, references
-from kvnode.store.commands.spec import Arg, CommandSpec, Evaluate, Kind
+from kvnode.store.commands.spec import CommandSpec, Kind, declare
 
 
-def _row(name: str, arity: int, summary: str, *arguments: Arg, complexity: str = "O(1)") -> CommandSpec:
-    return CommandSpec(name, arity, Kind.SESSION, summary, complexity=complexity, arguments=arguments)
+def _row(syntax: str, summary: str, **options: Any) -> CommandSpec:
+    return declare(syntax, Kind.SESSION, summary, **options)
 
-
-def _container(name: str, summary: str, *subcommands: CommandSpec, arity: int = -2) -> CommandSpec:
-    """A command that is nothing but its subcommands; each of them has a HELP beside."""
-    rows = (*subcommands, _row("HELP", 2, f"List the subcommands of {name}"))
-    named = tuple(replace(row, name=f"{name}|{row.name}") for row in rows)
-    return CommandSpec(name, arity, Kind.SESSION, summary, subcommands=named)
-
-
-def _group(group: str, *commands: CommandSpec) -> tuple[CommandSpec, ...]:
-    return tuple(replace(row, group=group, subcommands=_group(group, *row.subcommands)) for row in commands)
-
-
-def _look(name: str, summary: str, evaluate: Evaluate) -> CommandSpec:
-    """A subcommand that reads one key. `whole`: a leader takes two commands for the same that have the first word and
-    the number of words in common, but for these."""
-    key = (Arg("key", "key"),)
-    return CommandSpec(name, 3, Kind.READ, summary, evaluate=evaluate, whole=True, keys=(2, 2, 1), arguments=key)
-
-
-ON_OFF: Final = Arg.choice("mode", "ON", "OFF")
-CLIENT_TYPE: Final = Arg.choice(
-    "client-type", "NORMAL", "MASTER", "REPLICA", "SLAVE", "PUBSUB", optional=True, token="TYPE"
-)
-CLIENT_IDS: Final = (Arg("client-id", "integer", multiple=True),)
-HELLO_OPTIONS: Final = (Arg("protover", "integer"), Arg("clientname", "string", "SETNAME", optional=True))
-COMMAND_NAMES: Final = Arg("command-name", optional=True, multiple=True)
 
 # fmt: off
-NEED_DATA: Final = frozenset((
-    "BGSAVE", "CONFIG|RESETSTAT", "DEBUG|DIGEST", "LASTSAVE", "LATENCY|DOCTOR", "LATENCY|HISTOGRAM",
-    "LATENCY|HISTORY", "LATENCY|LATEST", "LATENCY|RESET", "MEMORY|STATS", "PING", "SCRIPT|EXISTS", "SCRIPT|FLUSH",
-    "SCRIPT|LOAD", "SLOWLOG|GET", "SLOWLOG|LEN", "SLOWLOG|RESET", "WAIT", "WATCH",
-))
-"""The ones that a node answers only when its log is read. PING is one as in Redis: it asks whether data can be had."""
-
-CONNECTION_COMMANDS: Final = _group(
-    "connection",
-    _row("PING", -1, "Return PONG, or the given message", Arg("message", optional=True)),
-    _row("AUTH", -2, "Always fails, because kvnode has no authentication", Arg("username", optional=True),
-         Arg("password")),
-    _row("ECHO", 2, "Return the given message", Arg("message")),
-    _row("QUIT", -1, "Close the connection after sending any pending replies"),
-    _row("RESET", 1, "Restore the connection's initial state"),
-    _row("SELECT", 2, "Select a database; only database 0 exists", Arg("index", "integer")),
-    _row("HELLO", -1, "Switch to RESP2 or RESP3 and return information about the server",
-         Arg("arguments", "block", optional=True, arguments=HELLO_OPTIONS)),
-    _container(
-        "CLIENT", "Inspect and manage this node's client connections",
-        _row("GETNAME", 2, "Return this connection's name"),
-        _row("ID", 2, "Return this connection's ID"),
-        _row("INFO", 2, "Describe this connection in one line"),
-        _row("KILL", -3, "Close the connection from an address, or all that match the filters",
-             Arg("ip:port", optional=True), Arg("client-id", "integer", "ID", optional=True), CLIENT_TYPE,
-             Arg("address", "string", "ADDR", optional=True), Arg("address", "string", "LADDR", optional=True),
-             Arg("username", "string", "USER", optional=True), Arg("seconds", "integer", "MAXAGE", optional=True),
-             Arg.choice("skipme", "YES", "NO", optional=True, token="SKIPME"), complexity="O(N) for N connections"),
-        _row("LIST", -2, "List this node's client connections, one per line", CLIENT_TYPE,
-             Arg("id", "block", "ID", optional=True, arguments=CLIENT_IDS), complexity="O(N) for N connections"),
-        _row("NO-EVICT", 3, "Accepted for compatibility, but has no effect", ON_OFF),
-        _row("NO-TOUCH", 3, "Accepted for compatibility, but has no effect", ON_OFF),
-        _row("REPLY", 3, "Turn replies on or off, or skip the next one", Arg.choice("mode", "ON", "OFF", "SKIP")),
-        _row("REPLYSEQ", 3,
-             "Return each reply as [seq, reply], where seq is the log index at which the command took effect", ON_OFF),
-        _row("SETINFO", 4, "Record the client library's name or version", Arg("attribute"), Arg("value")),
-        _row("SETNAME", 3, "Give this connection a name", Arg("connection-name")),
+SESSION_COMMANDS: Final = {
+    "connection": (
+        # As in Redis, PING is refused while loading, because clients use it to check that data is available.
+        _row("PING [message]", "Return PONG, or the given message", since="0.1.0"),
+        _row("AUTH [username] password", "Always fails, because kvnode has no authentication", loading=True),
+        _row("ECHO message", "Return the given message", loading=True, since="0.1.0"),
+        _row("QUIT", "Close the connection after sending any pending replies", arity=-1, loading=True, not_queued=True,
+             since="0.1.0"),
+        _row("RESET", "Restore the connection's initial state", loading=True, sets_mode=True, not_queued=True,
+             since="0.1.0"),
+        _row("SELECT index:int", "Select a database; only database 0 exists", loading=True, since="0.1.0"),
+        _row("HELLO [protover:int [SETNAME clientname]]",
+             "Switch to RESP2 or RESP3 and return information about the server", loading=True, sets_mode=True,
+             since="0.1.0"),
+        _row("CLIENT", "Inspect and manage this node's client connections", arity=-2, loading=True, since="0.1.0"),
+        _row("CLIENT|GETNAME", "Return this connection's name", loading=True, since="0.1.0"),
+        _row("CLIENT|ID", "Return this connection's ID", loading=True, since="0.1.0"),
+        _row("CLIENT|INFO", "Describe this connection in one line", loading=True, since="0.1.0"),
+        _row("CLIENT|KILL [ip:port] [ID client-id:int] [TYPE <NORMAL|MASTER|REPLICA|SLAVE|PUBSUB>] "
+             "[ADDR address] [LADDR address] [USER username] [MAXAGE seconds:int] [SKIPME <YES|NO>]",
+             "Close the connection from an address, or all that match the filters", arity=-3, loading=True,
+             since="0.1.0", complexity="O(N) for N connections"),
+        _row("CLIENT|LIST [TYPE <NORMAL|MASTER|REPLICA|SLAVE|PUBSUB>] [ID client-id:int [client-id:int ...]]",
+             "List this node's client connections, one per line", loading=True, since="0.1.0",
+             complexity="O(N) for N connections"),
+        _row("CLIENT|NO-EVICT <ON|OFF>", "Accepted for compatibility, but has no effect", loading=True, since="0.1.0"),
+        _row("CLIENT|NO-TOUCH <ON|OFF>", "Accepted for compatibility, but has no effect", loading=True, since="0.1.0"),
+        _row("CLIENT|REPLY <ON|OFF|SKIP>", "Turn replies on or off, or skip the next one", loading=True, sets_mode=True,
+             since="0.1.0"),
+        _row("CLIENT|REPLYSEQ <ON|OFF>",
+             "Return each reply as [seq, reply], where seq is the log index at which the command took effect",
+             loading=True, sets_mode=True, since="0.1.0"),
+        _row("CLIENT|SETINFO attribute value", "Record the client library's name or version", loading=True,
+             since="0.1.0"),
+        _row("CLIENT|SETNAME connection-name", "Give this connection a name", loading=True, since="0.1.0"),
     ),
-)
-
-SERVER_COMMANDS: Final = _group(
-    "server",
-    _row("BGSAVE", -1, "Start a checkpoint (snapshot) on every node in the background", Arg.flag("SCHEDULE")),
-    _container(
-        "COMMAND", "Describe the supported commands",
-        _row("COUNT", 2, "Count the supported commands"),
-        _row("GETKEYS", -3, "Return the arguments of a command that are keys", Arg("command"),
-             Arg("arg", optional=True, multiple=True)),
-        _row("DOCS", -2, "Return the summary and syntax of commands", COMMAND_NAMES, complexity="O(N) for N commands"),
-        _row("INFO", -2, "Return the arity, flags and key positions of commands", COMMAND_NAMES,
-             complexity="O(N) for N commands"),
-        _row("LIST", -2, "List the names of the supported commands",
-             Arg("pattern", "pattern", "FILTERBY PATTERN", optional=True), complexity="O(N) for N commands"),
-        arity=-1,
+    "server": (
+        _row("BGSAVE [SCHEDULE]", "Start a checkpoint (snapshot) on every node in the background", no_multi=True),
+        _row("COMMAND", "Describe the supported commands", arity=-1, loading=True, since="0.1.0"),
+        _row("COMMAND|COUNT", "Count the supported commands", loading=True, since="0.1.0"),
+        _row("COMMAND|GETKEYS command [arg [arg ...]]", "Return the arguments of a command that are keys", loading=True,
+             since="0.1.0"),
+        _row("COMMAND|DOCS [command-name [command-name ...]]", "Return the summary and syntax of commands",
+             loading=True, since="0.1.0", complexity="O(N) for N commands"),
+        _row("COMMAND|INFO [command-name [command-name ...]]", "Return the arity, flags and key positions of commands",
+             loading=True, since="0.1.0", complexity="O(N) for N commands"),
+        _row("COMMAND|LIST [FILTERBY PATTERN pattern]", "List the names of the supported commands", loading=True,
+             since="0.1.0", complexity="O(N) for N commands"),
+        _row("CONFIG", "Read or change this node's settings", arity=-2, loading=True, since="0.1.0"),
+        _row("CONFIG|GET parameter [parameter ...]", "Return the settings whose names match a pattern", loading=True,
+             since="0.1.0"),
+        _row("CONFIG|RESETSTAT", "Reset this node's command statistics"),
+        _row("CONFIG|SET parameter value [parameter value ...]", "Change settings on this node until it restarts",
+             loading=True),
+        _row("DEBUG", "Inspect this node for testing and debugging", arity=-2, loading=True, since="0.1.0"),
+        _row("DEBUG|DIGEST", "Return a digest of all keys and values; nodes with the same data return the same digest",
+             no_multi=True, since="0.1.0", complexity="O(N) for N keys in the store"),
+        _row("INFO [section [section ...]]", "Report this node's state and statistics as text", loading=True,
+             since="0.1.0"),
+        _row("LATENCY", "Inspect slow commands and slow fsyncs on this node", arity=-2, loading=True),
+        _row("LATENCY|DOCTOR", "Summarize the latency events, with advice"),
+        _row("LATENCY|HISTOGRAM [command [command ...]]", "Return an empty reply, because kvnode keeps no histograms"),
+        _row("LATENCY|HISTORY event", "Return the time and duration in ms of each sample of an event"),
+        _row("LATENCY|LATEST", "Return each event's latest time, latest duration and maximum duration"),
+        _row("LATENCY|RESET [event [event ...]]", "Clear the samples of the given events, or of all events"),
+        _row("MEMORY", "Inspect this node's memory usage", arity=-2, loading=True),
+        _row("MEMORY|STATS", "Return this node's memory usage and key count"),
+        _row("LASTSAVE", "Return the Unix time of this node's latest checkpoint"),
+        _row("ROLE", "Return this node's role (master on the leader, otherwise slave) and replication position",
+             loading=True, since="0.1.0"),
+        _row("SLOWLOG", "Inspect the commands that took 10 ms or more on this node", arity=-2, loading=True),
+        _row("SLOWLOG|GET [count]", "Return the newest slow commands, 10 by default"),
+        _row("SLOWLOG|LEN", "Count the recorded slow commands"),
+        _row("SLOWLOG|RESET", "Clear the recorded slow commands"),
+        _row("TIME", "Return this node's Unix time as seconds and microseconds", loading=True, since="0.1.0"),
     ),
-    _container("CONFIG", "Read or change this node's settings",
-               _row("GET", -3, "Return the settings whose names match a pattern", Arg("parameter", multiple=True)),
-               _row("RESETSTAT", 2, "Reset this node's command statistics"),
-               _row("SET", -4, "Change settings on this node until it restarts",
-                    Arg("parameter_value", "block", multiple=True, arguments=(Arg("parameter"), Arg("value"))))),
-    _container("DEBUG", "Inspect this node for testing and debugging",
-               _row("DIGEST", 2,
-                    "Return a digest of all keys and values; nodes with the same data return the same digest",
-                    complexity="O(N) for N keys in the store")),
-    _row("INFO", -1, "Report this node's state and statistics as text", Arg("section", optional=True, multiple=True)),
-    _container(
-        "LATENCY", "Inspect slow commands and slow fsyncs on this node",
-        _row("DOCTOR", 2, "Summarize the latency events, with advice"),
-        _row("HISTOGRAM", -2, "Return an empty reply, because kvnode keeps no histograms",
-             Arg("command", optional=True, multiple=True)),
-        _row("HISTORY", 3, "Return the time and duration in ms of each sample of an event", Arg("event")),
-        _row("LATEST", 2, "Return each event's latest time, latest duration and maximum duration"),
-        _row("RESET", -2, "Clear the samples of the given events, or of all events",
-             Arg("event", optional=True, multiple=True)),
+    "cluster": (
+        _row("CLUSTER subcommand [arg [arg ...]]", "Always fails, because kvnode does not implement Redis Cluster",
+             loading=True),
+        _row("READONLY", "Serve this connection's reads from this node's data, which may be stale", loading=True,
+             sets_mode=True, since="0.1.0"),
+        _row("READWRITE", "Make this connection's reads linearizable again", loading=True, sets_mode=True,
+             since="0.1.0"),
     ),
-    _container(
-        "MEMORY", "Inspect this node's memory usage",
-        _row("STATS", 2, "Return this node's memory usage and key count"),
-        CommandSpec("USAGE", -3, Kind.READ, "Estimate the bytes used by a key and its value", evaluate=memory_usage,
-                    whole=True, keys=(2, 2, 1),
-                    arguments=(Arg("key", "key"), Arg("count", "integer", "SAMPLES", optional=True))),
+    "scripting": (
+        _row("SCRIPT", "Manage Lua scripts", arity=-2, loading=True),
+        _row("SCRIPT|EXISTS sha1 [sha1 ...]", "Check which scripts EVALSHA can run"),
+        _row("SCRIPT|FLUSH [ASYNC|SYNC]", "Remove all loaded scripts and this connection's cached scripts"),
+        _row("SCRIPT|LOAD script", "Store a script on every node and return its SHA1"),
     ),
-    _row("LASTSAVE", 1, "Return the Unix time of this node's latest checkpoint"),
-    _row("ROLE", 1, "Return this node's role (master on the leader, otherwise slave) and replication position"),
-    _container(
-        "SLOWLOG", "Inspect the commands that took 10 ms or more on this node",
-        _row("GET", -2, "Return the newest slow commands, 10 by default", Arg("count", optional=True)),
-        _row("LEN", 2, "Count the recorded slow commands"),
-        _row("RESET", 2, "Clear the recorded slow commands"),
+    "transactions": (
+        _row("MULTI", "Start a transaction; later commands are queued until EXEC", loading=True, not_queued=True,
+             controls_transaction=True),
+        _row("EXEC", "Run the queued commands atomically, unless a watched key has changed", loading=True,
+             not_queued=True, controls_transaction=True),
+        _row("DISCARD", "Abort the transaction and drop its queued commands", loading=True, not_queued=True,
+             controls_transaction=True),
+        _row("WATCH key [key ...]", "Make the next EXEC abort if any of these keys changes", not_queued=True,
+             controls_transaction=True),
+        _row("UNWATCH", "Stop watching all keys", loading=True, controls_transaction=True),
     ),
-    _row("TIME", 1, "Return this node's Unix time as seconds and microseconds"),
-)
-
-CLUSTER_COMMANDS: Final = _group(
-    "cluster",
-    _row("CLUSTER", -2, "Always fails, because kvnode does not implement Redis Cluster", Arg("subcommand"),
-         Arg("arg", optional=True, multiple=True)),
-    _row("READONLY", 1, "Serve this connection's reads from this node's data, which may be stale"),
-    _row("READWRITE", 1, "Make this connection's reads linearizable again"),
-)
-SCRIPTING_COMMANDS: Final = _group(
-    "scripting",
-    _container(
-        "SCRIPT", "Manage Lua scripts",
-        _row("EXISTS", -3, "Check which scripts EVALSHA can run", Arg("sha1", multiple=True)),
-        _row("FLUSH", -2, "Remove all loaded scripts and this connection's cached scripts",
-             Arg.choice("mode", "ASYNC", "SYNC", optional=True)),
-        _row("LOAD", 3, "Store a script on every node and return its SHA1", Arg("script")),
+    "generic": (
+        _row("OBJECT", "Inspect a key's metadata, for compatibility with Redis", arity=-2, loading=True),
+        _row("WAIT numreplicas:int timeout:int",
+             "Wait until numreplicas other nodes have fsynced this connection's last write", no_multi=True,
+             waits_for_replicas=True, since="0.1.0"),
     ),
-)
-TRANSACTION_COMMANDS: Final = _group(
-    "transactions",
-    _row("MULTI", 1, "Start a transaction; later commands are queued until EXEC"),
-    _row("EXEC", 1, "Run the queued commands atomically, unless a watched key has changed"),
-    _row("DISCARD", 1, "Abort the transaction and drop its queued commands"),
-    CommandSpec("WATCH", -2, Kind.SESSION, "Make the next EXEC abort if any of these keys changes", keys=(1, -1, 1),
-                arguments=(Arg("key", "key", multiple=True),)),
-    _row("UNWATCH", 1, "Stop watching all keys"),
-)
-GENERIC_COMMANDS: Final = _group(
-    "generic",
-    _container(
-        "OBJECT", "Inspect a key's metadata, for compatibility with Redis",
-        _look("ENCODING", "Return the encoding that Redis would use: int, embstr, raw, listpack or hashtable",
-              encoding),
-        _look("FREQ", "Fails for an existing key, because access frequency is not tracked", frequency),
-        _look("IDLETIME", "Return 0 for an existing key, because access times are not tracked", idle_time),
-        _look("REFCOUNT", "Return 1 for an existing key", references),
-    ),
-    _row("WAIT", 3, "Wait until numreplicas other nodes have fsynced this connection's last write",
-         Arg("numreplicas", "integer"), Arg("timeout", "integer")),
-)
+}
+"""The declarations by group."""
 # fmt: on
-
-SESSION_COMMANDS: Final = (
-    *CONNECTION_COMMANDS,
-    *SERVER_COMMANDS,
-    *CLUSTER_COMMANDS,
-    *SCRIPTING_COMMANDS,
-    *TRANSACTION_COMMANDS,
-    *GENERIC_COMMANDS,
-)

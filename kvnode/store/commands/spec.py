@@ -1,4 +1,4 @@
-"""What a command is: the row type of the command table."""
+"""Defines `CommandSpec`, and the `command` decorator that declares a command above its handler."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 from kvnode.reply import OK, Reply
+from kvnode.store.commands.syntax import Arg, count, key_positions, parse, without_types
 from kvnode.store.limits import Limits
 
 
@@ -23,26 +24,27 @@ class View(Protocol):
     def now_ms(self) -> int: ...
 
     def lookup(self, key: bytes, /) -> Any:
-        """The value of `key`, of whatever type (values.py), or None."""
+        """Return the value of `key`, of any type, or None."""
 
     def get(self, key: bytes, /) -> bytes | None:
-        """The value of a string, or None. Raises CommandError for another type."""
+        """Return the value of a string, or None. Raises CommandError for another type."""
 
     def deadline(self, key: bytes, /) -> int:
-        """When a key that is there goes, in log time; 0: it stays."""
+        """Return the expiry time of an existing key in cluster time, or 0 if it has none."""
 
 
 Reading = Generator[None, None, Reply]
-"""A read that takes long: a pause (None) after each slice of some milliseconds, the reply as return value."""
+"""A long command. It yields after each slice of a few milliseconds and returns the reply."""
 
 Evaluate = Callable[[Any, list[bytes]], Reply | Reading]
+Handler = TypeVar("Handler", bound=Evaluate)
 
 WORDS_AT_ONCE: Final = 2_000
-"""A command of more words is evaluated in slices: with so many it takes one or two milliseconds."""
+"""Arguments in one slice of a wide command, which takes 1 to 2 ms."""
 
 
 def finish(reading: Reading, between: Callable[[], None] = lambda: None) -> Reply:
-    """All of it at once. `between` is called in each pause, and may raise."""
+    """Run all slices at once and return the reply. `between` is called after each slice and may raise."""
     with closing(reading):
         while True:
             try:
@@ -54,74 +56,59 @@ def finish(reading: Reading, between: Callable[[], None] = lambda: None) -> Repl
 
 
 class Kind(Enum):
-    SESSION = "session"  # answered by the node: the connection, the cluster, the table itself
+    SESSION = "session"  # answered by the node, without the key space
     READ = "read"
     WRITE = "write"
 
 
-@dataclass(frozen=True, slots=True)
-class Arg:
-    """One argument for COMMAND DOCS. `type` as in Redis: key, string, integer, double, unix-time, pattern, pure-token,
-    oneof, block."""
-
-    name: str
-    type: str = "string"
-    token: str | None = None
-    optional: bool = False
-    multiple: bool = False
-    arguments: tuple[Arg, ...] = ()
-
-    @classmethod
-    def word(cls, token: str) -> Arg:
-        """One that stands for itself."""
-        return cls(token.lower(), "pure-token", token)
-
-    @classmethod
-    def flag(cls, token: str) -> Arg:
-        """A word that may be there or not."""
-        return cls(token.lower(), "pure-token", token, optional=True)
-
-    @classmethod
-    def choice(cls, name: str, *words: str, optional: bool = False, token: str | None = None) -> Arg:
-        """One of several words."""
-        arguments = tuple(map(cls.word, words))
-        return cls(name, "oneof", token, optional=optional, arguments=arguments)
+READ: Final = Kind.READ
+WRITE: Final = Kind.WRITE
 
 
 @dataclass(frozen=True, slots=True)
 class CommandSpec:
-    """One row of the table.
+    """A command's entry in the table. Positions and counts include the command's name, which is argument 0."""
 
-    name         upper case; of a subcommand "CLIENT|SETNAME"
-    arity        how many arguments, the name included; -n: at least n
-    kind         who evaluates it, and whether it may change anything
-    evaluate     READ: (view, args) -> Reply, or a Reading where the value is so large that it takes long.
-                 READ with `whole`: (whole_view, args) -> Reply or Reading.
-                 WRITE: (evaluation, args) -> Reply. SESSION: None, the node has the handler.
-                 `args` are all arguments, the name included, their number right for `arity`.
-                 Raises CommandError to refuse, nothing being changed then.
-    whole        looks at the whole key space, perhaps in slices
-    slices       evaluates a wide request, where that is not the same as several
-    keys         where they are among the arguments, the name being number 0: first, last (-1: up to the last argument),
-                 step. All 0 where there are none
-    repeated     where the arguments begin of which there may be very many: these are taken in slices. 0: none
-    since        the version of kvnode
-    """
-
-    name: str
-    arity: int
+    name: str  # in upper case; "CLIENT|SETNAME" for a subcommand
+    arity: int  # the number of arguments; -n means at least n
     kind: Kind
     summary: str
     group: str = ""
-    since: str = "0.2.0"
-    complexity: str = "O(1)"
-    evaluate: Evaluate | None = None
-    whole: bool = False
-    slices: Callable[[Any, list[bytes]], Reading] | None = None
-    keys: tuple[int, int, int] = (0, 0, 0)
-    repeated: int = 0
+    usage: str = ""  # the syntax of the arguments, without types
     arguments: tuple[Arg, ...] = ()
+    keys: tuple[int, int, int] = (0, 0, 0)  # first key, last key (-1 for the last argument) and step
     subcommands: tuple[CommandSpec, ...] = ()
+    evaluate: Evaluate | None = None
+    """The handler, or None for a session command. It takes a View (an Evaluation for a write) and arguments that match
+    the arity. A long read returns a Reading. A handler that raises CommandError must not have changed anything."""
+
+    # Options of any command
+    since: str = "0.2.0"  # the release that added it
+    complexity: str = "O(1)"
+
+    # Options of data commands
+    internal_name: bytes = b""  # Only nodes send the command, under this name.
+    grows: bool = False  # It may increase memory usage (Redis's `denyoom`).
+    frees: bool = False  # It only deletes data, so it is accepted when the disk is full.
+    whole: bool = False  # It reads the whole key space. Subcommands set this too, so that the leader never caches them.
+    lists_keys: bool = False
+    """Safety: It runs after expired keys have been deleted, because it may neither return nor hide one."""
+    splits: bool | Callable[[Any, list[bytes]], Reading] = False
+    """How to run a wide request in slices. True calls the handler for each slice of the last, repeated argument and
+    adds up the replies. Safety: This is opt-in, because it is wrong for commands that need all arguments at once."""
+
+    # Options of session commands
+    loading: bool = False  # A node answers it while it is still replaying its log.
+    sets_mode: bool = False  # It changes how later commands are run or answered, so MULTI refuses it.
+    no_multi: bool = False  # MULTI refuses it for another reason.
+    not_queued: bool = False  # It runs immediately inside MULTI.
+    controls_transaction: bool = False  # It is handled by node/service/transactions.py.
+    waits_for_replicas: bool = False  # It is handled by the leader, in node/service/waits.py.
+
+    @property
+    def is_local(self) -> bool:
+        """Whether any node can handle the command without the leader or the key space."""
+        return self.kind is Kind.SESSION and not self.waits_for_replicas
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         first, last, step = self.keys
@@ -130,26 +117,54 @@ class CommandSpec:
         return args[first : last + 1 if last > 0 else None : step]
 
     def is_wide(self, args: list[bytes]) -> bool:
-        """Whether the request is on so many keys, or fields, that it is to be evaluated in slices."""
-        return len(args) > WORDS_AT_ONCE and (self.repeated > 0 or self.slices is not None)
+        """Whether the request has so many arguments that it must run in slices."""
+        return len(args) > WORDS_AT_ONCE and self.splits is not False
 
     def in_slices(self, view: View, args: list[bytes]) -> Reading:
-        """Evaluate a wide request as if it were several: half a million keys take a second, and nothing else may wait
-        for that. Whoever calls this sees to it that `view` does not change meanwhile."""
-        if self.slices is not None:
-            return (yield from self.slices(view, args))
+        """Run a wide request without blocking the node. The caller must keep `view` from changing meanwhile."""
+        if not isinstance(self.splits, bool):
+            return (yield from self.splits(view, args))
         evaluate: Any = self.evaluate
-        whole: Any = None
+        total: Any = None
         size = 0
-        first = args[: self.repeated]
-        for start in range(self.repeated, len(args), WORDS_AT_ONCE):
-            reply = evaluate(view, [*first, *args[start : start + WORDS_AT_ONCE]])
+        fixed = args[: len(self.arguments)]
+        for start in range(len(fixed), len(args), WORDS_AT_ONCE):
+            reply = evaluate(view, [*fixed, *args[start : start + WORDS_AT_ONCE]])
             if isinstance(reply, list):
                 size += sum(len(value) for value in reply if value is not None)
                 view.limits.check_reply_bytes(size)
-            if whole is None or reply is OK:
-                whole = reply
+            if total is None or reply is OK:
+                total = reply
             else:
-                whole += reply
+                total += reply
             yield
-        return whole  # type: ignore[no-any-return]
+        return total  # type: ignore[no-any-return]
+
+
+def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: Any) -> CommandSpec:
+    """Build a spec from a syntax string (see syntax.py). `options` set its fields; `arity` overrides the syntax."""
+    name, _, usage = syntax.partition(" ")
+    arguments, start = parse(usage), 2 if "|" in name and "internal_name" not in options else 1
+    least, is_open = count(arguments)
+    arity = arity or (-(start + least) if is_open else start + least)
+    keys = key_positions(arguments, start)
+    return CommandSpec(
+        name, arity, kind, summary, usage=without_types(usage), arguments=arguments, keys=keys, **options
+    )
+
+
+DECLARED: Final[dict[str, list[CommandSpec]]] = {}
+"""The declarations by the name of their handler's module."""
+
+
+def command(syntax: str, kind: Kind, summary: str, **options: Any) -> Callable[[Handler], Handler]:
+    """Declare a command for the decorated handler. The summary is an argument because mypyc drops docstrings.
+
+    mypyc calls a decorated function through Python, so code on the hot path should call an undecorated helper."""
+
+    def register(handler: Handler) -> Handler:
+        spec = declare(syntax, kind, summary, evaluate=handler, **options)
+        DECLARED.setdefault(handler.__module__, []).append(spec)
+        return handler
+
+    return register

@@ -8,12 +8,15 @@ from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
 from kvnode.store.commands.expiry import SECONDS, deadline_ms
 from kvnode.store.commands.floats import add_floats, format_float, parse_float
-from kvnode.store.commands.spec import WORDS_AT_ONCE, Reading, View
+from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, View, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.values import LongString
 
 SET_WORDS_MAX: Final = 16  # every option twice, and more
 
+_EXPIRY_SYNTAX: Final = (
+    "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"
+)
 _EXPIRATION: Final = dict.fromkeys(SECONDS, "expiration")
 _SET_OPTIONS: Final = {
     b"NX": "condition",
@@ -65,11 +68,24 @@ def _set_until(store: Evaluation, key: bytes, value: bytes, deadline: int) -> No
 # One value
 
 
+@command("GET key", READ, "Return a key's string value, or null if the key is missing", since="0.1.0")
 def get(view: View, args: list[bytes]) -> Reply:
     return view.get(args[1])
 
 
+@command(
+    f"SET key value [NX|XX|IFEQ comparison-value] [GET] [{_EXPIRY_SYNTAX}|KEEPTTL]",
+    WRITE,
+    "Store a string; NX only creates, XX only replaces, IFEQ compares first, GET returns the old value",
+    grows=True,
+    since="0.1.0",
+)
+def _set(store: Evaluation, args: list[bytes]) -> Reply:
+    return set_(store, args)
+
+
 def set_(store: Evaluation, args: list[bytes]) -> Reply:
+    """Run SET. This function is undecorated so that the leader can call it natively."""
     key = args[1]
     value = args[2]
     limits = store.limits
@@ -106,6 +122,13 @@ def _set_with_options(store: Evaluation, args: list[bytes]) -> Reply:
     return OK if is_wanted else None
 
 
+@command(
+    "UPD key value",
+    WRITE,
+    "Replace the value of an existing key; fail if the key is missing",
+    grows=True,
+    since="0.1.0",
+)
 def upd(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, value = args
     store.limits.check(key, value)
@@ -115,14 +138,23 @@ def upd(store: Evaluation, args: list[bytes]) -> Reply:
     return OK
 
 
+@command(
+    "SETNX key value",
+    WRITE,
+    "Store a string unless the key exists; return 1 if it was stored, 0 otherwise",
+    grows=True,
+    since="0.1.0",
+)
 def setnx(store: Evaluation, args: list[bytes]) -> Reply:
     return int(set_(store, [*args, b"NX"]) is OK)
 
 
+@command("SETEX key seconds:int value", WRITE, "Store a string with a TTL in seconds", grows=True)
 def setex(store: Evaluation, args: list[bytes]) -> Reply:
     return _setex(store, args, b"EX", "setex")
 
 
+@command("PSETEX key milliseconds:int value", WRITE, "Store a string with a TTL in milliseconds", grows=True)
 def psetex(store: Evaluation, args: list[bytes]) -> Reply:
     return _setex(store, args, b"PX", "psetex")
 
@@ -134,10 +166,14 @@ def _setex(store: Evaluation, args: list[bytes], unit: bytes, command: str) -> R
     return OK
 
 
+@command("GETSET key value", WRITE, "Store a string and return the previous value", grows=True, since="0.1.0")
 def getset(store: Evaluation, args: list[bytes]) -> Reply:
     return set_(store, [*args, b"GET"])
 
 
+@command(
+    f"GETEX key [{_EXPIRY_SYNTAX}|PERSIST]", WRITE, "Return a key's value, and set its TTL or remove it with PERSIST"
+)
 def getex(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
     unit, number = _options_of(args[2:], _GETEX_OPTIONS).get("expiration", _NONE)
@@ -155,6 +191,7 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
     return value
 
 
+@command("GETDEL key", WRITE, "Delete a key and return its value", since="0.1.0")
 def getdel(store: Evaluation, args: list[bytes]) -> Reply:
     old = store.get(args[1])
     if old is not None:
@@ -162,12 +199,18 @@ def getdel(store: Evaluation, args: list[bytes]) -> Reply:
     return old
 
 
+@command("DELIFEQ key value", WRITE, "Delete a key if it has the given value; return 1 if it was deleted, 0 otherwise")
 def delifeq(store: Evaluation, args: list[bytes]) -> Reply:
     """DELIFEQ key value, of Valkey 9."""
     _, key, expected = args
     return _delete_if(store, key, store.get(key) == expected)
 
 
+@command(
+    "DELEX key [IFEQ ifeq-value|IFNE ifne-value]",
+    WRITE,
+    "Delete a key, optionally only if its value matches (IFEQ) or differs (IFNE); return 1 or 0",
+)
 def delex(store: Evaluation, args: list[bytes]) -> Reply:
     """DELEX key [IFEQ value | IFNE value], of Redis 8.4."""
     key = args[1]
@@ -191,6 +234,14 @@ def _delete_if(store: Evaluation, key: bytes, is_wanted: bool) -> int:
 # Several values
 
 
+@command(
+    "MGET key [key ...]",
+    READ,
+    "Read several keys atomically, with null for each missing one",
+    splits=True,
+    since="0.1.0",
+    complexity="O(N) for N keys",
+)
 def mget(view: View, args: list[bytes]) -> Reply:
     """Null also for a key of another type."""
     values: list[Reply] = []
@@ -207,6 +258,15 @@ def mget(view: View, args: list[bytes]) -> Reply:
     return values
 
 
+@command(
+    "MSET key value [key value ...]",
+    WRITE,
+    "Store several strings atomically",
+    grows=True,
+    splits=True,
+    since="0.1.0",
+    complexity="O(N) for N keys",
+)
 def mset(store: Evaluation, args: list[bytes]) -> Reply:
     _set_pairs(store, args, "mset")
     return OK
@@ -223,13 +283,6 @@ def _set_pairs(store: Evaluation, args: list[bytes], command: str) -> None:
         store.set(key, value)
 
 
-def msetnx(store: Evaluation, args: list[bytes]) -> Reply:
-    if len(args) % 2 and any(store.lookup(key) is not None for key in args[1::2]):
-        return 0
-    _set_pairs(store, args, "msetnx")
-    return 1
-
-
 def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
     """All keys are looked at before the first one is set."""
     starts = range(1, len(args), WORDS_AT_ONCE)
@@ -243,21 +296,48 @@ def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
     return 1
 
 
+@command(
+    "MSETNX key value [key value ...]",
+    WRITE,
+    "Store several strings atomically unless any of the keys exists; return 1 if stored, 0 otherwise",
+    grows=True,
+    splits=msetnx_in_slices,
+    complexity="O(N) for N keys",
+)
+def msetnx(store: Evaluation, args: list[bytes]) -> Reply:
+    if len(args) % 2 and any(store.lookup(key) is not None for key in args[1::2]):
+        return 0
+    _set_pairs(store, args, "msetnx")
+    return 1
+
+
 # Counters: values that are written as 64-bit integers with sign
 
 
+@command("INCR key", WRITE, "Add 1 to an integer value; a missing key counts as 0", grows=True, since="0.1.0")
 def incr(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], 1)
 
 
+@command("DECR key", WRITE, "Subtract 1 from an integer value; a missing key counts as 0", grows=True, since="0.1.0")
 def decr(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], -1)
 
 
+@command(
+    "INCRBY key increment:int", WRITE, "Add an integer to a value; a missing key counts as 0", grows=True, since="0.1.0"
+)
 def incrby(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], parse_int64(args[2]))
 
 
+@command(
+    "DECRBY key decrement:int",
+    WRITE,
+    "Subtract an integer from a value; a missing key counts as 0",
+    grows=True,
+    since="0.1.0",
+)
 def decrby(store: Evaluation, args: list[bytes]) -> Reply:
     amount = parse_int64(args[2])
     if amount == INT64_MIN:  # has no opposite in 64 bits
@@ -280,6 +360,7 @@ def _add(store: Evaluation, key: bytes, amount: int) -> int:
     return total
 
 
+@command("INCRBYFLOAT key increment:float", WRITE, "Add a float to a value; a missing key counts as 0", grows=True)
 def incrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, amount = args
     value = store.get(key)

@@ -1,7 +1,4 @@
-"""The command table: every command there is, and how to find the row for a request.
-
-Parsing, dispatch, COMMAND DOCS, the shell's completion and the documentation all go by these rows.
-"""
+"""The command table: collects all declarations and finds the one for a request."""
 
 from __future__ import annotations
 
@@ -9,48 +6,66 @@ from dataclasses import replace
 from typing import Final
 
 from kvnode.reply import CommandError
-from kvnode.store.commands import scripts, transactions
+from kvnode.store.commands import (
+    bitfield,
+    bits,
+    dumps,
+    expiry,
+    hashes,
+    inspection,
+    keys,
+    large_hashes,
+    lcs,
+    random_fields,
+    ranges,
+    scans,
+    scripts,
+    strings,
+    transactions,
+)
 from kvnode.store.commands.arguments import printable
-from kvnode.store.commands.data_commands import DATA_COMMANDS
 from kvnode.store.commands.session_commands import SESSION_COMMANDS
-from kvnode.store.commands.spec import CommandSpec, Kind
+from kvnode.store.commands.spec import DECLARED, CommandSpec, Kind, declare
 
-_FIRST: Final = """
-    APPEND CLIENT COMMAND CONFIG DBSIZE DEBUG DECR DECRBY DEL ECHO EXISTS FLUSHALL FLUSHDB GET GETDEL GETSET HELLO INCR
-    INCRBY INFO KEYS MGET MSET PING QUIT RANGE READONLY READWRITE RESET ROLE SCAN SELECT SET SETNX STRLEN TIME TYPE UPD
-    WAIT
-"""
-"""What version 0.1.0 had."""
+_MODULES: Final = {
+    "string": [strings, ranges, lcs],
+    "bitmap": [bits, bitfield],
+    "hash": [hashes, large_hashes, random_fields],
+    "generic": [keys, expiry, dumps, scans, inspection],
+    "scripting": [scripts],
+    "transactions": [transactions],
+}
+"""The modules that declare commands, by the default group of those commands."""
 
 
-def _since_first(command: CommandSpec) -> CommandSpec:
-    if command.name.partition("|")[0] not in _FIRST.split() or command.name in ("CONFIG|SET", "CONFIG|RESETSTAT"):
+def _collect() -> list[CommandSpec]:
+    """Return all declarations with their groups. Internal commands have no group."""
+    found = [replace(spec, group=group) for group, specs in SESSION_COMMANDS.items() for spec in specs]
+    for group, modules in _MODULES.items():
+        for module in modules:
+            for spec in DECLARED[module.__name__]:
+                found.append(spec if spec.group or spec.internal_name else replace(spec, group=group))
+    return found
+
+
+def _with_subcommands(command: CommandSpec, public: list[CommandSpec]) -> CommandSpec:
+    name = command.name
+    subcommands = [spec for spec in public if spec.name.startswith(f"{name}|")]
+    if not subcommands:
         return command
-    return replace(command, since="0.1.0", subcommands=tuple(map(_since_first, command.subcommands)))
+    help_ = declare(f"{name}|HELP", Kind.SESSION, f"List the subcommands of {name}", loading=True)
+    return replace(command, subcommands=(*subcommands, replace(help_, group=command.group, since=command.since)))
 
 
+_SPECS: Final = _collect()
+_PUBLIC: Final = [spec for spec in _SPECS if not spec.internal_name]
 COMMANDS: Final[tuple[CommandSpec, ...]] = tuple(
-    sorted(map(_since_first, DATA_COMMANDS + SESSION_COMMANDS), key=lambda command: command.name)
+    sorted([_with_subcommands(spec, _PUBLIC) for spec in _PUBLIC if "|" not in spec.name], key=lambda spec: spec.name)
 )
 CONTAINERS: Final = {command.name: command for command in COMMANDS if command.subcommands}
-
-
-_INTERNAL: Final = {
-    transactions.EXEC: CommandSpec(
-        "EXEC",
-        -2,
-        Kind.WRITE,
-        "Run a queued transaction",
-        evaluate=transactions.execute,
-        slices=transactions.execute_in_slices,
-    ),
-    transactions.WATCH: CommandSpec(
-        "WATCH", -4, Kind.WRITE, "Register watched keys on the leader", evaluate=transactions.watch
-    ),
-    **scripts.INTERNAL_COMMANDS,
+_ROWS: Final = {row.name.encode(): row for command in COMMANDS for row in (command, *command.subcommands)} | {
+    spec.internal_name: spec for spec in _SPECS if spec.internal_name
 }
-"""What nodes make of those of their clients."""
-_ROWS: Final = {row.name.encode(): row for command in COMMANDS for row in (command, *command.subcommands)} | _INTERNAL
 _BAR: Final = ord("|")  # `b"|" in name` raises and catches an error within: a tenth of a transaction
 _NAME_BYTES_MAX: Final = 64  # longer than any name: nothing to spell in upper case
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Encoded, NullArray, Pairs, Reply
 from kvnode.store.commands import scripts
-from kvnode.store.commands.spec import Reading
+from kvnode.store.commands.spec import WRITE, Reading, command
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.script_sources import RecentScripts, sha_of
 
@@ -30,9 +30,9 @@ SECONDS_MAX: Final = 2.0
 
 def pack(watch: bytes, commands: Iterable[list[bytes]]) -> list[bytes]:
     words = [EXEC, watch]
-    for command in commands:
-        words.append(b"%d" % len(command))
-        words += command
+    for queued in commands:
+        words.append(b"%d" % len(queued))
+        words += queued
     return words
 
 
@@ -69,6 +69,37 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
             used.add(sha, store.scripts.text_of(sha) or each[1])
 
 
+def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+    """Nobody else changes anything meanwhile. Where it raises CommandError, the caller takes back what it has done."""
+    if args[1]:
+        store.expire(store.watches.keys_of(args[1]))  # that its time is up changes a key
+        if not store.watches.take(args[1]):
+            remember_scripts(store, store.caller_scripts, args)
+            return NullArray()
+    replies: list[Reply] = []
+    size = 0
+    pace = _Pace(store.stopwatch)
+    for queued in _unpack(args):
+        if pace.is_due():
+            yield from pace.pause()
+        reply = Encoded(queued[1]) if queued[0] == ANSWERED else store.run(queued)
+        if reply is not OK and isinstance(reply, Generator):
+            reply = yield from pace.through(reply)
+        size += size_of(reply)
+        if size > store.limits.reply_bytes_max:
+            store.limits.check_reply_bytes(size)  # raises
+        replies.append(reply)
+    return replies
+
+
+@command(
+    "EXEC watch [arg ...]",
+    WRITE,
+    "Run a queued transaction",
+    internal_name=EXEC,
+    not_queued=True,
+    splits=execute_in_slices,
+)
 def execute(store: Evaluation, args: list[bytes]) -> Reply:
     """All at once, as a part of a batch. Raises TakesLong where one slice does not do."""
     watched = store.watches.keys_of(args[1])
@@ -89,29 +120,6 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
         elif args[1]:
             store.watches.add(args[1], watched, is_first=True)  # for it is run again
         raise
-
-
-def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
-    """Nobody else changes anything meanwhile. Where it raises CommandError, the caller takes back what it has done."""
-    if args[1]:
-        store.expire(store.watches.keys_of(args[1]))  # that its time is up changes a key
-        if not store.watches.take(args[1]):
-            remember_scripts(store, store.caller_scripts, args)
-            return NullArray()
-    replies: list[Reply] = []
-    size = 0
-    pace = _Pace(store.stopwatch)
-    for command in _unpack(args):
-        if pace.is_due():
-            yield from pace.pause()
-        reply = Encoded(command[1]) if command[0] == ANSWERED else store.run(command)
-        if reply is not OK and isinstance(reply, Generator):
-            reply = yield from pace.through(reply)
-        size += size_of(reply)
-        if size > store.limits.reply_bytes_max:
-            store.limits.check_reply_bytes(size)  # raises
-        replies.append(reply)
-    return replies
 
 
 class _Pace:
@@ -161,6 +169,13 @@ def size_of(reply: Reply) -> int:
     return 8
 
 
+@command(
+    "WATCH watch is-first name [name ...]",
+    WRITE,
+    "Register watched keys on the leader",
+    internal_name=WATCH,
+    not_queued=True,
+)
 def watch(store: Evaluation, args: list[bytes]) -> Reply:
     """WATCH: name of the watch, whether it is the first one under this name, keys.
 

@@ -6,7 +6,8 @@ import pytest
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands import command_docs
-from kvnode.store.commands.spec import Arg, CommandSpec, Kind
+from kvnode.store.commands.spec import CommandSpec, Kind
+from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import COMMANDS, CONTAINERS, find, find_full, resolve
 
 ROWS = [row for command in COMMANDS for row in (command, *command.subcommands)]
@@ -145,7 +146,7 @@ def test_docs_of_everything() -> None:
 def test_info() -> None:
     get, mset, unknown, client = ask(b"COMMAND", b"INFO", b"get", b"mset", b"nosuch", b"client|id")
     assert repr(get) == "['get', 2, [+readonly, +fast], 1, 1, 1, [], [], [], []]"
-    assert repr(mset) == "['mset', -3, [+write], 1, -1, 2, [], [], [], []]"
+    assert repr(mset) == "['mset', -3, [+write, +denyoom], 1, -1, 2, [], [], [], []]"
     assert unknown is None
     assert client[:2] == ["client|id", 2]
     assert len(ask(b"COMMAND", b"INFO")) == len(ask(b"COMMAND")) == ask(b"COMMAND", b"COUNT") == len(COMMANDS)
@@ -188,4 +189,4 @@ def test_help_of_a_container() -> None:
 def test_usage(name: bytes, usage: str) -> None:
     row = find_full(name)
     assert row is not None
-    assert command_docs.usage(row.arguments) == usage
+    assert row.usage == usage
