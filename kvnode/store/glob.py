@@ -1,16 +1,15 @@
-"""Glob patterns as Redis has them (util.c, stringmatchlen), on bytes.
+"""Matches bytes against Redis's glob patterns (`stringmatchlen` in util.c).
 
-    *        any bytes, also none          [abc]    one of these
+    *        zero or more bytes            [abc]    one of these
     ?        any one byte                  [^abc]   none of these
-    \\x       x itself                      [a-z]    a range, whichever end comes first
+    \\x       x itself                      [a-z]    a range, with its ends in either order
 
-The empty key is matched by the empty pattern and by `*`, not by `**`. Ranges go by bytes as numbers from 0 to 255. So
-they do in Redis where C's `char` has no sign (ARM); on x86 a range from below 0x80 to above comes out differently.
+The empty pattern and `*` match the empty key, but `**` does not. Ranges compare unsigned bytes, as Redis does on ARM.
+On x86, Redis treats a range that crosses 0x80 differently.
 
-Between two stars stands a *run*: so many bytes, and for each an expression. To find each run once, as far left as it
-stands, is enough. One regular expression does all of it, in as many steps as pattern and key have bytes, multiplied.
-For keys that are too long for that, the runs are searched for one by one, with pauses. To compile it takes up to 6 ms
-for each KiB of the pattern.
+A *run* is the fixed-length part of a pattern between two stars. It is enough to find the leftmost match of each run, so
+one regular expression matches a key in at most len(pattern) * len(key) steps. If that is too many for one slice, the
+runs are searched one at a time, with pauses. Compiling takes up to 6 ms per KiB of pattern.
 """
 
 from __future__ import annotations
@@ -22,18 +21,18 @@ from typing import Final
 from kvnode.store.slices import count_within
 
 STEPS_MAX: Final = 1_000_000
-"""Of a byte of the pattern with a byte of a key, at once: 1 to 4 milliseconds."""
+"""Byte comparisons in one slice, which take 1 to 4 ms."""
 RUNS_AT_ONCE: Final = 32
-"""Each is compiled, which takes 20 to 30 microseconds."""
+"""Runs in one slice. Compiling a run takes 20 to 30 µs."""
 
 
 def matcher(pattern: bytes) -> Callable[[bytes], object]:
-    """A function that says whether a short text matches."""
+    """Return a predicate that matches without pausing, so it is only for short strings."""
     return _compile(_translate(_parse(pattern))).fullmatch
 
 
 class Pattern:
-    """`slice_bytes`: how many bytes of keys are matched in one slice."""
+    """A pattern that matches keys incrementally, `slice_bytes` bytes of keys at a time."""
 
     def __init__(self, text: bytes) -> None:
         self.text = text
@@ -42,7 +41,7 @@ class Pattern:
         self._regex = _compile(_translate(self._runs))
 
     def select(self, keys: Sequence[bytes]) -> Generator[None, None, Sequence[bytes]]:
-        """Those of `keys` that match. Pauses after each slice, within a key if that is longer."""
+        """Return the matching keys. Yields after each slice, even in the middle of a long key."""
         if self.text == b"*":
             return keys
         found: list[bytes] = []
@@ -58,7 +57,7 @@ class Pattern:
         return found
 
     def _matches_long(self, key: bytes) -> Generator[None, None, bool]:
-        if len(self._runs) == 1:  # then it takes no more steps than the pattern is long
+        if len(self._runs) == 1:  # Without a star, the pattern's length bounds the work.
             return self._regex.fullmatch(key) is not None
         first, *middle, last = self._runs
         begin, end = len(first), len(key) - len(last)
@@ -66,7 +65,7 @@ class Pattern:
             return False
         for number, run in enumerate(middle, 1):
             regex = _compile(b"".join(run))
-            # Slices end at the same places for all runs, so that many that are found soon are not one long slice.
+            # All runs share the same slice boundaries, so that many short searches do not add up to one long slice.
             next_begin = (begin // self.slice_bytes + 1) * self.slice_bytes
             while (found := regex.search(key, begin, min(end, next_begin + len(run) - 1))) is None:
                 begin, next_begin = next_begin, next_begin + self.slice_bytes
@@ -84,7 +83,7 @@ def _compile(expression: bytes) -> re.Pattern[bytes]:
 
 
 def _parse(pattern: bytes) -> list[list[bytes]]:
-    """What stands before, between and after the stars: for each byte the regular expression of those it may be."""
+    """Split a pattern into runs. Each run is a list with one regular expression per byte."""
     runs: list[list[bytes]] = [[]]
     position = 0
     while position < len(pattern):
@@ -106,7 +105,7 @@ def _parse(pattern: bytes) -> list[list[bytes]]:
 
 
 def _class(pattern: bytes, position: int) -> tuple[bytes, int]:
-    """The class whose bracket is before `position`, and the position after it. An open one goes to the last byte."""
+    """Translate the class that starts at `position`, and return its end too. An unclosed class ends the pattern."""
     is_negated = pattern[position : position + 1] == b"^"
     position += is_negated
     ranges = b""
@@ -127,8 +126,7 @@ def _class(pattern: bytes, position: int) -> tuple[bytes, int]:
 
 
 def _translate(runs: list[list[bytes]]) -> bytes:
-    """The regular expression, for `fullmatch`. Each search is an atomic group, since going back into it could not find
-    more: so no pattern takes more steps than its length times that of the key."""
+    """Return the regular expression for `fullmatch`. Atomic groups prevent exponential backtracking."""
     first, *others = map(b"".join, runs)
     if not others:
         return first

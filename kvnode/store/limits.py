@@ -1,4 +1,4 @@
-"""The caps on what a client may store in one key and ask for in one reply."""
+"""Size limits on keys, values, replies and patterns. Each check raises CommandError."""
 
 from __future__ import annotations
 
@@ -13,15 +13,12 @@ MIB: Final = 1024 * KIB
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`reply_bytes_max` bounds keys and values of one reply: MGET, KEYS and RANGE can ask for any number of them."""
-
     key_bytes_max: int = 64 * KIB
     value_bytes_max: int = 16 * MIB
-    reply_bytes_max: int = 64 * MIB
+    reply_bytes_max: int = 64 * MIB  # all keys and values in one reply; MGET, KEYS and RANGE can return any number
     pattern_bytes_max: int = KIB
 
     def check(self, key: bytes, value: bytes) -> None:
-        """Raise CommandError unless `key` and `value` may be stored."""
         self.check_value_bytes(len(value))
         _check("key", len(key), self.key_bytes_max, "key_bytes_max")
 
@@ -29,7 +26,6 @@ class Limits:
         _check("value", size, self.value_bytes_max, "value_bytes_max")
 
     def check_reply_bytes(self, size: int) -> None:
-        """Of the keys and values of one reply together."""
         _check("reply", size, self.reply_bytes_max, "output_bytes_max")
 
     def check_pattern(self, pattern: bytes) -> None:

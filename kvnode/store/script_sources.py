@@ -1,4 +1,4 @@
-"""Collections of script sources, by the SHA1 that EVALSHA names."""
+"""Collections of script sources, indexed by SHA1."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def sha_of(source: bytes) -> bytes:
 
 
 class LoadedScripts:
-    """The scripts of SCRIPT LOAD. They are replicated and never evicted; the leader enforces the limits."""
+    """The scripts added by SCRIPT LOAD. They are replicated and never evicted; the leader enforces the limits."""
 
     def __init__(self) -> None:
         self.sources: dict[bytes, bytes] = {}

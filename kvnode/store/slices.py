@@ -1,4 +1,4 @@
-"""Long work is done in slices of a few milliseconds. They are counted in what costs: keys, and their bytes."""
+"""Helpers that divide long work into slices of a few milliseconds, bounded by key count and by bytes."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from itertools import accumulate
 
 
 def count_within(keys: Sequence[bytes], bytes_max: int) -> int:
-    """How many of the first `keys` have up to `bytes_max` bytes together."""
-    if sum(map(len, keys)) <= bytes_max:  # nearly always
+    """Return how many of the leading keys fit in `bytes_max` bytes."""
+    if sum(map(len, keys)) <= bytes_max:  # the common case
         return len(keys)
     return bisect_right(list(accumulate(map(len, keys))), bytes_max)
 
 
 def take_last(keys: list[bytes], count: int, bytes_max: int) -> list[bytes]:
-    """Remove up to `count` keys from the end, which have up to `bytes_max` bytes together, but at least one."""
+    """Pop and return the last keys: at most `count` keys and `bytes_max` bytes, but at least one key."""
     taken = keys[-count:]
     taken = taken[-(count_within(taken[::-1], bytes_max) or 1) :]
     del keys[len(keys) - len(taken) :]

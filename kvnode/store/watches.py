@@ -1,7 +1,6 @@
-"""WATCH: who wants to know at EXEC whether keys have changed since.
+"""Tracks on the leader whether watched keys change between WATCH and EXEC.
 
-A leader keeps them. One that it does not know, because another one led then or because there were too many since,
-counts as changed: its client tries again.
+A watch that was evicted or registered with another leader counts as changed, so its client retries.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 KEYS_MAX: Final = 100_000
-"""Watched at a time; the oldest go first."""
+"""Limit on watched keys. The oldest watches are evicted first, which also removes those that clients have abandoned."""
 
 
 class Watch:
@@ -21,7 +20,7 @@ class Watch:
 
 
 class Watches:
-    """`of`: key -> who watches it, and has not seen it change. (Nobody tells of a watch that is given up.)"""
+    """All watches by name. `of` maps a key to the watches that have not yet seen it change."""
 
     def __init__(self) -> None:
         self.of: dict[bytes, set[Watch]] = {}
@@ -29,7 +28,7 @@ class Watches:
         self._count = 0
 
     def add(self, name: bytes, keys: Iterable[bytes], *, is_first: bool) -> None:
-        """`is_first`: there should be no other keys under this name."""
+        """Add keys to a watch. `is_first` starts a new one; otherwise, a missing watch counts as changed."""
         watch = self._by_name.get(name)
         if is_first or watch is None:
             self.take(name)
@@ -47,7 +46,7 @@ class Watches:
         return [] if watch is None else watch.keys
 
     def take(self, name: bytes) -> bool:
-        """They are watched no longer. Whether none has changed since."""
+        """Remove a watch. Return True if it was known and none of its keys has changed."""
         watch = self._by_name.pop(name, None)
         if watch is None:
             return False
@@ -66,7 +65,7 @@ class Watches:
                 watch.has_changed = True
 
     def clear(self) -> None:
-        """Nobody can tell any more."""
+        """Drop all watches, which makes their transactions abort."""
         self.of.clear()
         self._by_name.clear()
         self._count = 0

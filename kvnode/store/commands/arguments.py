@@ -1,4 +1,4 @@
-"""Reading numbers and options out of a command's arguments, with the error texts of Redis."""
+"""Helpers that parse command arguments and report Redis's errors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from kvnode.reply import CommandError
 
 INT64_MIN: Final = -(2**63)
 INT64_MAX: Final = 2**63 - 1
-INT64_DIGITS_MAX: Final = 20  # with the sign
+INT64_DIGITS_MAX: Final = 20  # including the sign
 
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
@@ -18,9 +18,9 @@ def syntax_error() -> CommandError:
 
 
 def parse_int64(data: bytes, error: str = NOT_AN_INTEGER) -> int:
-    """The number that `data` is the only way to write: no space, no plus, no leading zero, 64 bits with sign."""
+    """Parse a signed 64-bit integer in canonical form: no whitespace, plus sign or leading zero."""
     if data.isdigit() and len(data) < INT64_DIGITS_MAX - 1 and not data.startswith(b"0"):
-        return int(data)  # the same for most, at a third of the price
+        return int(data)  # fast path for positive numbers that cannot overflow
     try:
         number = int(data) if len(data) <= INT64_DIGITS_MAX else None
     except ValueError:
@@ -31,11 +31,11 @@ def parse_int64(data: bytes, error: str = NOT_AN_INTEGER) -> int:
 
 
 def printable(data: bytes, bytes_max: int = 128) -> str:
-    """`data` for use in an error text: at most `bytes_max` of its bytes, on one line, as text."""
+    """Return the first `bytes_max` bytes of `data` as one line of text, for an error message."""
     text = data[:bytes_max].decode("utf-8", "backslashreplace")
-    return "".join(letter if letter.isprintable() else _named(letter) for letter in text)
+    return "".join(char if char.isprintable() else _escape(char) for char in text)
 
 
-def _named(letter: str) -> str:
-    """A blank for a control character, as Redis has it; by its number what else cannot be seen."""
-    return " " if letter.isascii() else letter.encode("unicode_escape").decode()
+def _escape(char: str) -> str:
+    """Replace an ASCII control character with a space, as Redis does, and any other with an escape sequence."""
+    return " " if char.isascii() else char.encode("unicode_escape").decode()

@@ -1,4 +1,4 @@
-"""BITFIELD and BITFIELD_RO: integers of any width, at any bit of a string."""
+"""BITFIELD and BITFIELD_RO, which access integers of up to 64 bits at any bit offset of a string."""
 
 from __future__ import annotations
 
@@ -15,14 +15,12 @@ _OPERANDS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
 
 
 class Operation(NamedTuple):
-    """`width` and `offset` in bits. `overflow`: WRAP, SAT or FAIL."""
-
     name: bytes
     is_signed: bool
-    width: int
-    offset: int
+    width: int  # in bits
+    offset: int  # in bits
     operand: int
-    overflow: bytes
+    overflow: bytes  # WRAP, SAT or FAIL
 
 
 @command(
@@ -35,13 +33,13 @@ class Operation(NamedTuple):
 )
 def bitfield(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
-    operations = _operations(args)
+    operations = _parse_operations(args)
     end = max([-(-(each.offset + each.width) // 8) for each in operations if each.name != b"GET"], default=0)
     if end:
         allow(store, key, end)
-    replies: list[Reply] = [_carry_out(store, key, operation) for operation in operations]
+    replies: list[Reply] = [_apply(store, key, operation) for operation in operations]
     if end > size_of(string_at(store, key)):
-        write(store, key, end - 1, b"\0")  # a value grows for what FAIL has kept from being written, too
+        write(store, key, end - 1, b"\0")  # The string grows even if OVERFLOW FAIL skipped the write.
     return replies
 
 
@@ -52,14 +50,14 @@ def bitfield(store: Evaluation, args: list[bytes]) -> Reply:
     complexity="O(N) for N operations",
 )
 def bitfield_ro(view: View, args: list[bytes]) -> Reply:
-    operations = _operations(args)
+    operations = _parse_operations(args)
     if any(operation.name != b"GET" for operation in operations):
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
-    string_at(view, args[1])  # OVERFLOW alone reads nothing, and is refused with another type all the same
+    string_at(view, args[1])  # Check the type even if no operation reads the key.
     return [_get(view, args[1], operation)[0] for operation in operations]
 
 
-def _operations(args: list[bytes]) -> list[Operation]:
+def _parse_operations(args: list[bytes]) -> list[Operation]:
     if len(args) > WORDS_AT_ONCE:
         raise CommandError(f"ERR too many operations ({len(args)} arguments, the limit is {WORDS_AT_ONCE})")
     found = []
@@ -76,15 +74,15 @@ def _operations(args: list[bytes]) -> list[Operation]:
             if overflow not in (b"WRAP", b"SAT", b"FAIL"):
                 raise CommandError("ERR Invalid OVERFLOW type specified")
             continue
-        is_signed, width = _encoding(operands[0])
-        offset = _offset(operands[1], width)
+        is_signed, width = _parse_encoding(operands[0])
+        offset = _parse_offset(operands[1], width)
         operand = parse_int64(operands[2]) if name != b"GET" else 0
         found.append(Operation(name, is_signed, width, offset, operand, overflow))
     return found
 
 
-def _encoding(data: bytes) -> tuple[bool, int]:
-    """i16: signed, 16 bits wide."""
+def _parse_encoding(data: bytes) -> tuple[bool, int]:
+    """Parse a type such as i16 or u8 into (is_signed, width)."""
     is_signed = data[:1] == b"i"
     try:
         width = parse_int64(data[1:]) if is_signed or data[:1] == b"u" else 0
@@ -96,28 +94,28 @@ def _encoding(data: bytes) -> tuple[bool, int]:
     return is_signed, width
 
 
-def _offset(data: bytes, width: int) -> int:
-    """#2: behind two others of the same width."""
+def _parse_offset(data: bytes, width: int) -> int:
+    """Parse a bit offset. `#n` means n times the width."""
     offset = offset_of(data[1:]) * width if data[:1] == b"#" else offset_of(data)
     return offset_of(b"%d" % offset) if offset > OFFSET_MAX else offset
 
 
 def _get(view: View, key: bytes, operation: Operation) -> tuple[int, int]:
-    """The integer that is there; and all bytes that have some of it, as one number."""
+    """Return the field's value, and the bytes that contain the field as one integer."""
     _, is_signed, width, offset, _, _ = operation
     start, end = offset // 8, -(-(offset + width) // 8)
-    around = int.from_bytes(read(string_at(view, key), start, end).ljust(end - start, b"\0"))
-    found = around >> (8 * end - offset - width) & ((1 << width) - 1)
-    return found - (1 << width) if is_signed and found >> (width - 1) else found, around
+    span = int.from_bytes(read(string_at(view, key), start, end).ljust(end - start, b"\0"))
+    found = span >> (8 * end - offset - width) & ((1 << width) - 1)
+    return found - (1 << width) if is_signed and found >> (width - 1) else found, span
 
 
-def _carry_out(store: Evaluation, key: bytes, operation: Operation) -> int | None:
+def _apply(store: Evaluation, key: bytes, operation: Operation) -> int | None:
     name, is_signed, width, offset, operand, overflow = operation
-    old, around = _get(store, key, operation)
+    old, span = _get(store, key, operation)
     if name == b"GET":
         return old
     lowest, highest = (-(1 << (width - 1)), (1 << (width - 1)) - 1) if is_signed else (0, (1 << width) - 1)
-    new = operand if is_signed else operand % 2**64  # -1 is more than any unsigned integer, and no less than 0
+    new = operand if is_signed else operand % 2**64  # As in C, a negative value becomes a large unsigned one.
     if name == b"INCRBY":
         new = old + operand
     if not lowest <= new <= highest:
@@ -127,6 +125,6 @@ def _carry_out(store: Evaluation, key: bytes, operation: Operation) -> int | Non
     start, end = offset // 8, -(-(offset + width) // 8)
     shift = 8 * end - offset - width
     mask = (1 << width) - 1
-    around = around & ~(mask << shift) | (new & mask) << shift
-    write(store, key, start, around.to_bytes(end - start))
+    span = span & ~(mask << shift) | (new & mask) << shift
+    write(store, key, start, span.to_bytes(end - start))
     return new if name == b"INCRBY" else old

@@ -1,7 +1,6 @@
-"""COMMAND and its subcommands, and the HELP of every container: the table told to clients.
+"""Answers COMMAND, its subcommands and the HELP of each container from the command table.
 
-redis-cli takes its hints and its `help` from COMMAND DOCS, some clients the key positions from COMMAND.
-https://redis.io/docs/latest/commands/command-docs/ and command-info/
+redis-cli builds its hints and help from COMMAND DOCS, and some clients take key positions from COMMAND.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from kvnode.store.glob import matcher
 from kvnode.store.limits import DEFAULT_LIMITS
 
 ROWS_MAX: Final = 512
-"""Several times as many as there are: who asks for more has named some again and again."""
+"""Limits the reply of COMMAND INFO. It exceeds the size of the table, so only repeated names can reach it."""
 
 
 def answer(command: CommandSpec, args: list[bytes]) -> Reply:
-    """The reply to a request whose row (`resolve`) is COMMAND or one of its subcommands."""
+    """Answer COMMAND, one of its subcommands, or a HELP."""
     if command.name == "COMMAND|COUNT":
         return len(COMMANDS)
     if command.name == "COMMAND|GETKEYS":
@@ -31,7 +30,7 @@ def answer(command: CommandSpec, args: list[bytes]) -> Reply:
 
 
 def keys(request: list[bytes]) -> Reply:
-    """COMMAND GETKEYS: which words of a request are keys."""
+    """Answer COMMAND GETKEYS."""
     if find_full(request[0]) is None:
         raise CommandError("ERR Invalid command specified")
     try:
@@ -48,7 +47,7 @@ def keys(request: list[bytes]) -> Reply:
 
 
 def docs(wanted: list[bytes]) -> Reply:
-    """COMMAND DOCS: name -> documentation, for all commands or those that are `wanted` and known."""
+    """Answer COMMAND DOCS for the known commands in `wanted`, or for all commands if it is empty."""
     specs = {spec.name: spec for name in wanted if (spec := find_full(name))}.values() if wanted else COMMANDS
     return {spec.name.lower(): _docs_of(spec) for spec in specs}
 
@@ -73,16 +72,15 @@ def _docs_of_argument(arg: Arg) -> Reply:
         reply["key_spec_index"] = 0
     if arg.token is not None:
         reply["token"] = arg.token
-    flags = (("optional", arg.optional), ("multiple", arg.multiple))
-    if arg.optional or arg.multiple:
-        reply["flags"] = [Status(flag) for flag, is_set in flags if is_set]
+    if flags := _flags(optional=arg.optional, multiple=arg.multiple):
+        reply["flags"] = flags
     if arg.arguments:
         reply["arguments"] = [_docs_of_argument(inner) for inner in arg.arguments]
     return reply
 
 
 def info(wanted: list[bytes]) -> Reply:
-    """COMMAND INFO: an array for each command `wanted`, null for an unknown one; all commands when none is named."""
+    """Answer COMMAND INFO for `wanted`, with null for an unknown name, or for all commands if it is empty."""
     specs = [find_full(name) for name in wanted] if wanted else COMMANDS
     if sum(1 + len(spec.subcommands) for spec in specs if spec is not None) > ROWS_MAX:
         raise CommandError(f"ERR too many commands requested (the limit is {ROWS_MAX}, including subcommands)")
@@ -90,33 +88,25 @@ def info(wanted: list[bytes]) -> Reply:
 
 
 def _info_of(command: CommandSpec) -> Reply:
-    """Name, arity, flags, first key, last key, step, ACL categories, tips, key specifications, subcommands."""
-    return [
-        command.name.lower(),
-        command.arity,
-        [Status(flag) for flag in _flags(command)],
-        *command.keys,
-        [],
-        [],
-        [],
-        [_info_of(spec) for spec in command.subcommands],
-    ]
+    """The three empty arrays are the ACL categories, the tips and the key specifications."""
+    flags = _flags(
+        readonly=command.kind is READ,
+        write=command.kind is WRITE,
+        denyoom=command.grows,
+        loading=command.loading,
+        stale=command.loading,
+        fast=command.complexity == "O(1)",
+    )
+    subcommands = [_info_of(spec) for spec in command.subcommands]
+    return [command.name.lower(), command.arity, flags, *command.keys, [], [], [], subcommands]
 
 
-def _flags(command: CommandSpec) -> list[str]:
-    flags = {
-        "readonly": command.kind is READ,
-        "write": command.kind is WRITE,
-        "denyoom": command.grows,
-        "loading": command.loading,
-        "stale": command.loading,
-        "fast": command.complexity == "O(1)",
-    }
-    return [flag for flag, is_set in flags.items() if is_set]
+def _flags(**flags: bool) -> Reply:
+    return [Status(flag) for flag, is_set in flags.items() if is_set]
 
 
 def names(options: list[bytes]) -> Reply:
-    """COMMAND LIST [FILTERBY PATTERN pattern]."""
+    """Answer COMMAND LIST."""
     every = [spec.name.lower() for command in COMMANDS for spec in (command, *command.subcommands)]
     if not options:
         return list[Reply](every)
@@ -128,7 +118,7 @@ def names(options: list[bytes]) -> Reply:
 
 
 def help_lines(command: CommandSpec) -> Reply:
-    """The reply to a request whose row is `<container>|HELP`: a line for each subcommand, and what it does."""
+    """Answer a container's HELP with the syntax and summary of each subcommand."""
     container = CONTAINERS[command.name.partition("|")[0]]
     lines = [f"{container.name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     for spec in container.subcommands:

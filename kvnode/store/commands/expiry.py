@@ -1,4 +1,4 @@
-"""Deadlines as clients give them and ask for them: in seconds or milliseconds, from now on or since 1970."""
+"""Commands that set, remove and report expiry times."""
 
 from __future__ import annotations
 
@@ -9,24 +9,31 @@ from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, p
 from kvnode.store.commands.spec import READ, WRITE, View, command
 from kvnode.store.evaluation import Evaluation
 
-SECONDS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
-"""The options of SET and GETEX, and the milliseconds of their unit."""
+UNIT_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
+"""The expiry options of SET and GETEX, with the length of their unit in milliseconds."""
 CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
-CONDITION_WORDS_MAX: Final = 16  # every one twice, and more
+OPTIONS_MAX: Final = 16  # arguments; enough to give every option twice
 
 
-def deadline_ms(now_ms: int, unit: bytes, number: bytes, command: str, least: int = INT64_MIN) -> int:
-    """In log time; `unit` is one of those above. Raises CommandError, in the words of Redis, for what is no time, less
-    than `least` or too far away."""
+def deadline_ms(now_ms: int, unit: bytes, number: bytes, name: str, least: int = INT64_MIN) -> int:
+    """Parse an expiry time into cluster time. Raises CommandError if `number` is below `least` or out of range."""
     given = parse_int64(number)
-    amount = given * SECONDS[unit]
-    deadline = amount if unit.endswith(b"AT") else now_ms + amount
-    if given < least or amount < INT64_MIN or deadline > INT64_MAX:
-        raise CommandError(f"ERR invalid expire time in '{command}' command")
-    return deadline
+    amount = given * UNIT_MS[unit]
+    expires_ms = amount if unit.endswith(b"AT") else now_ms + amount
+    if given < least or amount < INT64_MIN or expires_ms > INT64_MAX:
+        raise CommandError(f"ERR invalid expire time in '{name}' command")
+    return expires_ms
 
 
-# When a key is to go
+def set_expiry(store: Evaluation, key: bytes, expires_ms: int) -> None:
+    """Set the expiry time of an existing key, or delete the key if that time has passed."""
+    if expires_ms <= store.now_ms:
+        store.do("DEL", key)
+    elif expires_ms != store.deadline(key):
+        store.allow_new()
+        store.do("EXPIREAT", key, expires_ms)
+    else:
+        store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
 
 
 @command(
@@ -55,34 +62,23 @@ def pexpireat(store: Evaluation, args: list[bytes]) -> Reply:
     return _expire(store, args, b"PXAT", "pexpireat")
 
 
-def _expire(store: Evaluation, args: list[bytes], unit: bytes, command: str) -> int:
-    """1: it goes then, or has gone where that is past. 0: there is no such key, or a condition does not hold."""
-    conditions = _conditions(args[3:])
-    deadline = deadline_ms(store.now_ms, unit, args[2], command)
-    key = args[1]
-    if store.lookup(key) is None:
+def _expire(store: Evaluation, args: list[bytes], unit: bytes, name: str) -> int:
+    key, conditions = args[1], _parse_conditions(args[3:])
+    expires_ms = deadline_ms(store.now_ms, unit, args[2], name)
+    if store.lookup(key) is None or (conditions and not _holds(conditions, store.deadline(key), expires_ms)):
         return 0
-    before = store.deadline(key)
-    if conditions and not _holds(conditions, before, deadline):
-        return 0
-    if deadline <= store.now_ms:
-        store.do("DEL", key)
-    elif deadline != before:
-        store.allow_new()
-        store.do("EXPIREAT", key, deadline)
-    else:
-        store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
+    set_expiry(store, key, expires_ms)
     return 1
 
 
-def _conditions(words: list[bytes]) -> set[bytes]:
-    if len(words) > CONDITION_WORDS_MAX:
+def _parse_conditions(args: list[bytes]) -> set[bytes]:
+    if len(args) > OPTIONS_MAX:
         raise syntax_error()
     found = set()
-    for word in words:
-        condition = word[:3].upper()  # of a long one no more is copied than tells it apart
+    for arg in args:
+        condition = arg[:3].upper()  # The slice avoids copying a huge argument.
         if condition not in CONDITIONS:
-            raise CommandError(f"ERR Unsupported option {printable(word)}")
+            raise CommandError(f"ERR Unsupported option {printable(arg)}")
         found.add(condition)
     if b"NX" in found and len(found) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
@@ -91,15 +87,15 @@ def _conditions(words: list[bytes]) -> set[bytes]:
     return found
 
 
-def _holds(conditions: set[bytes], before: int, deadline: int) -> bool:
-    """A key without deadline counts as one that goes after all others."""
+def _holds(conditions: set[bytes], old_ms: int, new_ms: int) -> bool:
+    """`old_ms` is 0 for a key without a TTL, which GT and LT treat as expiring after any time."""
     if b"NX" in conditions:
-        return not before
-    if b"XX" in conditions and not before:
+        return not old_ms
+    if b"XX" in conditions and not old_ms:
         return False
     if b"GT" in conditions:
-        return 0 < before < deadline
-    return b"LT" not in conditions or not before or deadline < before
+        return 0 < old_ms < new_ms
+    return b"LT" not in conditions or not old_ms or new_ms < old_ms
 
 
 @command("PERSIST key", WRITE, "Remove a key's TTL; return 1 if it had one, 0 otherwise")
@@ -112,40 +108,37 @@ def persist(store: Evaluation, args: list[bytes]) -> Reply:
     return 1
 
 
-# When it goes. -2: there is no such key; -1: it stays
-
-
 @command("TTL key", READ, "Return a key's TTL in seconds, -1 if it has none, or -2 if the key is missing")
 def ttl(view: View, args: list[bytes]) -> Reply:
-    return _in_seconds(_left(view, args[1]))
+    return _in_seconds(_ttl_ms(view, args[1]))
 
 
 @command("PTTL key", READ, "Return a key's TTL in milliseconds, -1 if it has none, or -2 if the key is missing")
 def pttl(view: View, args: list[bytes]) -> Reply:
-    return _left(view, args[1])
+    return _ttl_ms(view, args[1])
 
 
 @command(
     "EXPIRETIME key", READ, "Return a key's expiry time in Unix seconds, -1 if it has none, or -2 if the key is missing"
 )
 def expiretime(view: View, args: list[bytes]) -> Reply:
-    return _in_seconds(_time(view, args[1]))
+    return _in_seconds(_expires_ms(view, args[1]))
 
 
 @command("PEXPIRETIME key", READ, "Return a key's expiry time in Unix milliseconds, like EXPIRETIME")
 def pexpiretime(view: View, args: list[bytes]) -> Reply:
-    return _time(view, args[1])
+    return _expires_ms(view, args[1])
 
 
-def _left(view: View, key: bytes) -> int:
-    time = _time(view, key)
-    return time if time < 0 else max(0, time - view.now_ms)  # it is there until the log says that it has gone
+def _ttl_ms(view: View, key: bytes) -> int:
+    expires_ms = _expires_ms(view, key)
+    return expires_ms if expires_ms < 0 else max(0, expires_ms - view.now_ms)  # An expired key may await its deletion.
 
 
-def _time(view: View, key: bytes) -> int:
+def _expires_ms(view: View, key: bytes) -> int:
     return -2 if view.lookup(key) is None else view.deadline(key) or -1
 
 
 def _in_seconds(ms: int) -> int:
-    """To the nearest one, as Redis."""
+    """Round to the nearest second, as Redis does."""
     return ms if ms < 0 else (ms + 500) // 1000

@@ -1,7 +1,7 @@
-"""Numbers with a fraction, for INCRBYFLOAT and HINCRBYFLOAT: read and written as Redis does, and added as decimals.
+"""Parses, adds and formats the numbers of INCRBYFLOAT and HINCRBYFLOAT.
 
-Redis adds them as C's `long double`, which differs from machine to machine: 1000.1 and 0.2 make 1000.3 on ARM, and
-1000.29999999999999999 on x86. Here they make 1000.3. There are 34 digits, about as many as on ARM.
+Redis uses C's `long double`, which depends on the platform: 1000.1 + 0.2 is 1000.3 on ARM and 1000.29999999999999999 on
+x86. kvnode uses decimals of 34 digits, about ARM's precision, and gets 1000.3 everywhere.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ NOT_A_FLOAT: Final = "ERR value is not a valid float"
 FLOAT_BYTES_MAX: Final = 5 * 1024 - 1
 
 _NUMBER: Final = re.compile(rb"[+-]?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(e[+-]?[0-9]+)?|inf(inity)?)", re.IGNORECASE)
-_READING: Final = Context(prec=34, Emin=-4932, Emax=4932, traps=[Overflow, Underflow])
+_PARSING: Final = Context(prec=34, Emin=-4932, Emax=4932, traps=[Overflow, Underflow])
 _ADDING: Final = Context(prec=34, Emin=-4932, Emax=4932, traps=[])
 
 
 def parse_float(data: bytes, error: str = NOT_A_FLOAT) -> Decimal:
-    """It may be infinite, not "nan"; no spaces around it. Raises CommandError with the text `error`."""
+    """Parse a number or an infinity. Raises CommandError(error) for anything else, including NaN and whitespace."""
     if len(data) <= FLOAT_BYTES_MAX and _NUMBER.fullmatch(data):
         with suppress(Overflow, Underflow):
-            return _READING.create_decimal(data.decode())
+            return _PARSING.create_decimal(data.decode())
     raise CommandError(error)
 
 
@@ -37,6 +37,6 @@ def add_floats(value: Decimal, increment: Decimal) -> Decimal:
 
 
 def format_float(number: Decimal) -> bytes:
-    """Without an exponent, with up to 17 digits after the point, and none that say nothing."""
+    """Format as Redis does: no exponent, at most 17 decimal places and no trailing zeros."""
     text = f"{number:.17f}".rstrip("0").rstrip(".")
     return b"0" if text == "-0" else text.encode()

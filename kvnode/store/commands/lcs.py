@@ -1,8 +1,8 @@
-"""LCS: the longest text that two values have in common, not necessarily in one piece.
+"""LCS, the longest common subsequence of two strings.
 
-The usual table says for each pair of beginnings, of `i` bytes of the one and `j` of the other, how long that of these
-two is. From one `j` to the next it grows by 0 or 1, so a row of the table is one large integer with a bit for each `j`,
-and follows from the row before by some additions for all `j` together (Hyyrö 2004, after Crochemore and others).
+Cell (i, j) of the usual table holds the LCS length of the prefixes of i and j bytes. Along a row it grows by 0 or 1, so
+a row is stored as one integer with a bit for each j, and a few integer operations compute the next row (the
+bit-parallel algorithm of Hyyrö 2004, after Crochemore et al.).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvnode.store.values import WRONG_TYPE
 
 BYTES_MAX: Final = 64 * KIB
 PAIRS_MAX: Final = 16 * MIB
-"""Of each value, and of one times the other: that takes some twenty milliseconds, rarely fifty."""
+"""Limits on each length and on their product. At these limits, LCS takes about 20 ms, and rarely 50 ms."""
 
 
 @command(
@@ -27,7 +27,6 @@ PAIRS_MAX: Final = 16 * MIB
     complexity="O(N*M) for strings of N and M bytes",
 )
 def lcs(view: View, args: list[bytes]) -> Reply:
-    """LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]"""
     try:
         one, other = view.get(args[1]) or b"", view.get(args[2]) or b""
     except CommandError as error:
@@ -35,12 +34,12 @@ def lcs(view: View, args: list[bytes]) -> Reply:
             raise
         raise CommandError("ERR The specified keys must contain string values") from error
     options: set[bytes] = set()
-    shortest = 0
-    left = iter(args[3:])
-    for word in left:
-        option = word.upper()
-        if option == b"MINMATCHLEN" and (number := next(left, None)) is not None:
-            shortest = parse_int64(number)
+    length_min = 0
+    rest = iter(args[3:])
+    for arg in rest:
+        option = arg.upper()
+        if option == b"MINMATCHLEN" and (number := next(rest, None)) is not None:
+            length_min = parse_int64(number)
         elif option in (b"LEN", b"IDX", b"WITHMATCHLEN"):
             options.add(option)
         else:
@@ -58,23 +57,23 @@ def lcs(view: View, args: list[bytes]) -> Reply:
         return b"".join([one[start : start + size] for start, _, size in reversed(ranges)])
     matches: list[Reply] = []
     for start, other_start, size in ranges:
-        if size >= shortest:
+        if size >= length_min:
             match: list[Reply] = [[start, start + size - 1], [other_start, other_start + size - 1]]
             matches.append([*match, size] if b"WITHMATCHLEN" in options else match)
     return {"matches": matches, "len": length}
 
 
 def common(one: bytes, other: bytes) -> list[tuple[int, int, int]]:
-    """The pieces that both have, the last one first: where each begins in the one and in the other, and its length.
+    """Return the runs of the LCS as (start in `one`, start in `other`, length), last run first.
 
-    Where several texts are equally long it is the one that Redis finds."""
-    where = _positions(one, other)
-    rows = _rows(one, where, len(other))
+    Ties are broken as in Redis."""
+    masks = _positions(one, other)
+    rows = _rows(one, masks, len(other))
     found: list[tuple[int, int, int]] = []
     end = len(other)
     for i in range(len(one) - 1, -1, -1):
-        # Backwards through the table. In a row, one goes left up to a match, or to where the text would become shorter.
-        stops = (where[one[i]] | rows[i]) & ((1 << end) - 1)
+        # Backtrack: move left in this row until the bytes match or the LCS would become shorter.
+        stops = (masks[one[i]] | rows[i]) & ((1 << end) - 1)
         if not stops:
             break
         end = stops.bit_length()
@@ -88,7 +87,7 @@ def common(one: bytes, other: bytes) -> list[tuple[int, int, int]]:
 
 
 def _positions(one: bytes, other: bytes) -> dict[int, int]:
-    """For each byte that `one` has, a bit for each place where `other` has it; the lowest is for the first."""
+    """Map each byte of `one` to a mask in which bit j is set if `other[j]` is that byte."""
     backwards = b"0" + other[::-1]
     found = {}
     for byte in set(one):
@@ -98,13 +97,13 @@ def _positions(one: bytes, other: bytes) -> dict[int, int]:
     return found
 
 
-def _rows(one: bytes, where: dict[int, int], width: int) -> list[int]:
-    """For each beginning of `one` but the empty one: a bit for each place in the other value where the text grows."""
-    every = (1 << width) - 1
-    stays = every  # the complement of the row
+def _rows(one: bytes, masks: dict[int, int], width: int) -> list[int]:
+    """Return a row for each non-empty prefix of `one`, with a bit set wherever the LCS length grows."""
+    all_bits = (1 << width) - 1
+    complement = all_bits
     rows = []
     for byte in one:
-        matches = stays & where[byte]
-        stays = ((stays + matches) | (stays - matches)) & every
-        rows.append(every ^ stays)
+        matches = complement & masks[byte]
+        complement = ((complement + matches) | (complement - matches)) & all_bits
+        rows.append(all_bits ^ complement)
     return rows

@@ -1,7 +1,7 @@
 """Declares the commands that a node answers itself: those about a connection, the node or the cluster.
 
-Their handlers are in node/service/, which the store must not import. A container such as CLIENT needs only a name and
-a summary; table.py gives it its subcommands and a HELP.
+Their handlers are in node/service/, which the store must not import. table.py attaches the subcommands and a HELP to
+each container, such as CLIENT.
 """
 
 from __future__ import annotations

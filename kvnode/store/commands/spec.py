@@ -14,9 +14,9 @@ from kvnode.store.limits import Limits
 
 
 class View(Protocol):
-    """What a read is evaluated against: a KeySpace, a Snapshot of one, or the leader's Evaluation.
+    """The data that a read sees: a KeySpace, a Snapshot of one, or the leader's Evaluation.
 
-    `now_ms`: cluster time. Only the view of a READONLY session hides keys that have expired."""
+    `now_ms` is cluster time. Only the view of a READONLY session hides keys that have expired."""
 
     limits: Limits
 

@@ -1,4 +1,4 @@
-"""Evaluation of the commands on string values. https://redis.io/docs/latest/commands/?group=string"""
+"""Commands that read and write whole strings, including counters."""
 
 from __future__ import annotations
 
@@ -6,66 +6,52 @@ from typing import Final
 
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
-from kvnode.store.commands.expiry import SECONDS, deadline_ms
+from kvnode.store.commands.expiry import OPTIONS_MAX, UNIT_MS, deadline_ms, set_expiry
 from kvnode.store.commands.floats import add_floats, format_float, parse_float
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, View, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.values import LongString
 
-SET_WORDS_MAX: Final = 16  # every option twice, and more
-
-_EXPIRY_SYNTAX: Final = (
-    "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"
-)
-_EXPIRATION: Final = dict.fromkeys(SECONDS, "expiration")
+_TIMES: Final = "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"
+_GETEX_OPTIONS: Final = dict.fromkeys([b"PERSIST", *UNIT_MS], "expiry")
 _SET_OPTIONS: Final = {
-    b"NX": "condition",
-    b"XX": "condition",
-    b"IFEQ": "condition",
-    b"GET": "old value",
-    b"KEEPTTL": "expiration",
-    **_EXPIRATION,
+    **dict.fromkeys([b"NX", b"XX", b"IFEQ"], "condition"),
+    **dict.fromkeys([b"KEEPTTL", *UNIT_MS], "expiry"),
+    b"GET": "get",
 }
-_GETEX_OPTIONS: Final = {b"PERSIST": "expiration", **_EXPIRATION}
-_WITH_ARGUMENT: Final = frozenset({b"IFEQ", *SECONDS})
-
-Options = dict[str, tuple[bytes, bytes]]
-"""What an option is about -> its name and its argument."""
+_WITH_ARGUMENT: Final = frozenset({b"IFEQ", *UNIT_MS})
 _NONE: Final = b"", b""
 
 
-def _options_of(words: list[bytes], known: dict[bytes, str]) -> Options:
-    """Of those about the same thing there may be one; it may be there twice, and the last counts."""
-    found: Options = {}
-    if len(words) > SET_WORDS_MAX:
+def _parse_options(args: list[bytes], categories: dict[bytes, str]) -> dict[str, tuple[bytes, bytes]]:
+    """Return (option, argument) by category. A category allows one option; if that is repeated, the last one wins."""
+    found: dict[str, tuple[bytes, bytes]] = {}
+    if len(args) > OPTIONS_MAX:
         raise syntax_error()
-    left = iter(words)
-    for word in left:
-        name = word.upper()
-        about = known.get(name)
-        argument = next(left, None) if name in _WITH_ARGUMENT else b""
-        if about is None or argument is None or found.get(about, (name,))[0] != name:
+    rest = iter(args)
+    for arg in rest:
+        name = arg.upper()
+        category = categories.get(name)
+        argument = next(rest, None) if name in _WITH_ARGUMENT else b""
+        if category is None or argument is None or found.get(category, (name,))[0] != name:
             raise syntax_error()
-        found[about] = name, argument
+        found[category] = name, argument
     return found
 
 
-def _deadline(store: Evaluation, unit: bytes, number: bytes, command: str) -> int:
-    """0: there is none, or the one that there is stays. Other than with EXPIRE, no number below 1 is a time."""
-    return deadline_ms(store.now_ms, unit, number, command, 1) if unit in SECONDS else 0
+def _parse_expiry(store: Evaluation, unit: bytes, number: bytes, name: str) -> int:
+    """Return the expiry time, or 0 if the option gives none. Unlike EXPIRE, these commands reject numbers below 1."""
+    return deadline_ms(store.now_ms, unit, number, name, 1) if unit in UNIT_MS else 0
 
 
-def _set_until(store: Evaluation, key: bytes, value: bytes, deadline: int) -> None:
-    if deadline > store.now_ms:
+def _set_until(store: Evaluation, key: bytes, value: bytes, expires_ms: int) -> None:
+    if expires_ms > store.now_ms:
         store.allow_new()
-        store.set(key, value, deadline)
+        store.set(key, value, expires_ms)
     elif store.lookup(key) is not None:
         store.do("DEL", key)
     else:
         store.watches.changed(key)  # Redis creates the key and then expires it, which aborts watchers.
-
-
-# One value
 
 
 @command("GET key", READ, "Return a key's string value, or null if the key is missing", since="0.1.0")
@@ -74,7 +60,7 @@ def get(view: View, args: list[bytes]) -> Reply:
 
 
 @command(
-    f"SET key value [NX|XX|IFEQ comparison-value] [GET] [{_EXPIRY_SYNTAX}|KEEPTTL]",
+    f"SET key value [NX|XX|IFEQ comparison-value] [GET] [{_TIMES}|KEEPTTL]",
     WRITE,
     "Store a string; NX only creates, XX only replaces, IFEQ compares first, GET returns the old value",
     grows=True,
@@ -86,8 +72,7 @@ def _set(store: Evaluation, args: list[bytes]) -> Reply:
 
 def set_(store: Evaluation, args: list[bytes]) -> Reply:
     """Run SET. This function is undecorated so that the leader can call it natively."""
-    key = args[1]
-    value = args[2]
+    key, value = args[1], args[2]
     limits = store.limits
     if len(value) > limits.value_bytes_max or len(key) > limits.key_bytes_max:
         limits.check(key, value)  # raises
@@ -99,27 +84,27 @@ def set_(store: Evaluation, args: list[bytes]) -> Reply:
 
 def _set_with_options(store: Evaluation, args: list[bytes]) -> Reply:
     key, value = args[1], args[2]
-    options = _options_of(args[3:], _SET_OPTIONS)
+    options = _parse_options(args[3:], _SET_OPTIONS)
     condition, expected = options.get("condition", _NONE)
-    unit, number = options.get("expiration", _NONE)
-    deadline = _deadline(store, unit, number, "set")
-    answers_old = "old value" in options
-    old = store.get(key) if answers_old or condition == b"IFEQ" else None
-    is_there = bool(condition or unit == b"KEEPTTL") and store.lookup(key) is not None
+    unit, number = options.get("expiry", _NONE)
+    expires_ms = _parse_expiry(store, unit, number, "set")
+    returns_old = "get" in options
+    old = store.get(key) if returns_old or condition == b"IFEQ" else None
+    exists = bool(condition or unit == b"KEEPTTL") and store.lookup(key) is not None
     if condition == b"IFEQ":
-        is_wanted = is_there and old == expected
+        condition_holds = exists and old == expected
     else:
-        is_wanted = not condition or is_there == (condition == b"XX")
-    if is_wanted:
-        if deadline:
-            _set_until(store, key, value, deadline)
-        elif unit == b"KEEPTTL" and is_there:
+        condition_holds = not condition or exists == (condition == b"XX")
+    if condition_holds:
+        if expires_ms:
+            _set_until(store, key, value, expires_ms)
+        elif unit == b"KEEPTTL" and exists:
             store.update(key, value)
         else:
             store.set(key, value)
-    if answers_old:
+    if returns_old:
         return old
-    return OK if is_wanted else None
+    return OK if condition_holds else None
 
 
 @command(
@@ -159,10 +144,10 @@ def psetex(store: Evaluation, args: list[bytes]) -> Reply:
     return _setex(store, args, b"PX", "psetex")
 
 
-def _setex(store: Evaluation, args: list[bytes], unit: bytes, command: str) -> Reply:
+def _setex(store: Evaluation, args: list[bytes], unit: bytes, name: str) -> Reply:
     _, key, number, value = args
     store.limits.check(key, value)
-    _set_until(store, key, value, _deadline(store, unit, number, command))
+    _set_until(store, key, value, _parse_expiry(store, unit, number, name))
     return OK
 
 
@@ -171,23 +156,18 @@ def getset(store: Evaluation, args: list[bytes]) -> Reply:
     return set_(store, [*args, b"GET"])
 
 
-@command(
-    f"GETEX key [{_EXPIRY_SYNTAX}|PERSIST]", WRITE, "Return a key's value, and set its TTL or remove it with PERSIST"
-)
+@command(f"GETEX key [{_TIMES}|PERSIST]", WRITE, "Return a key's value, and set its TTL or remove it with PERSIST")
 def getex(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
-    unit, number = _options_of(args[2:], _GETEX_OPTIONS).get("expiration", _NONE)
+    unit, number = _parse_options(args[2:], _GETEX_OPTIONS).get("expiry", _NONE)
     value = store.get(key)
     if value is None:
         return None
-    before, deadline = store.deadline(key), _deadline(store, unit, number, "getex")
-    if deadline and deadline <= store.now_ms:
-        store.do("DEL", key)
-    elif deadline != before and unit:
+    if expires_ms := _parse_expiry(store, unit, number, "getex"):
+        set_expiry(store, key, expires_ms)
+    elif unit == b"PERSIST" and store.deadline(key):
         store.allow_new()
-        store.do(*(("EXPIREAT", key, deadline) if deadline else ("PERSIST", key)))
-    elif deadline:
-        store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
+        store.do("PERSIST", key)
     return value
 
 
@@ -201,7 +181,7 @@ def getdel(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command("DELIFEQ key value", WRITE, "Delete a key if it has the given value; return 1 if it was deleted, 0 otherwise")
 def delifeq(store: Evaluation, args: list[bytes]) -> Reply:
-    """DELIFEQ key value, of Valkey 9."""
+    """This command comes from Valkey 9."""
     _, key, expected = args
     return _delete_if(store, key, store.get(key) == expected)
 
@@ -212,7 +192,7 @@ def delifeq(store: Evaluation, args: list[bytes]) -> Reply:
     "Delete a key, optionally only if its value matches (IFEQ) or differs (IFNE); return 1 or 0",
 )
 def delex(store: Evaluation, args: list[bytes]) -> Reply:
-    """DELEX key [IFEQ value | IFNE value], of Redis 8.4."""
+    """This command comes from Redis 8.4."""
     key = args[1]
     if len(args) == 2:
         return _delete_if(store, key, True)
@@ -224,14 +204,11 @@ def delex(store: Evaluation, args: list[bytes]) -> Reply:
     return _delete_if(store, key, (store.get(key) == args[3]) == (condition == b"IFEQ"))
 
 
-def _delete_if(store: Evaluation, key: bytes, is_wanted: bool) -> int:
-    if not is_wanted or store.lookup(key) is None:
+def _delete_if(store: Evaluation, key: bytes, condition_holds: bool) -> int:
+    if not condition_holds or store.lookup(key) is None:
         return 0
     store.do("DEL", key)
     return 1
-
-
-# Several values
 
 
 @command(
@@ -243,13 +220,13 @@ def _delete_if(store: Evaluation, key: bytes, is_wanted: bool) -> int:
     complexity="O(N) for N keys",
 )
 def mget(view: View, args: list[bytes]) -> Reply:
-    """Null also for a key of another type."""
+    """A key of another type also gives null."""
     values: list[Reply] = []
     size = 0
     for key in args[1:]:
         value = view.lookup(key)
         if value is not None and type(value) is not bytes:
-            view.limits.check_reply_bytes(size)  # before one more copy is made
+            view.limits.check_reply_bytes(size)  # Check before copying another value.
             value = value.joined() if type(value) is LongString else None
         if value is not None:
             size += len(value)
@@ -272,11 +249,10 @@ def mset(store: Evaluation, args: list[bytes]) -> Reply:
     return OK
 
 
-def _set_pairs(store: Evaluation, args: list[bytes], command: str) -> None:
-    keys = args[1::2]
-    values = args[2::2]
+def _set_pairs(store: Evaluation, args: list[bytes], name: str) -> None:
+    keys, values = args[1::2], args[2::2]
     if len(keys) != len(values):
-        raise CommandError(f"ERR wrong number of arguments for '{command}' command")
+        raise CommandError(f"ERR wrong number of arguments for '{name}' command")
     for key, value in zip(keys, values, strict=True):
         store.limits.check(key, value)
     for key, value in zip(keys, values, strict=True):
@@ -284,7 +260,7 @@ def _set_pairs(store: Evaluation, args: list[bytes], command: str) -> None:
 
 
 def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
-    """All keys are looked at before the first one is set."""
+    """Check all keys before setting the first one."""
     starts = range(1, len(args), WORDS_AT_ONCE)
     for start in starts if len(args) % 2 else ():
         if any(store.lookup(key) is not None for key in args[start : start + WORDS_AT_ONCE : 2]):
@@ -309,9 +285,6 @@ def msetnx(store: Evaluation, args: list[bytes]) -> Reply:
         return 0
     _set_pairs(store, args, "msetnx")
     return 1
-
-
-# Counters: values that are written as 64-bit integers with sign
 
 
 @command("INCR key", WRITE, "Add 1 to an integer value; a missing key counts as 0", grows=True, since="0.1.0")
@@ -340,7 +313,7 @@ def incrby(store: Evaluation, args: list[bytes]) -> Reply:
 )
 def decrby(store: Evaluation, args: list[bytes]) -> Reply:
     amount = parse_int64(args[2])
-    if amount == INT64_MIN:  # has no opposite in 64 bits
+    if amount == INT64_MIN:  # Its negation does not fit in 64 bits.
         raise CommandError("ERR decrement would overflow")
     return _add(store, args[1], -amount)
 
@@ -348,15 +321,13 @@ def decrby(store: Evaluation, args: list[bytes]) -> Reply:
 def _add(store: Evaluation, key: bytes, amount: int) -> int:
     value = store.get(key)
     if value is None:
-        total = amount
-        store.limits.check(key, b"%d" % total)
-    else:
-        total = parse_int64(value) + amount
-        if not INT64_MIN <= total <= INT64_MAX:
-            raise CommandError("ERR increment or decrement would overflow")
-        store.update(key, b"%d" % total)
-        return total
-    store.set(key, b"%d" % total)
+        store.limits.check(key, b"%d" % amount)
+        store.set(key, b"%d" % amount)
+        return amount
+    total = parse_int64(value) + amount
+    if not INT64_MIN <= total <= INT64_MAX:
+        raise CommandError("ERR increment or decrement would overflow")
+    store.update(key, b"%d" % total)
     return total
 
 

@@ -66,39 +66,35 @@ CONTAINERS: Final = {command.name: command for command in COMMANDS if command.su
 _ROWS: Final = {row.name.encode(): row for command in COMMANDS for row in (command, *command.subcommands)} | {
     spec.internal_name: spec for spec in _SPECS if spec.internal_name
 }
-_BAR: Final = ord("|")  # `b"|" in name` raises and catches an error within: a tenth of a transaction
-_NAME_BYTES_MAX: Final = 64  # longer than any name: nothing to spell in upper case
+_BAR: Final = ord("|")  # `b"|" in name` is slow, because it raises and catches an exception internally
+_NAME_BYTES_MAX: Final = 64  # longer than any name, so longer input is not converted to upper case
 
 
 def find_full(name: bytes) -> CommandSpec | None:
-    """The row of `name` in any mixture of cases, or None. It may be that of a subcommand: `client|setname`."""
+    """Look up a command or a subcommand such as `client|setname`, ignoring case."""
     command = _ROWS.get(name)
     return _ROWS.get(name.upper()) if command is None and len(name) <= _NAME_BYTES_MAX else command
 
 
 def find(name: bytes) -> CommandSpec | None:
-    """The same of a command as clients send it."""
+    """Look up the first argument of a request, which cannot name a subcommand."""
     return None if _BAR in name else find_full(name)
 
 
-# What clients send most: called without a detour by way of their rows.
+# The node calls the handlers of these frequent commands directly.
 GET: Final = find(b"GET")
 SET: Final = find(b"SET")
 
 
 def resolve(args: list[bytes]) -> CommandSpec:
-    """The row for a whole request, that of the subcommand for a container; `args` is not empty.
-
-    Raises CommandError, in the words of Redis, for an unknown command or subcommand and a wrong number of arguments.
-    """
+    """Return the spec of a non-empty request. Raises Redis's error for an unknown name or the wrong arity."""
     command = find(args[0])
     if command is None:
         raise unknown_command(args)
     if command.subcommands and len(args) > 1:
         subcommand = find_full(b"%b|%b" % (args[0], args[1][:_NAME_BYTES_MAX]))
         if subcommand is None:
-            text = f"ERR unknown subcommand '{printable(args[1])}'. Try {command.name} HELP."
-            raise CommandError(text)
+            raise CommandError(f"ERR unknown subcommand '{printable(args[1])}'. Try {command.name} HELP.")
         command = subcommand
     count = len(args)
     arity = command.arity
@@ -108,14 +104,12 @@ def resolve(args: list[bytes]) -> CommandSpec:
 
 
 def wrong_arity(command: CommandSpec) -> CommandError:
-    if command.name == "EXEC":
-        text = "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command"
-        return CommandError(text)
-    return CommandError(f"ERR wrong number of arguments for '{command.name.lower()}' command")
+    prefix = "EXECABORT Transaction discarded because of:" if command.name == "EXEC" else "ERR"
+    return CommandError(f"{prefix} wrong number of arguments for '{command.name.lower()}' command")
 
 
 def unknown_command(args: list[bytes]) -> CommandError:
-    """As Redis: the name, and as many arguments as begin within 128 bytes."""
+    """Return Redis's error, which quotes the name and the first 128 bytes of the arguments."""
     shown = ""
     bytes_left = 128
     for arg in args[1:]:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from importlib import import_module
+from pkgutil import iter_modules
+
 import pytest
 
 from kvnode.reply import CommandError, Reply, Status
+from kvnode.store import commands
 from kvnode.store.commands import command_docs
-from kvnode.store.commands.spec import CommandSpec, Kind
+from kvnode.store.commands.spec import DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
 from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import COMMANDS, CONTAINERS, find, find_full, resolve
 
@@ -24,7 +28,7 @@ def ask(*args: bytes) -> Reply:
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
-def test_every_row_is_whole(row: CommandSpec) -> None:
+def test_every_declaration_is_complete(row: CommandSpec) -> None:
     assert row.name == row.name.upper()
     assert row.summary[:1].isalnum() or row.summary.startswith("[")
     assert not row.summary.endswith(".")
@@ -39,15 +43,14 @@ def test_every_row_is_whole(row: CommandSpec) -> None:
 
 
 @pytest.mark.parametrize("container", CONTAINERS.values(), ids=lambda row: row.name)
-def test_subcommands_are_of_the_session_or_of_the_whole_key_space(container: CommandSpec) -> None:
-    """A leader takes a command with the name and the number of words of the last one for the same
-    (node/service/leader.py): not after one of these."""
+def test_subcommands_are_session_commands_or_set_whole(container: CommandSpec) -> None:
+    """The leader caches the last command by name and argument count, which would confuse subcommands."""
     assert all(row.kind is Kind.SESSION or row.whole for row in (container, *container.subcommands))
 
 
 @pytest.mark.parametrize("row", [row for row in ROWS if not row.subcommands], ids=lambda row: row.name)
 def test_arity_fits_the_documented_arguments(row: CommandSpec) -> None:
-    if row.name in ("QUIT", "CLIENT|LIST", "CLIENT|KILL"):  # accept, as Redis does, what they do not document
+    if row.name in ("QUIT", "CLIENT|LIST", "CLIENT|KILL"):  # As in Redis, their arity may differ from their syntax.
         return
     required, is_open = count_arguments(row.arguments)
     names = 2 if "|" in row.name else 1
@@ -55,7 +58,7 @@ def test_arity_fits_the_documented_arguments(row: CommandSpec) -> None:
 
 
 def count_arguments(arguments: tuple[Arg, ...]) -> tuple[int, bool]:
-    """How many are required, and whether there may be more."""
+    """Return how many arguments are required, and whether there may be more."""
     required = 0
     is_open = False
     for argument in arguments:
@@ -103,8 +106,33 @@ def test_other_names_are_not_found(name: bytes) -> None:
         ((b"config", b"\n"), "ERR unknown subcommand ' '. Try CONFIG HELP."),
     ],
 )
-def test_refusals_in_the_words_of_redis(args: tuple[bytes, ...], text: str) -> None:
+def test_errors_match_those_of_redis(args: tuple[bytes, ...], text: str) -> None:
     assert refusal(*args) == text
+
+
+def test_every_declaration_is_in_the_table_once() -> None:
+    for module in iter_modules(commands.__path__):
+        import_module(f"{commands.__name__}.{module.name}")
+    for specs in DECLARED.values():
+        for spec in specs:
+            found = find_full(spec.internal_name or spec.name.encode())
+            assert found is not None, f"list the module of {spec.name} in table.py"
+            assert found.evaluate is spec.evaluate
+    assert len({row.name for row in ROWS}) == len(ROWS)
+
+
+@pytest.mark.parametrize("row", [row for row in ROWS if row.splits is True], ids=lambda row: row.name)
+def test_slices_of_a_split_command_hold_whole_repetitions(row: CommandSpec) -> None:
+    *fixed, repeated = row.arguments
+    assert count_arguments(tuple(fixed)) == (len(fixed), False)
+    assert repeated.multiple
+    assert WORDS_AT_ONCE % (len(repeated.arguments) or 1) == 0
+
+
+def test_only_commands_that_opt_in_are_split() -> None:
+    keys = [b"key"] * WORDS_AT_ONCE
+    requests = [[b"DEL", *keys], [b"MSETNX", *keys], [b"BITOP", b"OR", *keys], [b"EVAL", b"return 1", b"0", *keys]]
+    assert [resolve(request).is_wide(request) for request in requests] == [True, True, False, False]
 
 
 def test_key_positions() -> None:
