@@ -556,4 +556,5 @@ TABLE = {
         _in("unit/node/test_node_cluster_time", "test_a_former_leader_keeps_no_gain_that_its_followers_never_saw"),
         unseen=TESTS_ONLY,
     ),
+    "M218": Row(_in("unit/store/test_store_table", "test_only_commands_that_opt_in_are_split"), unseen=TESTS_ONLY),
 }
