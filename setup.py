@@ -20,7 +20,7 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark metadata operations packed record recovery segment stored timed_files wal "
     "window",
     "kvnode/log/repair": "runs",
-    "kvnode/net": "frames replies requests shapes",
+    "kvnode/net": "frames replies requests",
     "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops forwarded_scripts links "
     "node peers record_validation storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "fold",

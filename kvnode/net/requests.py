@@ -13,9 +13,8 @@ Inline arguments follow the quoting rules of redis-cli (`sdssplitargs`):
 
 Empty lines and arrays of length <= 0 are skipped. Lengths are decimal, with no plus sign, spaces or leading zeros.
 
-Three parsers are tried, fastest first. The first matches the input against the layout of earlier commands (shapes.py).
-The second is hiredis, which parses runs of complete commands and whose output is validated. The third is a strict
-incremental parser that handles any input. It buffers only the bytes received and never allocates for a declared length.
+There are two parsers. The fast path reads complete, valid arrays and stops at anything else. The incremental parser
+handles any input and reports all errors. It buffers only the bytes received and never allocates for a declared length.
 
 Limits: A header or inline line may have 64 KiB, a request 1,048,576 arguments, and a bulk string 512 MiB. Beyond these
 limits the framing cannot be trusted, so the connection is closed with a protocol error. A request that exceeds
@@ -26,13 +25,12 @@ Source: https://redis.io/docs/latest/develop/reference/protocol-spec/ and Redis 
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-import hiredis
-
-from kvnode.net import shapes
 from kvnode.net.refused import Refused
-from kvnode.net.shapes import Shape
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
 
 LINE_BYTES_MAX: Final = 64 * 1024
 ARGUMENTS_MAX: Final = 1024 * 1024
@@ -42,10 +40,12 @@ REQUEST_BYTES_MAX: Final = 32 * 1024 * 1024
 NO_BULK: Final = -2
 """The value of `_bulk_size` when no bulk string is pending. Adding 2 for the trailing CRLF gives 0 bytes."""
 
-_STAR: Final = ord("*")
-_DOLLAR: Final = ord("$")
-_CR: Final = ord("\r")
-_LF: Final = ord("\n")
+# These are literals because mypyc does not inline the result of ord().
+_STAR: Final = 0x2A
+_DOLLAR: Final = 0x24
+_CR: Final = 0x0D
+_LF: Final = 0x0A
+_ZERO: Final = 0x30
 # A request starts with '*' or a command name. Any other RESP type byte means that the stream is out of sync. A control
 # character or non-ASCII byte indicates another protocol, such as TLS or the peer protocol.
 _WORD_BEGINS: Final = set(range(33, 127)) - set(b"$+-:_#,(!=%~>|")
@@ -67,11 +67,6 @@ _WORD: Final = re.compile(
 _ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _CONTROLS: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
-_LONG_ARRAY: Final = re.compile(rb"\n[*%~>|][0-9]{4}")
-
-_reader = hiredis.Reader()
-"""Shared by all connections. It holds no data between calls to `_read_whole`."""
-
 
 class Requests:
     """The request parser of one connection.
@@ -84,8 +79,8 @@ class Requests:
         self.number = 0  # identifies the partial request and changes when a new one starts
         self._request_bytes_max = request_bytes_max
         self._arguments_max = arguments_max
-        # A chunk of this size cannot exceed either limit, because an argument takes at least 6 bytes.
-        self._whole_bytes_max = min(request_bytes_max, 6 * arguments_max)
+        # A request of this size cannot exceed any limit, because an argument takes at least 6 bytes.
+        self._fast_bytes_max: i64 = min(request_bytes_max, 6 * min(arguments_max, ARGUMENTS_MAX))
         self._is_between = True  # no partial request is buffered, and `fault` is None
         self._held = bytearray()  # input that could not be parsed yet
         self._wanted = 0  # the size that `_held` must reach before it is parsed again
@@ -93,7 +88,6 @@ class Requests:
         self._arguments_missing = 0
         self._request_bytes = 0  # the encoded size of that array, up to the end of the last declared bulk string
         self._bulk_size = NO_BULK  # the size of that bulk string until it has been read
-        self._shape: Shape | None = None  # the shape of the most recent commands
 
     @property
     def buffered_bytes(self) -> int:
@@ -118,37 +112,22 @@ class Requests:
 
         On a protocol error, set `fault` and return the commands before the error. All later input is ignored.
         """
-        size = len(data)
-        commands: list[list[bytes]] | None = None
-        if self._is_between and size <= self._whole_bytes_max:
-            shape = self._shape
-            if shape is None or size % shape.size:
-                shape = shapes.of_size(size)
-            if shape is not None:
-                commands = shape.read(data)
-                if commands is not None:
-                    return commands
-            commands = _read_whole(data)
-        if commands is None:
-            commands = self._feed_pieces(data)
-        if commands and size % len(commands) == 0:
-            self._shape = shapes.learn(commands[0], size // len(commands))
-        return commands
-
-    def _feed_pieces(self, data: bytes) -> list[list[bytes]]:
-        """Parse a chunk that starts or ends in the middle of a command, or that the fast parsers rejected."""
         commands: list[list[bytes]] = []
-        if self.fault is not None:
-            return commands
+        position: i64 = 0
         if self._is_between:
+            position = _read_arrays(data, 0, self._fast_bytes_max, commands)
+            if position == len(data):
+                return commands
             self.number += 1
+        elif self.fault is not None:
+            return commands
         if self._held:
             self._held += data
             if len(self._held) < self._wanted:
                 return commands
             data, self._held = bytes(self._held), bytearray()
         try:
-            self._parse(data, commands)
+            self._parse(data, position, commands)
             self._is_between = self._arguments is None and not self._held
         except _FaultError as error:
             self.fail(f"ERR Protocol error: {error}")
@@ -156,18 +135,14 @@ class Requests:
             self.number += 1
         return commands
 
-    def _parse(self, data: bytes, commands: list[list[bytes]]) -> None:
+    def _parse(self, data: bytes, position: int, commands: list[list[bytes]]) -> None:
         """Append complete commands to `commands`, and keep any incomplete one in the parser state."""
-        position = 0
-        last = data.rfind(b"\r\n*") + 2  # hiredis gets all commands except the last, which may be incomplete.
         while position < len(data):
             if self._arguments is not None:
                 position = self._read_bulk(data, position, self._arguments)
-            elif position < last <= position + self._whole_bytes_max and (run := _read_whole(data[position:last])):
-                commands += run
-                position = last
+            elif (end := _read_arrays(data, position, self._fast_bytes_max, commands)) > position:
+                position = end
             else:
-                last = 0
                 position = self._read_line(data, position, commands)
             if self._arguments is not None and not self._arguments_missing:
                 commands.append(self._arguments)
@@ -243,52 +218,41 @@ class _FaultError(Exception):
     """The input is not valid RESP. The message becomes part of `fault`."""
 
 
-def _read_whole(data: bytes) -> list[list[bytes]] | None:
-    """Parse a chunk with hiredis. Return None unless it consists entirely of complete, canonically encoded arrays.
+def _read_arrays(data: bytes, position: i64, bytes_max: i64, commands: list[list[bytes]]) -> i64:
+    """Append the complete, valid arrays in the next `bytes_max` bytes to `commands`. Return the position after them.
 
-    hiredis is designed for replies and preallocates the declared length of an array, so it is never given a chunk that
-    might declare a long one.
+    This is the hot path. With i64 positions, mypyc compiles it to plain C that allocates only the results.
     """
-    global _reader
-    if data.find(b"\r\n", 0, 6) < 0 or not data.endswith(b"\r\n") or _LONG_ARRAY.search(data):
-        return None
-    commands: list[list[bytes]] = []
-    position = 0
-    try:
-        _reader.feed(data)
-        while (command := _reader.gets()) and (position := _end_of(command, data, position)):
+    end: i64 = min(len(data), position + bytes_max)
+    command: list[bytes] = []
+    missing: i64 = 0  # the arguments that `command` still needs; 0 between commands
+    at = position
+    while at < end and data[at] == (_DOLLAR if missing else _STAR):
+        start = at = at + 1
+        length: i64 = 0
+        while at < end and length <= end:  # The second condition prevents an overflow.
+            digit: i64 = data[at] - _ZERO
+            if not 0 <= digit <= 9:
+                break
+            length = 10 * length + digit
+            at += 1
+        if at == start or at + 2 > end or data[at] != _CR or data[at + 1] != _LF:
+            break
+        if data[start] == _ZERO and (at > start + 1 or not missing):  # A leading zero, or an empty array.
+            break
+        at += 2
+        if not missing:
+            missing = length
+            continue
+        start, at = at, at + length + 2
+        if at > end or data[at - 2] != _CR or data[at - 1] != _LF:
+            break
+        command.append(data[start : at - 2])
+        missing -= 1
+        if not missing:
             commands.append(command)
-            if position == len(data):
-                return commands
-    except hiredis.ProtocolError:
-        pass
-    _reader = hiredis.Reader()
-    return None
-
-
-def _end_of(command: Any, data: bytes, position: int) -> int:
-    """Validate a value that hiredis parsed at `position`. Return its end offset, or 0 if it is not a valid command.
-
-    hiredis also returns bytes for types other than bulk strings, and accepts any two bytes in place of a bulk string's
-    final CRLF. It can return any reply type, so values are annotated as Any: compiled code enforces annotations.
-    """
-    if data[position] != _STAR or not isinstance(command, list):
-        return 0
-    position += _head_bytes(len(command))
-    word: Any
-    for word in command:
-        if data[position] != _DOLLAR or not isinstance(word, bytes):
-            return 0
-        length = len(word)
-        position += _head_bytes(length) + length + 2
-        if data[position - 2] != _CR or data[position - 1] != _LF:
-            return 0
+            command, position = [], at
     return position
-
-
-def _head_bytes(length: int) -> int:
-    """Return the size of the header line that declares `length` elements or bytes."""
-    return 4 if length < 10 else 5 if length < 100 else 3 + len(str(length))
 
 
 def _read_inline(line: bytes) -> list[bytes]:

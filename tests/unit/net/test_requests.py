@@ -318,6 +318,24 @@ def test_any_bytes_parse_or_set_the_fault_the_same_however_they_are_cut(wire: by
     assert fault is None or fault.startswith("ERR Protocol error: ")
 
 
+@pytest.mark.parametrize(
+    "command",
+    [[b"GET", b"key"], [b"set", b"", b"\r\n$1\r\n"], [b"SET", b"k" * 10, b"v" * 100], [b"DEL", *[b"k"] * 9]],
+    ids=["get", "empty and binary", "long lengths", "ten arguments"],
+)
+def test_the_fast_path_agrees_with_the_incremental_parser_when_any_byte_changes(command: list[bytes]) -> None:
+    data = array(*command) * 2
+    for position in range(len(data)):
+        for byte in [b"", *single_bytes(b"\r\n$*-/0129:a\x00\xff")]:
+            changed = data[:position] + byte + data[position + 1 :]
+            assert parse(changed) == parse(*single_bytes(changed)), changed
+
+
+def test_a_complete_request_may_have_exactly_the_maximum_number_of_arguments() -> None:
+    fits, refused = Requests(arguments_max=20).feed(array(*[b""] * 20) + array(*[b""] * 21))
+    assert (fits, type(refused)) == ([b""] * 20, Refused)
+
+
 def test_a_request_of_too_many_words_is_read_to_its_end_and_refused() -> None:
     requests = Requests(arguments_max=20)
     many = array(b"DEL", *[b"key"] * 20)
