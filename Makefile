@@ -146,7 +146,7 @@ torture: $(BUILT)  ## real clusters under faults: make torture MINUTES=10 SEED=1
 costs: $(BUILT)  ## count CPU instructions per command with callgrind
 	$(BIN)/python -m tests.costs.instructions
 
-bench: $(BUILT)  ## benchmark against Redis, etcd and PySyncObj for docs/BENCHMARKS.md (over an hour)
+bench: $(BUILT)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/BENCHMARKS.md (over an hour)
 	$(BIN)/python -m benchmarks $(BENCH)
 
 lock: $(READY)   ## regenerate requirements.lock from pyproject.toml for all supported Python versions

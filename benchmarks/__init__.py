@@ -1,6 +1,7 @@
-"""Benchmarks that compare kvnode with Redis, etcd and PySyncObj on one machine. Run them with `make bench`.
+"""Benchmarks that compare kvnode with Valkey, Redis, etcd and PySyncObj on one machine. Run them with `make bench`.
 
 __main__.py   command line: runs the benchmarks and stores the results
+keys.py       defines the keys and the lengths of values
 load/         the load generator, in C
 systems/      starts and stops kvnode and the systems it is compared with
 cases/        the benchmarks

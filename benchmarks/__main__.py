@@ -1,4 +1,4 @@
-"""Compare kvnode with Redis, etcd and PySyncObj, and update docs/BENCHMARKS.md.
+"""Compare kvnode with Valkey, Redis, etcd and PySyncObj, and update docs/BENCHMARKS.md.
 
     python -m benchmarks                   run everything (over an hour)
     python -m benchmarks --only start      run one benchmark and keep the other results
@@ -15,7 +15,7 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -26,14 +26,14 @@ from benchmarks import page, results
 from benchmarks.bench import Bench
 from benchmarks.cases import CASES
 from benchmarks.load import LoadError, build
-from benchmarks.machine import describe
+from benchmarks.machine import busy_cores, describe
 from benchmarks.proof import LostWrites, Proof
 from benchmarks.results import Part
-from benchmarks.systems.install import NotInstalled, find_program, find_pysyncobj
+from benchmarks.systems.install import NotInstalled, find_program, find_pysyncobj, find_valkey
 from benchmarks.systems.processes import NotReady
 
 OUTPUT = Path(__file__).parent / "out"
-PEERS = ("redis", "etcd", "pysyncobj")
+PEERS = ("valkey", "redis", "etcd", "pysyncobj")
 QUICK = {"rounds": 1, "seconds": 0.3, "trials": 1, "keys": 20_000, "growth_keys": 100_000}
 
 BYTES_PER_KEY = 1000
@@ -77,7 +77,9 @@ def main(
                 build(OUTPUT)
                 bench = replace(bench, peers=find_peers(skip))
                 for name in only or CASES:
-                    results.save(results_path, name, measure(bench, name))
+                    part = measure(bench, name)
+                    if part.samples:  # A skipped benchmark keeps its stored results.
+                        results.save(results_path, name, part)
             except (LoadError, NotReady, LostWrites) as error:
                 raise click.ClickException(str(error)) from None
     written = page.write(results.load(results_path), OUTPUT / "quick" if quick else page.DOCS)
@@ -87,7 +89,8 @@ def main(
 def find_peers(skip: Sequence[str]) -> dict[str, Path]:
     """Find or install the systems to compare with. Report and skip any that cannot be installed."""
     found = {}
-    finders = {
+    finders: dict[str, Callable[[], Path]] = {
+        "valkey": find_valkey,
         "redis": partial(find_program, "redis-server"),
         "etcd": partial(find_program, "etcd"),
         "pysyncobj": partial(find_pysyncobj, OUTPUT / "pysyncobj"),
@@ -116,7 +119,8 @@ def measure(bench: Bench, name: str) -> Part:
     """Run one benchmark in a new data directory, and print each sample as it is taken."""
     home = bench.home / name
     home.mkdir()
-    part = Part(describe(home, bench.rounds, bench.seconds))
+    part = Part(describe(home, bench.rounds, bench.seconds, bench.peers))
+    busy = busy_cores()
     begin = time.monotonic()
     for item in CASES[name](replace(bench, home=home)):
         if isinstance(item, Proof):
@@ -127,7 +131,9 @@ def measure(bench: Bench, name: str) -> Part:
             say(f"{name}: {item}")
             part.samples.append(item)
     shutil.rmtree(home)
-    say(f"{name}: {time.monotonic() - begin:.0f} s")
+    part.taken["duration"] = f"{time.monotonic() - begin:.0f} s"
+    part.taken["other_load"] = f"{max(busy, busy_cores()):.1f}"
+    say(f"{name}: {part.taken['duration']}" if part.samples else f"{name}: skipped")
     return part
 
 

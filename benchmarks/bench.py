@@ -12,7 +12,7 @@ from benchmarks.results import Sample
 from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.kvnode import NO_CHECKPOINT, WHOLE_LOG, Kvnode
 from benchmarks.systems.pysyncobj import PySyncObj
-from benchmarks.systems.redis import Redis
+from benchmarks.systems.redis import Redis, Valkey
 
 T = TypeVar("T")
 
@@ -43,8 +43,11 @@ class Bench:
         return Kvnode(self.home / name, self.tools, WHOLE_LOG if makes_checkpoints else (*WHOLE_LOG, *NO_CHECKPOINT))
 
     def redis(self, name: str = "redis", replicas: int = 2) -> Redis | None:
-        """Create a Redis master and its replicas. Like `etcd` and `pysyncobj`, return None if it is not installed."""
+        """Create a Redis master and its replicas. Like the factories below, return None if it is not installed."""
         return Redis(self.home / name, self.tools, replicas) if "redis" in self.peers else None
+
+    def valkey(self, name: str = "valkey") -> Valkey | None:
+        return Valkey(self.home / name, self.tools) if "valkey" in self.peers else None
 
     def etcd(self) -> Etcd | None:
         return Etcd(self.home / "etcd", self.tools) if "etcd" in self.peers else None

@@ -9,21 +9,24 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Collection
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
 
 FSYNCS = 200
-PROGRAMS = {"redis": ["redis-server", "--version"], "etcd": ["etcd", "--version"]}
+BUSY_SECONDS = 1.0
+PROGRAMS = {"valkey": "valkey-server", "redis": "redis-server", "etcd": "etcd"}
 
 
-def describe(home: Path, rounds: int, seconds: float) -> dict[str, str]:
+def describe(home: Path, rounds: int, seconds: float, peers: Collection[str]) -> dict[str, str]:
     """Return the properties of the environment by name. `home` is a directory on the disk under test."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
     about = {
         "when": datetime.now(UTC).strftime("%Y-%m-%d"),
         "revision": _revision(),
         "rounds": f"{rounds} of {seconds:g} s",
+        "lengths": "varied",
         "fsync": f"{fsync_ms(home):.2f} ms",
         "cores": str(os.cpu_count()),
         "memory": f"{memory:.0f} GiB",
@@ -31,9 +34,9 @@ def describe(home: Path, rounds: int, seconds: float) -> dict[str, str]:
         "python": platform.python_version(),
         "kvnode": f"{version('kvnode')}, {'compiled' if _is_compiled() else 'not compiled'}",
     }
-    for name, command in PROGRAMS.items():
-        if shutil.which(command[0]):
-            output = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    for name, program in PROGRAMS.items():
+        if name in peers:
+            output = subprocess.run([program, "--version"], capture_output=True, text=True, check=False).stdout
             found = re.search(r"\d+(\.\d+)+", output)
             about[name] = found[0] if found else "?"
     return about
@@ -58,6 +61,18 @@ def _is_compiled() -> bool:
     code = "import kvnode.node.node as module; print(module.__file__)"
     done = subprocess.run([sys.executable, "-I", "-c", code], cwd="/", capture_output=True, text=True, check=True)
     return done.stdout.strip().endswith(".so")
+
+
+def busy_cores() -> float:
+    """Return how many cores the whole machine keeps busy during the next second."""
+    begin, before = time.monotonic(), _busy_seconds()
+    time.sleep(BUSY_SECONDS)
+    return (_busy_seconds() - before) / (time.monotonic() - begin)
+
+
+def _busy_seconds() -> float:
+    user, nice, system, _, _, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return (user + nice + system + irq + softirq + steal) / os.sysconf("SC_CLK_TCK")
 
 
 def fsync_ms(directory: Path) -> float:

@@ -28,6 +28,16 @@ Block = Callable[[Parts], Iterator[str]]
 SYSTEMS = {"kvnode": "kvnode", "redis": "Redis", "etcd": "etcd", "pysyncobj": "PySyncObj"}
 LATENCY_CLIENTS = (1, 50, 200)
 
+VALKEY_WORKLOADS = {
+    "SET": "set/50",
+    "SET, pipelines of 16": "set 16",
+    "SET, 200 clients": "set/200",
+    "SET, one client": "set/1",
+    "GET": "get",
+    "GET, pipelines of 16": "get 16",
+    "HSET": "hset",
+    "Rate limiter in Lua": "rate limiter",
+}
 WORKLOADS = (  # label, benchmark, workload
     ("SET, pipelines of 16", "throughput", "set 16"),
     ("SET, 16 KiB values", "throughput", "set 16 KiB"),
@@ -58,7 +68,18 @@ def write(parts: Parts, directory: Path) -> Path:
 
 
 def _render(name: str, parts: Parts) -> str:
-    return "\n".join(BLOCKS[name](parts)) or NOT_MEASURED
+    lines = list(BLOCKS[name](parts))
+    if not lines:
+        return NOT_MEASURED
+    sources = [_source(benchmark, parts[benchmark]) for benchmark in SOURCES.get(name, ()) if benchmark in parts]
+    return "\n".join([*lines, "", f"Source: {'; '.join(sources)}."] if sources else lines)
+
+
+def _source(name: str, part: Part) -> str:
+    """Name a benchmark's commit, its key and value lengths, and the CPU load that other processes caused."""
+    lengths = "varied lengths" if part.taken.get("lengths") == "varied" else "**fixed lengths**"
+    load = f"{part.taken['other_load']} cores" if "other_load" in part.taken else "not recorded"
+    return f"`{name}` at commit `{_taken([part], 'revision')}`, {lengths}, other load {load}"
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]], text_columns: int = 1) -> Iterator[str]:
@@ -76,7 +97,7 @@ def environment(parts: Parts) -> Iterator[str]:
     yield f"- Hardware: {_taken(every, 'cores')} cores and {_taken(every, 'memory')} of memory."
     yield (
         f"- Software: Linux {_taken(every, 'kernel')}, Python {_taken(every, 'python')}, "
-        f"Redis {_taken(every, 'redis')}, etcd {_taken(every, 'etcd')}."
+        f"Valkey {_taken(every, 'valkey')}, Redis {_taken(every, 'redis')}, etcd {_taken(every, 'etcd')}."
     )
     yield f"- Date: {_taken(every, 'when')}."
     yield ""
@@ -94,6 +115,16 @@ def environment(parts: Parts) -> Iterator[str]:
 def _taken(parts: Sequence[Part], name: str) -> str:
     """Return the distinct values that one property of the environment had in these runs."""
     return " and ".join(sorted({part.taken[name] for part in parts if name in part.taken})) or "unknown"
+
+
+def valkey(parts: Parts) -> Iterator[str]:
+    """Show the ratio's range across rounds too, so that a reader can tell a difference from noise."""
+    part = _part(parts, "valkey")
+    rows = []
+    for label, work in VALKEY_WORKLOADS.items():
+        if ratios := part.ratios("per_second", (work, "kvnode"), (work, "valkey")):
+            rows.append([label, _rate(part, work, "kvnode"), _rate(part, work, "valkey"), _span(ratios, ".2f")])
+    yield from table(["Workload", "kvnode", "Valkey", "Range of the ratio"], rows)
 
 
 def set_throughput(parts: Parts) -> Iterator[str]:
@@ -260,6 +291,7 @@ GROWTH_COLUMNS = {
 BLOCKS: dict[str, Block] = {
     "environment": environment,
     "durability": durability,
+    "valkey": valkey,
     "throughput": set_throughput,
     "latency": set_latency,
     "workloads": workloads,
@@ -273,3 +305,15 @@ BLOCKS: dict[str, Block] = {
     "soak": soak,
 }
 """The generated blocks of the page, by the name in their opening comment."""
+
+SOURCES: dict[str, tuple[str, ...]] = {
+    **{
+        name: (name,)
+        for name in ("valkey", "throughput", "failover", "start", "missed", "checkpoints", "growth", "soak")
+    },
+    "latency": ("throughput",),
+    "workloads": ("throughput", "commands"),
+    "memory": ("start",),
+    "background": ("expiry", "catch_up", "checkpoints"),
+}
+"""The benchmarks whose results each block shows. They are named below the block."""

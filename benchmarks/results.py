@@ -58,13 +58,17 @@ class Part:
         values = self.values(work, system, figure)
         return statistics.median(values) if values else None
 
-    def ratio(self, figure: str, ours: tuple[str, str], theirs: tuple[str, str]) -> float | None:
-        """Return the median of the per-round ratios, or None if no round has both measurements.
+    def ratios(self, figure: str, ours: tuple[str, str], theirs: tuple[str, str]) -> list[float]:
+        """Return the ratio of each round that has both measurements.
 
         `ours` is the numerator and `theirs` the denominator. Each is a workload and a system.
         """
         pairs = [{sample.round: sample.figures[figure] for sample in self.of(*who)} for who in (ours, theirs)]
-        ratios = [pairs[0][at] / pairs[1][at] for at in pairs[0].keys() & pairs[1].keys() if pairs[1][at]]
+        return [pairs[0][at] / pairs[1][at] for at in pairs[0].keys() & pairs[1].keys() if pairs[1][at]]
+
+    def ratio(self, figure: str, ours: tuple[str, str], theirs: tuple[str, str]) -> float | None:
+        """Return the median of `ratios`, or None if there are none."""
+        ratios = self.ratios(figure, ours, theirs)
         return statistics.median(ratios) if ratios else None
 
     def curve(self, work: str, system: str) -> list[float]:

@@ -8,6 +8,7 @@ from benchmarks.bench import Bench, Measured
 from benchmarks.cases import catch_up, checkpoints, expiry, failover, growth, missed, soak, start, throughput
 
 CASES: dict[str, Callable[[Bench], Measured]] = {
+    "valkey": throughput.measure_valkey,
     "throughput": throughput.measure,
     "commands": throughput.measure_others,
     "expiry": expiry.measure,

@@ -15,6 +15,7 @@ from itertools import pairwise
 from types import TracebackType
 
 from benchmarks.bench import Bench, Measured
+from benchmarks.keys import key_name, value_length
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
 from benchmarks.systems.processes import HOST
@@ -85,7 +86,7 @@ class Writer:
             number = 0
             while not self._is_over.wait(PAUSE_SECONDS):
                 try:
-                    client.set(f"key:{number % 1000}", f"{self.run}:{number:012d}:")
+                    client.set(key_name(number % 1000), f"{self.run}:{number:012d}:".ljust(value_length(number), "x"))
                 except NotApplied:
                     self.not_applied += 1
                 except Unknown:

@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from benchmarks.bench import Bench, Measured, in_turn
+from benchmarks.keys import key_name
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
 from benchmarks.systems.processes import Servers, ask_line
@@ -72,5 +73,5 @@ def restart(system: Servers, names: list[str]) -> float:
     for name in names:
         system.launch(name)
     port = system.ports[names[0]]
-    system.wait_for("a reply", lambda: ask_line(port, "GET key:000000000000").startswith(b"$"), ASK_SECONDS)
+    system.wait_for("a reply", lambda: ask_line(port, f"GET {key_name(0)}").startswith(b"$"), ASK_SECONDS)
     return time.monotonic() - begin

@@ -5,24 +5,21 @@ The workloads that compare kvnode with Redis only run separately, so that idle e
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from redis.lock import Lock
-
 from benchmarks.ask import ask
 from benchmarks.bench import Bench, Measured, in_turn
+from benchmarks.keys import VALUE_BYTES
 from benchmarks.load import Load
+from benchmarks.load.scripts import SCRIPTS
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
 from benchmarks.systems.processes import Servers
 
 CLIENTS = (1, 10, 50, 100, 200)
 KEYS = 100_000
-RELEASE = Lock.LUA_RELEASE_SCRIPT
-RELEASE_SHA = hashlib.sha1(RELEASE.encode(), usedforsecurity=False).hexdigest()
 
 Choice = Callable[[Kvnode], list[str]]
 
@@ -35,7 +32,7 @@ class Work:
     systems: tuple[str, ...]
     clients: int = 50
     pipeline: int = 1
-    value_bytes: int = 64
+    value_bytes: int = VALUE_BYTES
     command: str = "set"
     at: Choice | None = None
 
@@ -43,15 +40,14 @@ class Work:
         """Build the load for a system. Only the name of the write command differs between systems."""
         is_plain = self.command == "get" or label == ALONE
         command = self.command if is_plain else system.write.replace("set", self.command)
-        return Load(
-            command, self.clients, self.pipeline, seconds, value_bytes=self.value_bytes, keys=KEYS, script=RELEASE_SHA
-        )
+        return Load(command, self.clients, self.pipeline, seconds, value_bytes=self.value_bytes, keys=KEYS)
 
 
 ALONE = "redis alone"
 """Label for Redis without WAIT, which acknowledges a write before any replica has it."""
 OURS = ("kvnode",)
 REDIS = ("kvnode", "redis")
+VALKEY = ("kvnode", "valkey")
 ALL = ("kvnode", "redis", "etcd", "pysyncobj")
 
 
@@ -81,6 +77,15 @@ OTHER_COMMANDS = (
     Work("exec of 5 SET", REDIS, command="exec"),
     Work("lock taken or released", REDIS, command="lock"),
 )
+VALKEY_STRINGS = (
+    Work("set/50", VALKEY),
+    Work("set 16", VALKEY, pipeline=16),
+    Work("set/200", VALKEY, clients=200),
+    Work("set/1", VALKEY, clients=1),
+    Work("get", VALKEY, command="get"),
+    Work("get 16", VALKEY, pipeline=16, command="get"),
+)
+VALKEY_OTHERS = (Work("hset", VALKEY, command="hset"), Work("rate limiter", VALKEY, command="limit"))
 
 
 def measure(bench: Bench) -> Measured:
@@ -93,6 +98,13 @@ def measure_others(bench: Bench) -> Measured:
     yield from compare(bench, OTHER_COMMANDS, [bench.kvnode(), bench.redis()])
 
 
+def measure_valkey(bench: Bench) -> Measured:
+    """Compare kvnode with Valkey. Hashes and keys with a TTL get new clusters, so they cannot affect SET and GET."""
+    if "valkey" in bench.peers:
+        yield from compare(bench, VALKEY_STRINGS, [bench.kvnode(), bench.valkey()])
+        yield from compare(bench, VALKEY_OTHERS, [bench.kvnode("kvnode-2"), bench.valkey("valkey-2")])
+
+
 def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None]) -> Measured:
     """In each round, run every workload on each system back to back."""
     with ExitStack() as stack:
@@ -100,10 +112,11 @@ def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None])
         if "redis" in systems:
             systems[ALONE] = systems["redis"]
         for number in range(bench.rounds):
-            for label in ("kvnode", "redis"):
+            for label in ("kvnode", "redis", "valkey"):
                 if label in systems:
                     systems[label].fill(KEYS)
-                    ask(systems[label].ports[systems[label].leader()], "SCRIPT", "LOAD", RELEASE)
+                    for source in SCRIPTS.values():
+                        ask(systems[label].ports[systems[label].leader()], "SCRIPT LOAD", source)
             for work in works:
                 yield from one_round(bench, work, systems, number)
         kvnode = systems["kvnode"]

@@ -10,6 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from benchmarks.keys import VALUE_BYTES
+from benchmarks.load.scripts import SCRIPTS, script_sha
+
 SOURCES = sorted(Path(__file__).parent.glob("*.[ch]"))
 RUN_SECONDS_MAX = 600.0
 FLAGS = ("-O2", "-Wall", "-Wextra", "-Werror")
@@ -23,7 +26,7 @@ class LoadError(Exception):
 class Load:
     """The parameters of one run. It sends `count` commands, or runs for `seconds` if `count` is 0.
 
-    See main.c for `command`, `keys`, `first`, `life_ms` (the TTL) and `script`.
+    See main.c for `command`, `keys`, `first` and `life_ms` (the TTL). `value_bytes` is the mean length of a value.
     """
 
     command: str
@@ -31,18 +34,19 @@ class Load:
     pipeline: int = 1
     seconds: float = 1.0
     count: int = 0
-    value_bytes: int = 64
+    value_bytes: int = VALUE_BYTES
     keys: int = 100_000
     first: int = 0
     life_ms: int = 60_000
-    script: str = "-"
 
     def words(self, program: Path, ports: Sequence[int]) -> list[str]:
         """The command line."""
         length = ["-n", str(self.count), "-f", str(self.first)] if self.count else ["-s", str(self.seconds)]
         numbers = {"-c": self.clients, "-p": self.pipeline, "-d": self.value_bytes, "-k": self.keys}
         numbers |= {"-t": self.life_ms}
-        options = [word for option, number in numbers.items() for word in (option, str(number))] + ["-e", self.script]
+        options = [word for option, number in numbers.items() for word in (option, str(number))]
+        if (name := self.command.removesuffix("-wait")) in SCRIPTS:
+            options += ["-e", script_sha(name)]
         return [str(program), *options, *length, self.command, *map(str, ports)]
 
 

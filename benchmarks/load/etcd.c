@@ -58,7 +58,7 @@ static char *set(struct connection *c, char *at, const char *key) {
     at = put_frame(at, sizeof HEADER_BLOCK - 1, HEADERS, END_HEADERS, c->stream);
     memcpy(at, HEADER_BLOCK, sizeof HEADER_BLOCK - 1);
     char *frame = at + sizeof HEADER_BLOCK - 1, *message = frame + FRAME_BYTES, *end = message + 5;
-    end = put_field(end, 1, key, KEY_BYTES);
+    end = put_field(end, 1, key, strlen(key));
     end = put_field(end, 2, value, (size_t)value_bytes);
     put_frame(frame, (size_t)(end - message), DATA, END_STREAM, c->stream);
     *message = 0; /* not compressed */

@@ -30,10 +30,12 @@ struct protocol {
 };
 
 extern const struct protocol resp, etcd;
-extern const char *value;  /* the value for the next SET */
-extern long value_bytes, life_ms;  /* TTLs are between life_ms and twice that; 0 means no TTL */
+extern char *value;       /* the value for the next write, terminated by a zero byte */
+extern long value_bytes;  /* its length */
+extern long life_ms;      /* TTLs are between life_ms and twice that; 0 means no TTL */
+extern int has_wait;      /* whether each pipeline ends with WAIT */
+extern int zero_is_error; /* whether the integer reply 0 means that a command failed */
 
-#define KEY_BYTES 16
 #define SETS_IN_EXEC 5
 #define WAIT_COMMAND "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"
 

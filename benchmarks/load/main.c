@@ -6,21 +6,24 @@
    COMMAND   set        SET a random key among the first KEYS keys
              set-ex     like set, with a random TTL between MILLISECONDS and twice that
              incr       INCR a random key
+             hset       HSET a random field among KEYS fields, ten to a hash
+             limit      call the rate limiter SHA1 with a random key and a window of one hour
              exec       MULTI, five SETs and EXEC, sent together
              lock       alternately acquire the connection's own lock with SET NX PX and release it with EVALSHA SHA1
              get        GET a random key
              put        like set, for etcd (gRPC)
-             ...-wait   one of the first five, with `WAIT 1 0` after each pipeline, so that Redis waits for a replica
+             ...-wait   a RESP write with `WAIT 1 0` after each pipeline, so that the server waits for a replica
    -n COUNT  write COUNT keys once each, from key number FIRST, instead of running for SECONDS (set, set-ex and put)
 
    Each connection sends a pipeline and waits for all replies before it sends the next. Connections are assigned to the
    ports round-robin. A timed run starts with an uncounted warm-up of 10% of SECONDS, at most 0.5 s. SIGTERM ends a
    timed run early.
 
-   Keys are numbered from 0, and the numbers are scrambled so that keys are not written in sorted order. Every value is
-   unique: it starts with the run ID (16 hex digits), a colon, the write number (12 digits) and a colon.
+   Keys are numbered from 0, and the numbers are scrambled so that keys are not written in sorted order. Keys have 10
+   to 22 bytes, and values 50% to 150% of VALUE_BYTES, as defined in ../keys.py. Every value is unique: it starts with
+   the run ID (16 hex digits), a colon, the write number (12 digits) and a colon.
 
-   The output is one JSON object. `acknowledged` counts all writes, including the warm-up. `per_second` excludes the
+   The output is one JSON object. `acknowledged` counts all SETs, including the warm-up. `per_second` excludes the
    warm-up and WAIT. Latencies are per pipeline, in milliseconds. `percentiles_ms` lists percentiles 0, 1, 2 ... 99,
    99.5, 99.9 and 100.
 
@@ -44,20 +47,23 @@
 
 #define PORTS_MAX 16
 #define READ_BYTES (256 * 1024)
-#define VALUE_BYTES_MIN 32
+#define VALUE_BYTES_MIN 64         /* the shortest value must hold the run ID and the write number */
 #define ANSWERS_MAX 256            /* limit on queued bytes of protocol acknowledgments */
 #define ETCD_IN_FLIGHT_BYTES_MAX 32768
 #define ETCD_VALUE_BYTES_MAX 16000  /* must fit in one HTTP/2 frame */
 #define SILENCE_MS 60000
-#define SCATTER 387420489L         /* 3^18 is coprime with KEY_SPACE, so distinct numbers give distinct keys */
-#define KEY_SPACE 1000000000000L
+#define KEY_PADDING_MAX 12
+#define KEY_BYTES_MAX (10 + KEY_PADDING_MAX)
+#define FIELDS_PER_HASH 10
 
-const char *value;
-long value_bytes = 64, life_ms;
-const char *release_sha = "";
+char *value;
+long value_bytes, life_ms;
+int has_wait, zero_is_error;
 
+static const char *script_sha = "";
 static const struct protocol *protocol = &resp;
-static int poll_fd, has_wait;
+static int poll_fd;
+static long value_bytes_mean = 64, value_bytes_max;
 static char *(*put_command)(struct connection *, char *);
 static long replies = 1;  /* replies per command */
 static long pipeline = 1, keys = 100000, count, next_key, writes;
@@ -116,16 +122,35 @@ void send_now(struct connection *c, const char *data, size_t size) {
     flush_out(c);
 }
 
-static const char *next_name(const char *kind) {
-    static char key[KEY_BYTES + 8];
-    long number = count ? next_key++ : random_below(keys);
-    snprintf(key, sizeof key, "%s:%012ld", kind, number * SCATTER % KEY_SPACE);
+/* Permutes the 30-bit numbers. The factor is 3^18. */
+static long scatter(long number) { return number * 387420489L % (1L << 30); }
+
+/* Writes a key to `key`, which has space for KEY_BYTES_MAX + 1 bytes. `kind` has three letters. */
+static const char *key_name(char *key, const char *kind, long number) {
+    long scattered = scatter(number), padding = scattered % (KEY_PADDING_MAX + 1);
+    char *at = stpcpy(stpcpy(key, kind), ":");
+    for (int shift = 25; shift >= 0; shift -= 5) *at++ = "0123456789abcdefghijklmnopqrstuv"[scattered >> shift & 31];
+    memset(at, '-', (size_t)padding);
+    at[padding] = 0;
     return key;
 }
 
-static char *put_set(struct connection *c, char *at) {
+static const char *next_name(const char *kind) {
+    static char key[KEY_BYTES_MAX + 1];
+    return key_name(key, kind, count ? next_key++ : random_below(keys));
+}
+
+static void next_value(void) {
     char mark[64];
-    memcpy((char *)value, mark, (size_t)snprintf(mark, sizeof mark, "%016llx:%012ld:", (unsigned long long)run, writes++));
+    long half = value_bytes_mean / 2;
+    value[value_bytes] = 'x';
+    value_bytes = value_bytes_mean - half + scatter(scatter(writes)) % (2 * half + 1);
+    value[value_bytes] = 0;
+    memcpy(value, mark, (size_t)snprintf(mark, sizeof mark, "%016llx:%012ld:", (unsigned long long)run, writes++));
+}
+
+static char *put_set(struct connection *c, char *at) {
+    next_value();
     return protocol->set(c, at, next_name("key"));
 }
 
@@ -136,6 +161,20 @@ static char *put_incr(struct connection *c, char *at) {
     return put_words(at, "INCR", next_name("sum"), NULL);
 }
 
+static char *put_hset(struct connection *c, char *at) {
+    (void)c;
+    char key[KEY_BYTES_MAX + 1], field[KEY_BYTES_MAX + 1];
+    long number = random_below(keys);
+    next_value();
+    key_name(key, "map", number / FIELDS_PER_HASH);
+    return put_words(at, "HSET", key, key_name(field, "fld", number % FIELDS_PER_HASH), value, NULL);
+}
+
+static char *put_limit(struct connection *c, char *at) {
+    (void)c;
+    return put_words(at, "EVALSHA", script_sha, "1", next_name("lim"), "3600000", NULL);
+}
+
 static char *put_exec(struct connection *c, char *at) {
     at = put_words(at, "MULTI", NULL);
     for (int i = 0; i < SETS_IN_EXEC; i++) at = put_set(c, at);
@@ -143,11 +182,11 @@ static char *put_exec(struct connection *c, char *at) {
 }
 
 static char *put_lock(struct connection *c, char *at) {
-    char name[KEY_BYTES + 8];
-    snprintf(name, sizeof name, "lock:%011d", c->fd);
+    char name[KEY_BYTES_MAX + 1];
+    key_name(name, "lck", c->fd);
     c->holds_lock = !c->holds_lock;
     if (c->holds_lock) return put_words(at, "SET", name, "token", "NX", "PX", "60000", NULL);
-    return put_words(at, "EVALSHA", release_sha, "1", name, "token", NULL);
+    return put_words(at, "EVALSHA", script_sha, "1", name, "token", NULL);
 }
 
 static void send_pipeline(struct connection *c, char *at) {
@@ -175,7 +214,7 @@ static int dial(int port) {
 
 static struct connection *make_connection(int port) {
     struct connection *c = calloc(1, sizeof *c);
-    size_t bytes = (size_t)(pipeline * replies) * ((size_t)value_bytes + protocol->request_bytes_max);
+    size_t bytes = (size_t)(pipeline * replies) * ((size_t)value_bytes_max + protocol->request_bytes_max);
     c->fd = dial(port);
     c->out = malloc(bytes + sizeof WAIT_COMMAND + 2 * ANSWERS_MAX);
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = c};
@@ -229,7 +268,7 @@ static double percentile_ms(double percent) {
 static void print_result(long done, double seconds) {
     qsort(times_us, times_count, sizeof *times_us, compare);
     printf("{\"run\": \"%016llx\", \"acknowledged\": %ld, \"per_second\": %.1f, \"seconds\": %.4f, ",
-           (unsigned long long)run, writes, (double)done / seconds, seconds);
+           (unsigned long long)run, put_command == put_hset ? 0 : writes, (double)done / seconds, seconds);
     printf("\"p50_ms\": %.3f, \"p95_ms\": %.3f, \"p99_ms\": %.3f, \"max_ms\": %.3f, \"percentiles_ms\": [",
            percentile_ms(50), percentile_ms(95), percentile_ms(99), percentile_ms(100));
     for (int percent = 0; percent < 100; percent++) printf("%.3f, ", percentile_ms(percent));
@@ -241,11 +280,13 @@ static void read_command(char *word) {
     if ((has_wait = end != NULL)) *end = 0;
     if (!strcmp(word, "set") || !strcmp(word, "set-ex")) put_command = put_set;
     if (!strcmp(word, "incr")) put_command = put_incr;
+    if (!strcmp(word, "hset")) put_command = put_hset;
+    if (!strcmp(word, "limit")) put_command = put_limit;
     if (!strcmp(word, "exec")) put_command = put_exec, replies = SETS_IN_EXEC + 2;
-    if (!strcmp(word, "lock")) put_command = put_lock;
+    if (!strcmp(word, "lock")) put_command = put_lock, zero_is_error = 1;
     if (!strcmp(word, "get")) put_command = put_get;
     if (!strcmp(word, "put")) put_command = put_set, protocol = &etcd;
-    if (!put_command) fail("usage", "COMMAND must be one of set, set-ex, incr, exec, lock, get, put");
+    if (!put_command) fail("usage", "COMMAND must be one of set, set-ex, incr, hset, limit, exec, lock, get, put");
     if (strcmp(word, "set-ex")) life_ms = 0;
     else if (life_ms < 1) fail("usage", "set-ex requires -t");
 }
@@ -263,24 +304,26 @@ int main(int words_count, char **words) {
         if (option == 'p') pipeline = atol(optarg);
         if (option == 's') seconds = atof(optarg);
         if (option == 'n') count = atol(optarg);
-        if (option == 'd') value_bytes = atol(optarg);
+        if (option == 'd') value_bytes_mean = atol(optarg);
         if (option == 'k') keys = atol(optarg);
         if (option == 'f') first = atol(optarg);
         if (option == 't') life_ms = atol(optarg);
-        if (option == 'e') release_sha = optarg;
+        if (option == 'e') script_sha = optarg;
         if (option == '?') fail("usage", "see the comment at the top of main.c");
     }
     if (words_count - optind < 2 || words_count - optind > PORTS_MAX) fail("usage", "expected COMMAND PORT...");
     read_command(words[optind++]);
     if (clients < 1 || pipeline < 1 || keys < 1 || count < 0 || (count && put_command != put_set)) fail("usage", "a number is out of range");
-    if (value_bytes < VALUE_BYTES_MIN) fail("usage", "VALUE_BYTES must be at least 32");
-    if (protocol == &etcd && (value_bytes > ETCD_VALUE_BYTES_MAX || pipeline * value_bytes > ETCD_IN_FLIGHT_BYTES_MAX))
+    if (value_bytes_mean < VALUE_BYTES_MIN) fail("usage", "VALUE_BYTES must be at least 64");
+    value_bytes_max = value_bytes_mean + value_bytes_mean / 2;
+    if (protocol == &etcd &&
+        (value_bytes_max > ETCD_VALUE_BYTES_MAX || pipeline * value_bytes_max > ETCD_IN_FLIGHT_BYTES_MAX))
         fail("usage", "the value or pipeline is too large for this etcd client");
     if (getrandom(&run, sizeof run, 0) != sizeof run) fail("random", strerror(errno));
     random_state = run | 1;
     next_key = first;
     if (count) keys = first + count;
-    value = memset(malloc((size_t)value_bytes), 'x', (size_t)value_bytes);
+    value = memset(malloc((size_t)value_bytes_max + 1), 'x', (size_t)value_bytes_max + 1);
     sigaction(SIGTERM, &(struct sigaction){.sa_handler = on_sigterm}, NULL);
 
     poll_fd = epoll_create1(EPOLL_CLOEXEC);

@@ -1,4 +1,4 @@
-/* A RESP client for kvnode and Redis. */
+/* A RESP client for kvnode, Redis and Valkey. */
 
 #include "load.h"
 #include <stdarg.h>
@@ -23,12 +23,12 @@ char *put_words(char *at, ...) {
 
 static char *get(struct connection *c, char *at, const char *key) {
     (void)c;
-    return at + sprintf(at, "*2\r\n$3\r\nGET\r\n$%d\r\n%s\r\n", KEY_BYTES, key);
+    return at + sprintf(at, "*2\r\n$3\r\nGET\r\n$%zu\r\n%s\r\n", strlen(key), key);
 }
 
 static char *set(struct connection *c, char *at, const char *key) {
     (void)c;
-    at += sprintf(at, "*%d\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%ld\r\n", life_ms ? 5 : 3, KEY_BYTES, key, value_bytes);
+    at += sprintf(at, "*%d\r\n$3\r\nSET\r\n$%zu\r\n%s\r\n$%ld\r\n", life_ms ? 5 : 3, strlen(key), key, value_bytes);
     memcpy(at, value, (size_t)value_bytes);
     memcpy(at + value_bytes, "\r\n", 2);
     at += value_bytes + 2;
@@ -38,10 +38,11 @@ static char *set(struct connection *c, char *at, const char *key) {
     return at + sprintf(at, "$2\r\nPX\r\n$%d\r\n%s\r\n", size, life);
 }
 
-/* Handles one reply line, without its CRLF. None of the commands sent here returns 0 on success. */
+/* Handles one reply line, without its CRLF. WAIT's reply is the last of its pipeline. */
 static void take_line(struct connection *c, const char *line) {
     if (line[0] == '-') fail("refused", line);
-    if (line[0] == ':' && line[1] == '0') fail("refused", "0: WAIT found no replica, or the lock was not held");
+    if (line[0] == ':' && line[1] == '0' && (zero_is_error || (has_wait && c->missing == 1)))
+        fail("refused", "0: WAIT found no replica, or the lock was not held");
     if (line[0] == '$' && line[1] != '-')
         c->body = atol(line + 1) + 2;
     else if (line[0] == '*')

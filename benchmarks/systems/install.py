@@ -1,4 +1,7 @@
-"""Installs missing systems: Redis and etcd with apt (only as root), and PySyncObj from PyPI."""
+"""Installs missing systems: Redis and etcd with apt (only as root), and PySyncObj from PyPI.
+
+Valkey is only looked up on PATH, because Debian does not have the current release.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,8 @@ class NotInstalled(Exception):
 def find_program(program: str) -> Path:
     """Return the path of a program, installing it if needed. A service that the package starts is left running."""
     if found := shutil.which(program):
+        if Path(found).resolve().name == "valkey-server":  # Valkey's packages install redis-server as a link.
+            raise NotInstalled(f"{found} is a link to Valkey; put Redis before it on PATH")
         return Path(found)
     package = PACKAGES[program]
     if shutil.which("apt-get") is None or os.geteuid() != 0:
@@ -33,6 +38,13 @@ def find_program(program: str) -> Path:
         if done.returncode:
             raise NotInstalled(f"cannot install {package}: {(done.stderr or done.stdout).strip()[-300:]}")
     return Path(shutil.which(program) or program)
+
+
+def find_valkey() -> Path:
+    """Return the path of valkey-server."""
+    if found := shutil.which("valkey-server"):
+        return Path(found)
+    raise NotInstalled("valkey-server is not on PATH (conda-forge has it, as the package valkey-server)")
 
 
 def find_pysyncobj(directory: Path) -> Path:

@@ -7,6 +7,7 @@ power failure, which is a weaker guarantee than the other systems give.
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from benchmarks.load import Answer, Load, LoadError, Running
 from benchmarks.systems.processes import HOST, Servers, free_ports
 
 PROGRAM = Path(__file__).with_name("pysyncobj_node.py")
+ROOT = Path(__file__).parents[2]
 
 
 class PySyncObj(Servers):
@@ -34,9 +36,9 @@ class PySyncObj(Servers):
 
     def launch(self, name: str) -> None:
         with (self.home / f"{name}.out").open("ab") as output:
-            pipe = subprocess.PIPE
+            pipe, env = subprocess.PIPE, {**os.environ, "PYTHONPATH": str(ROOT)}  # The node imports benchmarks.keys.
             self.processes[name] = subprocess.Popen(
-                self.command(name), cwd=self.home, stdin=pipe, stdout=pipe, stderr=output, text=True
+                self.command(name), cwd=self.home, env=env, stdin=pipe, stdout=pipe, stderr=output, text=True
             )
 
     def start(self) -> None:

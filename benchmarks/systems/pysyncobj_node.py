@@ -9,6 +9,7 @@ at a time, and each call's callback starts the next. The load therefore has no c
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 import sys
@@ -18,7 +19,9 @@ from typing import Any
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
-KEYS = 100_000
+from benchmarks.keys import key_name, value_length
+
+KEYS = [key_name(number) for number in range(100_000)]
 
 
 class Store(SyncObj):  # type: ignore[misc]
@@ -38,7 +41,8 @@ class Load:
 
     def __init__(self, store: Store, clients: int, seconds: float, value_bytes: int) -> None:
         self.store = store
-        self.value = "x" * value_bytes
+        self.value_bytes = value_bytes
+        self.numbers = itertools.count()
         self.count_from = time.monotonic() + seconds / 10
         self.end = self.count_from + seconds
         self.seconds = seconds
@@ -51,8 +55,8 @@ class Load:
 
     def send(self) -> None:
         began = time.monotonic()
-        key = f"key:{random.randrange(KEYS):012d}"
-        self.store.set(key, self.value, callback=lambda result, error: self.answered(began, error))
+        value = "x" * value_length(next(self.numbers), self.value_bytes)
+        self.store.set(random.choice(KEYS), value, callback=lambda result, error: self.answered(began, error))
 
     def answered(self, began: float, error: int) -> None:
         now = time.monotonic()

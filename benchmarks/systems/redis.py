@@ -1,6 +1,6 @@
-"""Runs Redis with an AOF that is fsynced on every write and never rewritten automatically.
+"""Runs Redis or Valkey with an AOF that is fsynced on every write and never rewritten automatically.
 
-Redis replies once the master has fsynced a write, which is a weaker guarantee than kvnode's. After `WAIT 1`, one
+Both reply once the master has fsynced a write, which is a weaker guarantee than kvnode's. After `WAIT 1`, one
 replica has also received the write, but may not have fsynced it.
 """
 
@@ -17,6 +17,7 @@ class Redis(Servers):
     """A Redis master and its replicas."""
 
     label = "redis"
+    program = "redis-server"
     write = "set-wait"
 
     def __init__(self, home: Path, tools: Path, replicas: int = 2) -> None:
@@ -27,7 +28,7 @@ class Redis(Servers):
     def command(self, name: str) -> list[str]:
         home = self.home / name
         home.mkdir(exist_ok=True)
-        command = ["redis-server", "--port", str(self.ports[name]), "--bind", HOST, "--dir", str(home), "--save", ""]
+        command = [self.program, "--port", str(self.ports[name]), "--bind", HOST, "--dir", str(home), "--save", ""]
         command += ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
         command += ["--repl-diskless-sync-delay", "0"]
         return command if name == "master" else [*command, "--replicaof", HOST, str(self.ports["master"])]
@@ -67,3 +68,10 @@ class Redis(Servers):
         """Rewrite the master's AOF. Its base becomes an RDB file, which loads faster than commands."""
         ask(self.ports["master"], "BGREWRITEAOF")
         self.settle()
+
+
+class Valkey(Redis):
+    """A Valkey primary and its replicas, with the same settings as Redis."""
+
+    label = "valkey"
+    program = "valkey-server"

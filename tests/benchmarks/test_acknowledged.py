@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import signal
+import statistics
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
+from benchmarks.keys import key_name, value_length
 from benchmarks.load import Answer, Load, LoadError, Running
+from benchmarks.load.scripts import SCRIPTS
 from benchmarks.proof import Proof, prove
 from tests.cluster.harness import Cluster, eventually
 
@@ -70,3 +73,28 @@ def test_a_counted_load_writes_each_key_once(cluster: Cluster, program: Path) ->
     answer = begin(cluster, program, Load("set", clients=7, pipeline=16, count=1001, first=5)).wait()
     assert answer.acknowledged == 1001
     assert cluster.client(cluster.wait_for_leader()).dbsize() == 1001
+
+
+def test_the_load_generator_uses_the_keys_and_lengths_of_the_python_benchmarks(cluster: Cluster, program: Path) -> None:
+    begin(cluster, program, Load("set", clients=1, pipeline=100, count=1000)).wait()
+    keys = [key_name(number) for number in range(1000)]
+    lengths = [len(value) for value in cluster.client(cluster.wait_for_leader()).mget(keys)]
+    assert lengths == [value_length(number) for number in range(1000)]
+    assert {len(key) for key in keys} == set(range(10, 23))
+    assert set(lengths) == set(range(32, 97))
+    assert statistics.mean(map(len, keys)) == pytest.approx(16, rel=0.02)
+    assert statistics.mean(lengths) == pytest.approx(64, rel=0.02)
+
+
+def test_hset_fills_and_overwrites_hashes_of_ten_fields(cluster: Cluster, program: Path) -> None:
+    begin(cluster, program, Load("hset", clients=10, pipeline=50, seconds=0.3, keys=20)).wait()
+    client = cluster.client(cluster.wait_for_leader())
+    assert [client.hlen(key_name(number, "map")) for number in range(3)] == [10, 10, 0]
+
+
+def test_the_rate_limiter_counts_requests_and_sets_a_ttl(cluster: Cluster, program: Path) -> None:
+    client = cluster.client(cluster.wait_for_leader())
+    client.script_load(SCRIPTS["limit"])
+    begin(cluster, program, Load("limit", clients=5, seconds=0.2, keys=1)).wait()
+    assert int(client.get(key_name(0, "lim"))) >= 5
+    assert 0 < client.ttl(key_name(0, "lim")) <= 3600

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import xml.etree.ElementTree as ElementTree
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -74,6 +75,23 @@ def test_benchmarks_are_listed_under_the_commit_they_measured() -> None:
     ]
 
 
+def test_a_table_names_its_commit_its_lengths_and_the_other_load(tmp_path: Path) -> None:
+    samples = [replace(sample, system=sample.system.replace("redis", "valkey")) for sample in part().samples]
+    parts = {
+        "throughput": Part({"revision": "old"}, part().samples),
+        "valkey": Part({"revision": "new", "lengths": "varied", "other_load": "0.1"}, samples),
+    }
+    written = page.write(parts, tmp_path).read_text(encoding="utf-8")
+    assert "Source: `throughput` at commit `old`, **fixed lengths**, other load not recorded." in written
+    row = "| SET | 20 | 10 (1.00) | 0.50–3.00 |"
+    assert f"{row}\n\nSource: `valkey` at commit `new`, varied lengths, other load 0.1 cores." in written
+
+
+def test_every_table_of_results_has_a_source() -> None:
+    assert page.BLOCKS.keys() - page.SOURCES.keys() == {"environment", "durability"}
+    assert {name for names in page.SOURCES.values() for name in names} == CASES.keys()
+
+
 def test_background_work_is_compared_with_its_own_baseline() -> None:
     samples = [
         Sample("without", "kvnode", 0, {"per_second": 100, "p99_ms": 2}),
@@ -90,6 +108,7 @@ def test_the_committed_page_and_charts_match_the_stored_results(tmp_path: Path) 
     assert written == (page.DOCS / page.PAGE).read_text(encoding="utf-8")
     assert page.NOT_MEASURED not in written
     assert [label for label, _, _ in page.WORKLOADS if f"| {label} |" not in written] == []
+    assert [label for label in page.VALKEY_WORKLOADS if f"| {label} |" not in written] == []
     for name in PLOTS:
         chart = f"{page.PLOTS_DIRECTORY}/{name}.svg"
         assert f"({chart})" in written

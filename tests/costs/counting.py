@@ -19,6 +19,7 @@ from types import FrameType
 from typing import Any
 
 import kvnode
+from benchmarks.keys import key_name, value_length
 from tests.unit.node.small_cluster import Cluster, Host
 
 SOURCE = str(Path(kvnode.__file__).parent)
@@ -62,17 +63,26 @@ def kept_blocks(cluster: Cluster, pipelines: Sequence[bytes], replies: int) -> i
     return _blocks(cluster) - before
 
 
+def request(*arguments: bytes) -> bytes:
+    return b"*%d\r\n" % len(arguments) + b"".join([b"$%d\r\n%b\r\n" % (len(item), item) for item in arguments])
+
+
+def key(number: int, kind: str = "key") -> bytes:
+    return key_name(number, kind).encode()
+
+
+def value(number: int) -> bytes:
+    return b"%0*d" % (value_length(number), number)
+
+
 def set_pipeline(first: int, commands: int) -> bytes:
-    """SET of so many keys, of 16 bytes, with values of 64."""
-    parts = (
-        b"*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$64\r\n%064d\r\n" % (n, n) for n in range(first, first + commands)
-    )
-    return b"".join(parts)
+    """Encode SETs of consecutive keys. As in the benchmarks, lengths vary around 16 bytes (key) and 64 (value)."""
+    return b"".join(request(b"SET", key(number), value(number)) for number in range(first, first + commands))
 
 
 def get_pipeline(first: int, commands: int) -> bytes:
     """GET of the same keys."""
-    return b"".join(b"*2\r\n$3\r\nGET\r\n$16\r\nkey:%012d\r\n" % number for number in range(first, first + commands))
+    return b"".join(request(b"GET", key(number)) for number in range(first, first + commands))
 
 
 def _blocks(cluster: Cluster) -> int:

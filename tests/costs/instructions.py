@@ -2,15 +2,16 @@
 
     python -m tests.costs.instructions                       measure the kvnode installed for this Python
     python -m tests.costs.instructions /other/bin/python     measure another installation for comparison
+    python -m tests.costs.instructions --cluster             add up the instructions of a leader and two followers
 
-The cluster has one node, so replication is not measured. Timers, and turns that are split on a busy machine, can only
-add instructions, and deferred work can fall into the next round. The report therefore shows the minimum and the median
-of many short rounds.
+By default the cluster has one node, so replication is not measured. Instructions in the kernel are never counted.
+Timers, and turns that are split on a busy machine, can only add instructions, and deferred work can fall into the next
+round. The report therefore shows the minimum and the median of many short rounds. With --cluster, timers add so much
+that only the workloads with 50 clients and pipelines are useful.
 """
 
 from __future__ import annotations
 
-import hashlib
 import re
 import shutil
 import statistics
@@ -21,18 +22,18 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
 
 import click
-from redis.lock import Lock
 
+from benchmarks.load.scripts import SCRIPTS, script_sha
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.wire import Wire
-from tests.costs.counting import get_pipeline, set_pipeline
+from tests.costs.counting import get_pipeline, key, request, set_pipeline, value
 
-NODE = "A"
 OPTIONS = {"log_level": "warning", "huge_pages": 0, "cpu_stay_ms": 0}
 """Without the two threads and calls that go by the clock alone."""
+SLOW_TIMERS = {"heartbeat_ms": 1000, "election_timeout_ms": 5000, "election_timeout_max_ms": 8000}
+"""For three nodes. With the default timers, heartbeats would dominate the counts under valgrind."""
 START_S = 300.0
 """Under valgrind all takes twenty times as long."""
 ROUNDS = 30
@@ -63,18 +64,9 @@ class Work:
         return f"{self.name} {self.clients} x {self.commands}"
 
 
-def request(*words: bytes) -> bytes:
-    return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
-
-
-def pipeline(*words: bytes) -> Make:
-    """Of commands whose words have the number in the place of `%d`."""
-
-    def make(first: int, commands: int) -> bytes:
-        numbers = range(first, first + commands)
-        return b"".join([request(*[word.replace(b"%d", b"%012d" % number) for word in words]) for number in numbers])
-
-    return make
+def pipeline(command: Callable[[int], Sequence[bytes]]) -> Make:
+    """Make pipelines from a function that returns the arguments of the command for a key number."""
+    return lambda first, commands: b"".join([request(*command(number)) for number in range(first, first + commands)])
 
 
 def exec_pipeline(first: int, commands: int) -> bytes:
@@ -83,12 +75,11 @@ def exec_pipeline(first: int, commands: int) -> bytes:
     return b"".join([multi + set_pipeline(5 * number, 5) + exec_ for number in range(first, first + commands)])
 
 
-VALUE: Final = b"v" * 64
-RELEASE: Final = Lock.LUA_RELEASE_SCRIPT.encode()
-RELEASE_SHA: Final = hashlib.sha1(RELEASE, usedforsecurity=False).hexdigest().encode()
-
-set_lock = pipeline(b"SET", b"lock:%d", b"token", b"NX", b"PX", b"60000")
-release = pipeline(b"EVALSHA", RELEASE_SHA, b"1", b"lock:%d", b"token")
+set_ex = pipeline(lambda n: (b"SET", key(n), value(n), b"EX", b"60"))
+set_without_ttl = pipeline(lambda n: (b"SET", key(n, "non"), value(n)))
+set_lock = pipeline(lambda n: (b"SET", key(n, "lck"), b"token", b"NX", b"PX", b"60000"))
+release = pipeline(lambda n: (b"EVALSHA", script_sha("lock").encode(), b"1", key(n, "lck"), b"token"))
+limit = pipeline(lambda n: (b"EVALSHA", script_sha("limit").encode(), b"1", key(n, "lim"), b"60000"))
 
 WORKS = (
     Work("SET", set_pipeline, clients=1, commands=1, times=20),
@@ -99,30 +90,32 @@ WORKS = (
     Work("GET", get_pipeline, clients=1, commands=16, times=20),
     Work("GET", get_pipeline, clients=50, commands=1, times=3),
     Work("GET", get_pipeline, clients=50, commands=16, times=1),
-    Work("INCR", pipeline(b"INCR", b"count:%d"), clients=50, commands=1, times=3),
-    Work("HSET", pipeline(b"HSET", b"hash:%d", b"field", VALUE), clients=50, commands=1, times=3),
-    Work("HGET", pipeline(b"HGET", b"hash:%d", b"field"), clients=50, commands=1, times=3),
+    Work("INCR", pipeline(lambda n: (b"INCR", key(n, "sum"))), clients=50, commands=1, times=3),
+    Work("HSET", pipeline(lambda n: (b"HSET", key(n, "map"), b"field", value(n))), clients=50, commands=1, times=3),
+    Work("HGET", pipeline(lambda n: (b"HGET", key(n, "map"), b"field")), clients=50, commands=1, times=3),
     Work("EXEC of 5 SET", exec_pipeline, clients=50, commands=1, times=3, replies=7),
     # From here on there are keys with a deadline.
-    Work("SET EX", pipeline(b"SET", b"key:%d", VALUE, b"EX", b"60"), clients=50, commands=1, times=3),
-    Work("SET EX", pipeline(b"SET", b"key:%d", VALUE, b"EX", b"60"), clients=50, commands=16, times=1),
-    Work("SET, no EX", pipeline(b"SET", b"none:%d", VALUE), clients=50, commands=1, times=3),
+    Work("SET EX", set_ex, clients=50, commands=1, times=3),
+    Work("SET EX", set_ex, clients=50, commands=16, times=1),
+    Work("SET, no EX", set_without_ttl, clients=50, commands=1, times=3),
     Work("GET with EX", get_pipeline, clients=50, commands=1, times=3),
     Work("release a lock", release, clients=50, commands=1, times=3, before=set_lock),
+    Work("rate limiter", limit, clients=50, commands=1, times=3),
 )
 KEYS = max(work.in_all for work in WORKS)
 
 
-class CountedNode(Cluster):
-    """A cluster of one, under callgrind."""
+class CountedCluster(Cluster):
+    """A cluster whose nodes run under callgrind."""
 
-    def __init__(self, directory: Path, python: str) -> None:
-        super().__init__(directory, NODE, OPTIONS)
+    def __init__(self, directory: Path, python: str, ids: str) -> None:
+        super().__init__(directory, ids, OPTIONS if len(ids) == 1 else OPTIONS | SLOW_TIMERS)
         self._python = python
         self._dumps = 0
+        self.leader = ""
 
     def command(self, id: str, **options: object) -> list[str]:
-        files = [f"--callgrind-out-file={self.directory}/counts", f"--log-file={self.directory}/valgrind"]
+        files = [f"--callgrind-out-file={self.directory}/counts-{id}", f"--log-file={self.directory}/valgrind-{id}"]
         node = super().command(id, **options)[1:]
         return ["valgrind", "--tool=callgrind", "--instr-atstart=no", *files, self._python, *node]
 
@@ -131,9 +124,10 @@ class CountedNode(Cluster):
         return {"PATH": "/usr/bin:/bin", "PYTHONHASHSEED": "0"}
 
     def begin(self) -> None:
-        self.launch(NODE)
-        eventually(lambda: self.maybe_info(NODE), "the node answers", START_S)
-        self.wait_for_leader(START_S)
+        self.launch(*self.ids)
+        eventually(lambda: all(map(self.maybe_info, self.ids)), "the nodes answer", START_S)
+        self.leader = self.wait_for_leader(START_S)
+        self.wait_until_all_vote(START_S)
         self._tell("instrumentation on")
 
     def count(self, work: Work, wires: list[Wire], kept: Path | None) -> float:
@@ -141,23 +135,29 @@ class CountedNode(Cluster):
         if work.before is not None:
             for number in range(work.times):
                 ask(replace(work, make=work.before), wires, number * work.clients * work.commands)
-        ask(work, wires, KEYS)  # a session takes a command like its last one for less
+        ask(work, wires, KEYS)  # Warm up: a session handles a repeated command name faster.
         self._tell("zero")
         for number in range(work.times):
             ask(work, wires, number * work.clients * work.commands)
         self._tell("dump")
         self._dumps += 1
-        dump = self.directory / f"counts.{self._dumps}"
+        return sum(self._read_dump(id, work, kept) for id in self.ids) / work.in_all
+
+    def _read_dump(self, id: str, work: Work, kept: Path | None) -> int:
+        """Return the total of a node's latest dump. Copy the dump to `kept`, if given, and delete it."""
+        dump = self.directory / f"counts-{id}.{self._dumps}"
         found = re.search(r"^(?:summary|totals): (\d+)", dump.read_text(), re.MULTILINE)
         assert found is not None, dump
         if kept is not None:
             kept.mkdir(parents=True, exist_ok=True)
-            shutil.copy(dump, kept / str(work).replace(" ", "-"))
+            shutil.copy(dump, kept / (str(work).replace(" ", "-") + ("" if id == self.leader else "-follower")))
         dump.unlink()
-        return int(found[1]) / work.in_all
+        return int(found[1])
 
     def _tell(self, command: str) -> None:
-        subprocess.run(["vgdb", f"--pid={self.pid(NODE)}", command], check=True, capture_output=True)
+        # The leader goes first, so that the followers have received its last record when their counts are taken.
+        for id in sorted(self.ids, key=lambda id: id != self.leader):
+            subprocess.run(["vgdb", f"--pid={self.pid(id)}", command], check=True, capture_output=True)
 
 
 def ask(work: Work, wires: list[Wire], first: int) -> None:
@@ -180,30 +180,35 @@ def take_reply(wire: Wire) -> None:
         wire.take(int(line[1:]) + 2)
 
 
-def measure(python: str, works: Sequence[Work], rounds: int, kept: Path | None) -> Iterator[tuple[Work, list[float]]]:
+def measure(
+    python: str, ids: str, works: Sequence[Work], rounds: int, kept: Path | None
+) -> Iterator[tuple[Work, list[float]]]:
     """Each work, and what one of its commands took in each round. `kept`: where the newest counts of each are left."""
     with tempfile.TemporaryDirectory(prefix="kvnode-costs-") as directory, ExitStack() as stack:
-        node = stack.enter_context(closing(CountedNode(Path(directory), python)))
-        node.begin()
-        wires = [stack.enter_context(node.connect(NODE, START_S)) for _ in range(max(work.clients for work in WORKS))]
+        cluster = stack.enter_context(closing(CountedCluster(Path(directory), python, ids)))
+        cluster.begin()
+        clients = max(work.clients for work in WORKS)
+        wires = [stack.enter_context(cluster.connect(cluster.leader, START_S)) for _ in range(clients)]
         ask(Work("SET", set_pipeline, clients=1, commands=2 * KEYS, times=1), wires, 0)
-        if wires[0].ask(request(b"SCRIPT", b"LOAD", RELEASE)).startswith(b"$"):  # an old one knows no scripts
-            wires[0].line()
+        for source in SCRIPTS.values():
+            if wires[0].ask(request(b"SCRIPT", b"LOAD", source.encode())).startswith(b"$"):  # 0.1.0 has no scripts.
+                wires[0].line()
         for work in works:
-            yield work, [node.count(work, wires, kept) for _ in range(rounds)]
+            yield work, [cluster.count(work, wires, kept) for _ in range(rounds)]
 
 
 @click.command(help=(__doc__ or "").split("\n\n", 1)[0])
 @click.argument("python", default=sys.executable)
 @click.option("--rounds", default=ROUNDS, show_default=True, type=click.IntRange(1))
-@click.option("--only", help="Run only the workloads whose name starts with this prefix.", default="")
+@click.option("--only", multiple=True, help="Run only the workloads whose name starts with this. Can be repeated.")
+@click.option("--cluster", is_flag=True, help="Run three nodes and add up their instructions.")
 @click.option("--keep", type=click.Path(path_type=Path, file_okay=False), help="Save the callgrind output here.")
-def main(python: str, rounds: int, only: str, keep: Path | None) -> None:
+def main(python: str, rounds: int, only: tuple[str, ...], cluster: bool, keep: Path | None) -> None:
     if shutil.which("vgdb") is None:
         raise click.ClickException("valgrind is not installed (Debian: apt-get install valgrind)")
     click.echo(f"{'clients x pipeline':<24}{'least':>10}{'median':>10}")
-    works = [work for work in WORKS if str(work).startswith(only)]
-    for work, each in measure(python, works, rounds, keep):
+    works = [work for work in WORKS if str(work).startswith(only or "")]
+    for work, each in measure(python, "ABC" if cluster else "A", works, rounds, keep):
         click.echo(f"{work!s:<24}{min(each):>10,.0f}{statistics.median(each):>10,.0f}")
 
 
