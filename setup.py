@@ -17,8 +17,7 @@ from setuptools import Extension, setup
 
 COMPILED = {
     "kvnode": "invariant packing record_head reply versions",
-    "kvnode/log": "checkpoint files mark metadata operations packed record recovery segment stored timed_files wal "
-    "window",
+    "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "frames replies requests",
     "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops forwarded_scripts links "

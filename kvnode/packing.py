@@ -22,8 +22,3 @@ class Packing:
         if len(data) > KEPT_BYTES_MAX:
             self._packer = msgpack.Packer()
         return data
-
-    def array_head(self, size: int) -> bytes:
-        """Return the header of an array with `size` items."""
-        head: bytes = self._packer.pack_array_header(size)
-        return head

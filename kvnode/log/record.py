@@ -44,7 +44,6 @@ import google_crc32c
 import msgpack
 
 from kvnode.invariant import InvariantError
-from kvnode.log.packed import pack_payload
 from kvnode.packing import Packing
 from kvnode.record_head import RecordHead
 
@@ -181,7 +180,7 @@ def encode(
         raise InvariantError("a record needs at least one entry")
     if not 0 <= commit_seq < first_seq:
         raise InvariantError(f"a record that starts at seq {first_seq} cannot have commit index {commit_seq}")
-    payload = pack_payload((prev_checksum, first_seq, term, time_ms, commit_seq), entries, origins)
+    payload = _packing.pack((prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins))
     raw, checksum = frame(payload)
     return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins)
 
