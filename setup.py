@@ -22,13 +22,13 @@ COMPILED = {
     "kvnode/net": "frames replies requests",
     "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops forwarded_scripts links "
     "node peers record_validation storage tail turn voter_admission wire",
-    "kvnode/node/checkpoints": "fold",
+    "kvnode/node/checkpoints": "changes fold renames runs",
     "kvnode/node/service": "batches follower leader reads scheduler transactions waits",
     "kvnode/node/sessions": "clients session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop",
     "kvnode/scripting": "clock known scripts texts",
-    "kvnode/store": "before committed contents deadlines evaluation folding keyspace limits partitions scan_order "
+    "kvnode/store": "before committed contents deadlines evaluation keyspace limits partitions scan_order "
     "script_sources slices snapshot values watches",
     "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",
     "kvnode/store/types": "hashes interface strings table",

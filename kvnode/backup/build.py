@@ -5,7 +5,7 @@ The resulting state is written as a backup, written as the first checkpoint of a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -64,13 +64,11 @@ class State:
             raise LogError(f"{source.path}: there are no entries to back up or restore.")
 
     def entries(self) -> Iterator[Entry]:
-        """Return the minimal sequence of entries that recreates the state."""
-        return self._folding.entries(self._before())
+        """Return the minimal sequence of entries that recreates the state. Call this only once."""
+        return self._folding.entries(self._source.state, self._report_block)
 
-    def _before(self) -> Iterator[Entry]:
-        for block in self._source.blocks():
-            self._report(sum([len(each) for entry in block for each in entry[1:] if type(each) is bytes]))
-            yield from block
+    def _report_block(self, block: Sequence[Entry]) -> None:
+        self._report(sum([len(each) for entry in block for each in entry[1:] if type(each) is bytes]))
 
 
 @dataclass(frozen=True, slots=True)

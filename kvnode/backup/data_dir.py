@@ -16,7 +16,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.backup.source import Source
-from kvnode.log.checkpoint import RECEIVED, WHOLE, Checkpoint, blocks, checkpoint_path, checkpoint_seqs, read_checkpoint
+from kvnode.log.checkpoint import (
+    RECEIVED,
+    WHOLE,
+    Checkpoint,
+    StoredState,
+    checkpoint_path,
+    checkpoint_seqs,
+    read_checkpoint,
+)
 from kvnode.log.damage import entries
 from kvnode.log.errors import LogError
 from kvnode.log.files import Files, read_piece
@@ -105,7 +113,7 @@ def read_copy(
             _last_time_ms(files, runs, begin_ms),
             sum(run.end - run.start for run in runs) + (origin.checkpoint.size if origin.checkpoint else 0),
             has_log=True,
-            blocks=lambda: iter(()) if origin.checkpoint is None else blocks(files, origin.checkpoint.path),
+            state=None if origin.checkpoint is None else StoredState(files, origin.checkpoint.path),
             records=lambda: _records(files, runs),
         ),
         _why(found, end),

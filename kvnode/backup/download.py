@@ -118,7 +118,7 @@ def fetch_backup(
 def empty_source(cluster_id: str) -> Source:
     """Return a source for the empty state before the first entry."""
     about = BEGINNING, 0, BEGINNING, 0, 0
-    return Source(Path(), cluster_id, *about, has_log=False, blocks=lambda: iter(()), records=lambda: iter(()))
+    return Source(Path(), cluster_id, *about, has_log=False, state=None, records=lambda: iter(()))
 
 
 def _fetch_state(members: Members, writer: BackupWriter, seq: int, report: Callable[[int, int], None]) -> RecordEnd:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvnode.backup.source import Source
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
-from kvnode.log.checkpoint import Checkpoint, blocks, read_checkpoint, write_state
+from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, Record, why_not_next
@@ -34,7 +34,7 @@ def read_backup(files: Files, path: Path) -> Source:
         end_ms,
         file_size(files, path),
         has_log=start > 0,
-        blocks=lambda: blocks(files, path, start),
+        state=StoredState(files, path, start),
         records=lambda: _records(files, path, found) if start else iter(()),
     )
 
@@ -70,7 +70,7 @@ class BackupWriter:
 
     def write_state(self, source: Source) -> RecordEnd:
         """Write the initial state of `source` as the backup's checkpoint, and return its end."""
-        entries = (entry for block in source.blocks() for entry in block)
+        entries = (entry for block in (source.state.blocks() if source.state else ()) for entry in block)
         about = source.cluster_id, source.begin, source.begin_ms
         self.size += write_state(self._files, self.path, self._fd, *about, entries, START).size
         return source.begin

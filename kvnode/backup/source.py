@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
+from kvnode.log.checkpoint import StoredState
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 
@@ -18,8 +18,8 @@ class Source:
     `begin` and `begin_ms` are the log position and cluster time of the state. `end` and `end_ms` are those of the last
     record. `size` is the total size in bytes.
 
-    `blocks` yields the entries of the state in batches, and `records` yields the records. Both read the files again on
-    every call and may raise BadRecord or OSError, because a running node may have changed its files.
+    `state` is None if the initial state is empty, and `records` yields the records. Both read the files again on every
+    use and may raise BadRecord or OSError, because a running node may have changed its files.
     """
 
     path: Path
@@ -30,7 +30,7 @@ class Source:
     end_ms: int
     size: int
     has_log: bool
-    blocks: Callable[[], Iterator[Sequence[Any]]]
+    state: StoredState | None
     records: Callable[[], Iterator[Record]]
 
 

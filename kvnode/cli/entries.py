@@ -41,6 +41,7 @@ _OPERANDS = {
     "APPEND": ("key", "value"),
     "SETRANGE": ("key", "offset", "value"),
     "DEL": ("key",),
+    "RENAME": ("key", "target"),
     "EXPIREAT": ("key", "deadline_ms"),
     "PERSIST": ("key",),
     "FLUSHALL": (),

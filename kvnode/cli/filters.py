@@ -1,7 +1,7 @@
 """Filter log entries by seq, time, term, verb and key.
 
 A transaction matches a verb or key filter if one of its effects does. If both filters are set, the same effect must
-match both. FLUSHALL matches every key.
+match both. FLUSHALL matches every key, and RENAME matches both of its keys.
 """
 
 from __future__ import annotations
@@ -62,5 +62,6 @@ class Choice:
         # A valid checksum does not imply a well-formed entry.
         if not isinstance(effect, list | tuple) or not effect or not isinstance(effect[0], str):
             return False
-        is_key = self.key is None or effect[0] == FLUSH or (len(effect) > 1 and effect[1] == self.key)
+        keys = effect[1:3] if effect[0] == "RENAME" else effect[1:2]
+        is_key = self.key is None or effect[0] == FLUSH or self.key in keys
         return is_key and (is_any_verb or effect[0] in self.verbs)

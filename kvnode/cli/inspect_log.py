@@ -11,7 +11,7 @@ import click
 from kvnode.cli.common import INTERRUPTED, Failure, Refusal
 
 VERBS = (
-    *("SET", "UPD", "APPEND", "SETRANGE", "HSET", "HDEL", "EXPIREAT", "PERSIST", "DEL", "FLUSHALL"),
+    *("SET", "UPD", "APPEND", "SETRANGE", "HSET", "HDEL", "EXPIREAT", "PERSIST", "DEL", "RENAME", "FLUSHALL"),
     *("NOOP", "CHECKPOINT", "LEVEL", "VERSION", "SCRIPTLOAD", "SCRIPTFLUSH", "TX"),
 )
 EXCLUDED = {

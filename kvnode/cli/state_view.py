@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import tempfile
 from collections.abc import Iterator
-from itertools import chain, groupby
+from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
 
@@ -12,14 +13,14 @@ from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count, terminal_width, write
 from kvnode.log.backup_format import Backup
-from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, read_checkpoint
+from kvnode.log.checkpoint import StoredState, checkpoint_path, checkpoint_seqs, key_entries, read_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
 from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
+from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.effects import Entry
-from kvnode.store.folding import Changes, fold
 
 
 def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> None:
@@ -28,8 +29,8 @@ def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> Non
     if not (log.is_directory or log.backup):
         raise LogError(f"{data} is a single log file; --state-at needs a data directory or a backup.")
     found, width = 0, terminal_width()
-    with Bar("reading", log.size) as bar:
-        time_ms, entries = state_at(log, seq, bar)
+    with tempfile.TemporaryDirectory(prefix="kvnode-state-") as place, Bar("reading", log.size) as bar:
+        time_ms, entries = state_at(log, seq, Path(place) / "log", bar)
         for each, made_by in groupby(entries, key=itemgetter(1)):
             if key in (None, each):
                 found += 1
@@ -42,46 +43,49 @@ def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> Non
         write([f"# {count(found, 'key')} at seq {seq}"])
 
 
-def state_at(log: Listing, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
-    """Return the cluster time at `seq` and a minimal sequence of entries that recreates the state there."""
+def state_at(log: Listing, seq: int, place: Path, bar: Bar) -> tuple[int, Iterator[Entry]]:
+    """Return the cluster time at `seq` and a minimal sequence of entries that recreates the state there.
+
+    Changes that do not fit in memory go to temporary files next to `place`.
+    """
     if log.backup:
-        return _state_in_backup(log, log.backup, seq, bar)
+        return _state_in_backup(log, log.backup, seq, place, bar)
     seqs = [each for each in checkpoint_seqs(REAL, log.path) if each <= seq]
     reason = ""
     for from_seq in [*reversed(seqs), 0]:
         try:
-            time_ms, changes = _changes(log, from_seq, seq, bar)
+            time_ms, folding = _read_log(log, from_seq, seq, place, bar)
             path = checkpoint_path(log.path, from_seq)
             if from_seq:
                 found = read_checkpoint(REAL, path)  # Verify the checkpoint before printing any of it.
                 time_ms = time_ms or found.time_ms
-            before = chain.from_iterable(blocks(REAL, path) if from_seq else ())
-            return time_ms, fold(() if changes.forgets_all else key_entries(before), changes.in_order())
+            before = StoredState(REAL, path) if from_seq else None
+            return time_ms, key_entries(folding.entries(before, lambda _: None))
         except BadRecord as bad:
             reason = reason or bad.reason
     raise LogError(f"Cannot rebuild the state at seq {seq} from {log.path}: {reason}.")
 
 
-def _state_in_backup(log: Listing, backup: Backup, seq: int, bar: Bar) -> tuple[int, Iterator[Entry]]:
+def _state_in_backup(log: Listing, backup: Backup, seq: int, place: Path, bar: Bar) -> tuple[int, Iterator[Entry]]:
     first_seq, problem = backup.state.end.seq, f"{log.path} does not have the state at seq {seq}"
     if seq < first_seq:
         raise LogError(f"{problem}: its earliest state is at seq {first_seq}.")
     try:
-        time_ms, changes = _changes(log, first_seq, seq, bar)
+        time_ms, folding = _read_log(log, first_seq, seq, place, bar)
     except BadRecord as bad:
         raise LogError(f"{problem}: {bad.reason}.") from None
-    before = () if changes.forgets_all else backup.entries(REAL)
-    return time_ms or backup.state.time_ms, fold(before, changes.in_order())
+    before = StoredState(REAL, backup.state.path, backup.start)
+    return time_ms or backup.state.time_ms, key_entries(folding.entries(before, lambda _: None))
 
 
-def _changes(log: Listing, from_seq: int, to_seq: int, bar: Bar) -> tuple[int, Changes]:
+def _read_log(log: Listing, from_seq: int, to_seq: int, place: Path, bar: Bar) -> tuple[int, Folding]:
     """Return the cluster time of the last entry in (from_seq, to_seq], or 0, and the changes that the range makes.
 
     Raises BadRecord if any of the entries is missing.
     """
-    changes, last_seq, time_ms = Changes(), from_seq, 0
+    folding, last_seq, time_ms = Folding(REAL, place), from_seq, 0
     if to_seq == from_seq:
-        return time_ms, changes
+        return time_ms, folding
     if log.segments[0].first_seq > from_seq + 1:
         first_seq = log.segments[0].first_seq
         raise BadRecord(f"the log begins with seq {first_seq}, and no checkpoint covers the earlier entries")
@@ -89,8 +93,9 @@ def _changes(log: Listing, from_seq: int, to_seq: int, bar: Bar) -> tuple[int, C
         if not isinstance(item, Found):
             raise BadRecord(str(item))
         record = item.record
-        changes.add(record.entries[max(0, from_seq + 1 - record.first_seq) : to_seq + 1 - record.first_seq])
+        entries = record.entries[max(0, from_seq + 1 - record.first_seq) : to_seq + 1 - record.first_seq]
+        folding.add(entries, record.size)
         last_seq, time_ms = record.last_seq, record.time_ms
     if last_seq < to_seq:
         raise BadRecord(f"the log ends at seq {last_seq}")
-    return time_ms, changes
+    return time_ms, folding

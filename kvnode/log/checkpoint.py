@@ -25,7 +25,7 @@ one peer can resume from another.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -260,6 +260,50 @@ def find_key(files: Files, path: Path, key: bytes) -> list[Any]:
             if block[-1][1] > key:
                 break
     return found
+
+
+@dataclass(frozen=True, slots=True)
+class StoredState:
+    """The checkpoint at offset `start` of a file. The methods raise the same exceptions as `blocks`."""
+
+    files: Files
+    path: Path
+    start: int = 0
+
+    def blocks(self) -> Iterator[Sequence[Any]]:
+        return blocks(self.files, self.path, self.start)
+
+    def locate(self, keys: Container[bytes], rest: Callable[[], None]) -> dict[bytes, int]:
+        """Return the offset of the first block of each of `keys` that exists. The digest is not verified."""
+        offsets: dict[bytes, int] = {}
+        for offset, block in self._blocks_from(self.start):
+            rest()
+            for entry in key_entries(block):
+                if entry[1] in keys:
+                    offsets.setdefault(entry[1], offset)
+        return offsets
+
+    def read_key(self, key: bytes, offset: int) -> Iterator[Any]:
+        """Yield the entries of `key`. `offset` comes from `locate`."""
+        for _, block in self._blocks_from(offset):
+            for entry in key_entries(block):
+                if entry[1] > key:
+                    return
+                if entry[1] == key:
+                    yield entry
+
+    def _blocks_from(self, offset: int) -> Iterator[tuple[int, Sequence[Any]]]:
+        fd = self.files.open_read(self.path)
+        try:
+            while True:
+                block, data = _read_frame(self.files, fd, offset)
+                if block[0] == "end":
+                    return
+                if block[0] != MAGIC:
+                    yield offset, block
+                offset += len(data)
+        finally:
+            self.files.close(fd)
 
 
 def read_part(files: Files, directory: Path, seq: int, offset: int, bytes_max: int) -> tuple[int, int, bytes]:

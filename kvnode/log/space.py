@@ -20,8 +20,8 @@ MIB: Final = 1024 * 1024
 MARGIN_BYTES: Final = 64 * MIB
 MARGIN_SHARE: Final = 16
 """The margin is MARGIN_BYTES or the disk size divided by this number, whichever is less."""
-SPILL_BYTES: Final = 128 * MIB
-"""The checkpoint process writes a temporary file for each stretch of log of this size."""
+SPILL_BYTES: Final = 96 * MIB
+"""The checkpoint process keeps this much sorted log in memory, and writes its temporary file in steps of this size."""
 FIRST_GROWTH_BYTES_MAX: Final = 256 * MIB
 """The most that is reserved for the first checkpoint. Release 0.1.0 never compacts its log, so the length of such a log
 says little about the data, and reserving all of it could stop writes during a rolling upgrade."""

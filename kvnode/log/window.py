@@ -34,13 +34,15 @@ _BEGINNING: Final = re.compile(
 )
 """Matches the start of a record: length, prev_checksum, first_seq, term, time_ms, commit_seq and an array of entries.
 """
+LARGE_RECORD_BYTES: Final = 2 * 1024 * 1024
 _BEGINNING_BYTES_MAX: Final = HEADER_BYTES + 5 + 5 * 9 + 5
 
 
 class Window:
     """A sliding buffer over the bytes [0, size) of an open file.
 
-    `progress` is called with the number of bytes that each read covers for the first time.
+    `progress` is called with the number of bytes that each read covers for the first time. `read_large`, if given, is
+    called with the offset and size of each record above LARGE_RECORD_BYTES, which is then not loaded into the buffer.
     """
 
     def __init__(
@@ -51,11 +53,13 @@ class Window:
         progress: Callable[[int], None] | None = None,
         *,
         chunk_bytes: int = CHUNK_BYTES,
+        read_large: Callable[[int, int], Record] | None = None,
     ) -> None:
         self.size = size
         self._files = files
         self._fd = fd
         self._progress = progress
+        self._read_large = read_large
         self._chunk_bytes = max(chunk_bytes, 4 * _BEGINNING_BYTES_MAX)
         self._data = b""
         self._at = 0
@@ -82,6 +86,9 @@ class Window:
             except BadRecord as bad:
                 if self._unreadable:
                     self.refuse_unreadable(offset, offset + HEADER_BYTES)
+                if bad.is_short and self._read_large is not None and self.announced(offset) > LARGE_RECORD_BYTES:
+                    self._read_to = offset + self.announced(offset)
+                    return self._read_large(offset, self.announced(offset))
                 if bad.is_short and self._load_record(offset):
                     continue
                 if self._unreadable:

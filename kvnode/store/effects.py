@@ -9,6 +9,7 @@
     ["HDEL", key, field, …]                 these exist; the key goes with the last field
     ["EXPIREAT", key, ms]      when the key, which exists, is to go, in log time. SET forgets it, no other change does
     ["PERSIST", key]           never
+    ["RENAME", source, target]              move the value and expiry time of source, which exists, to another key
     ["FLUSHALL"]               remove everything
     ["TX", [effect, …]]        several of the above at once, for one command on several keys; never nested
     ["NOOP"]                   nothing; the first entry of a leader's term

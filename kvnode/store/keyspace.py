@@ -105,6 +105,14 @@ def _persist(keyspace: KeySpace, entry: Entry) -> None:
     keyspace.put_deadline(key, 0)
 
 
+def _rename(keyspace: KeySpace, entry: Entry) -> None:
+    value = existing(keyspace, entry)
+    _, source, target = entry
+    deadline_ms = keyspace.deadline(source)
+    keyspace.put(source, None)
+    keyspace.put(target, value, deadline_ms)
+
+
 def _tx(keyspace: KeySpace, entry: Entry) -> None:
     _, effects = entry
     for effect in effects:
@@ -161,6 +169,7 @@ SCRIPT_EFFECTS: Final[dict[str, Effect]] = {
 EFFECTS: Final[dict[str, Effect]] = {
     **KEY_EFFECTS,
     **SCRIPT_EFFECTS,
+    "RENAME": Effect(_rename, "bb", level=versions.RENAME_EFFECT),
     "FLUSHALL": Effect(_flushall, ""),
     **MARKERS,
     "TX": Effect(_tx, ""),

@@ -111,10 +111,10 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
     client = start(cluster)
     client.set("key", "value")
     if change == "edited":
-        with (packages / "kvnode/store/folding.py").open("a") as file:
+        with (packages / "kvnode/node/checkpoints/changes.py").open("a") as file:
             file.write("def fold(before, changes): return iter(())\n")
     elif change == "truncated":
-        (packages / "kvnode/store/folding.py").write_text("def fold(")
+        (packages / "kvnode/node/checkpoints/changes.py").write_text("def fold(")
     else:
         shutil.rmtree(packages / "kvnode")
         (packages / "kvnode.py").touch()  # Hide the identical copy that a build without a compiler installs.

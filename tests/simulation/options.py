@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from kvnode.node import applying, cluster_version, tail, turn
-from kvnode.node.checkpoints import fold
+from kvnode.node.checkpoints import fold, runs
 from kvnode.node.service import batches, follower, leader, reads
 from kvnode.node.sessions import session, sessions
 from kvnode.raft import Options as RaftOptions
@@ -120,6 +120,8 @@ class Options:
             (batches, "RECORDS_IN_FLIGHT_MAX", self.records_in_flight_max),
             (cluster_version, "RAISE_DELAY_MS", 300.0),
             (fold, "RUN_BYTES", self.run_bytes),
+            (fold, "MERGED_RUNS_MAX", 8),
+            (runs, "FILE_STEP_BYTES", self.run_bytes),
             (applying, "ENTRIES_PER_TURN", self.entries_per_turn),
         )
         before = [(place, name, getattr(place, name)) for place, name, _ in limits]

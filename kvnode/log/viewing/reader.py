@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,6 +27,7 @@ from kvnode.log.mark import RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord, Record, decode, why_not_next
 from kvnode.log.repair.runs import Problem, Run, SegmentRuns, read_runs
 from kvnode.log.segment import read_header, refuse_newer, why_header_is_wrong, written_size
+from kvnode.log.viewing.large_record import read_large_record
 from kvnode.log.viewing.listing import Listing, list_log, read_mark
 from kvnode.log.window import Window
 
@@ -90,14 +92,23 @@ class Reader:
 
     It yields only the records and faults that overlap `from_seq` to `to_seq`, inclusive. None means no bound. Segments
     that end before `from_seq` are not read. `end` identifies the last record that the reader has passed.
+
+    If `streams` is set, the large records of a segment are not held in memory (large_record.py).
     """
 
     def __init__(
-        self, log: Listing, from_seq: int | None = None, to_seq: int | None = None, *, files: Files = REAL
+        self,
+        log: Listing,
+        from_seq: int | None = None,
+        to_seq: int | None = None,
+        *,
+        files: Files = REAL,
+        streams: bool = False,
     ) -> None:
         self.log = log
         self.end = RecordEnd()
         self._files = files
+        self._streams = streams
         self._from_seq = from_seq or 1
         self._to_seq = SEQ_MAX if to_seq is None else to_seq
         self._progress: Callable[[int], None] | None = None
@@ -211,7 +222,8 @@ class Reader:
             if self._offset is None:
                 self._offset = self._enter(fd)
             offset = self._offset
-            window = Window(self._files, fd, written_size(self._files, fd), self._progress)
+            read_large = partial(read_large_record, self._files, fd, self._progress) if self._streams else None
+            window = Window(self._files, fd, written_size(self._files, fd), self._progress, read_large=read_large)
             while offset < window.size and self.end.seq < to_seq:
                 record = window.record_at(offset)
                 if why_not_next(record, self.end.seq, self.end.term, self.end.checksum):

@@ -6,8 +6,8 @@ can do it while the node serves requests.
 Safety: the bytes of a checkpoint depend only on the log up to its seq, not on the previous checkpoint or on the member
 that built it. Members rely on this to compare digests and to resume a transfer from any peer.
 
-Memory use is bounded by an external merge sort. The changes from every RUN_BYTES of log are written to a temporary file
-(a run) in key order, and the runs are then merged.
+Memory use is bounded by an external merge sort. Changes (changes.py) are collected until they take RUN_BYTES of memory,
+and then stored in key order as a run (runs.py). The runs are merged, and the keys are replayed one at a time.
 """
 
 from __future__ import annotations
@@ -15,14 +15,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import Final
-
-import msgpack
+from typing import Any
 
 from kvnode.log.checkpoint import (
     DIRECTORY,
     Checkpoint,
-    blocks,
+    StoredState,
     checkpoint_path,
     checkpoint_seqs,
     read_checkpoint,
@@ -33,16 +31,18 @@ from kvnode.log.errors import LogError
 from kvnode.log.files import Files, make_directories, sync_and_evict
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
-from kvnode.log.space import SPILL_BYTES
+from kvnode.log.viewing.large_record import LargeEntries
 from kvnode.log.viewing.listing import Listing, list_log
 from kvnode.log.viewing.reader import Found, Reader
-from kvnode.packing import Packing
+from kvnode.node.checkpoints.changes import Changes, Preamble, Run, fold, merge_runs
+from kvnode.node.checkpoints.renames import Renames
+from kvnode.node.checkpoints.runs import Extent, Spool, read_run, write_run
 from kvnode.store.effects import Entry
-from kvnode.store.folding import Change, Changes, fold, joined
 
-RUN_BYTES = SPILL_BYTES
-"""The amount of log whose changes are held in memory at one time."""
-PIECE_BYTES: Final = 256 * 1024
+RUN_BYTES = 64 * 1024 * 1024
+"""The memory that changes may take before they are stored as a run."""
+MERGED_RUNS_MAX = 128
+"""The number of runs that are read at the same time. More runs are merged in several passes."""
 
 Rest = Callable[[], None]
 
@@ -95,10 +95,11 @@ class _Fold:
         try:
             log = list_log(self._directory, files)
             end, time_ms = self._read_log(log, from_seq, folding)
-            before = self._entries(checkpoint_path(self._directory, from_seq)) if from_seq else iter(())
+            before = StoredState(files, checkpoint_path(self._directory, from_seq)) if from_seq else None
+            entries = folding.entries(before, lambda _: self._rest())
             if is_dry_run:
-                return write_state(files, path, None, log.whose[0], end, time_ms, folding.entries(before))
-            made = write_checkpoint(files, self._directory, log.whose[0], end, time_ms, folding.entries(before))
+                return write_state(files, path, None, log.whose[0], end, time_ms, entries)
+            made = write_checkpoint(files, self._directory, log.whose[0], end, time_ms, entries)
         finally:
             for name in files.listdir(self._directory / DIRECTORY):
                 if name.endswith(".tmp"):
@@ -108,19 +109,20 @@ class _Fold:
             raise BadRecord("the checkpoint read back from disk differs from what was written")
         return made
 
-    def _entries(self, path: Path) -> Iterator[Entry]:
-        for block in blocks(self._files, path):
-            self._rest()
-            yield from block
-
     def _read_log(self, log: Listing, from_seq: int, folding: Folding) -> tuple[RecordEnd, int]:
         """Add the records after `from_seq` to `folding`. Return the end and the timestamp of the last one."""
-        reader = Reader(log, from_seq + 1, self._to_seq, files=self._files)
+        reader = Reader(log, from_seq + 1, self._to_seq, files=self._files, streams=True)
         time_ms = 0
         for item in reader.read(lambda _: self._rest()):
             if not isinstance(item, Found):
                 raise BadRecord(f"{item}")
-            folding.add(item.record.entries, item.record.size)
+            entries = item.record.entries
+            if isinstance(entries, LargeEntries):
+                for batch, size in entries.batches():
+                    folding.add(batch, size)
+                    self._rest()
+            else:
+                folding.add(entries, item.record.size)
             time_ms = item.record.time_ms
         if reader.end.seq != self._to_seq or log.segments[0].first_seq > from_seq + 1:
             raise BadRecord(f"the log is missing entries between seq {from_seq + 1} and {self._to_seq}")
@@ -131,59 +133,87 @@ class Folding:
     """Reduces a log to the shortest sequence of entries that produces the same state."""
 
     def __init__(self, files: Files, place: Path, rest: Rest = lambda: None) -> None:
-        """Runs are written to `<place>.<number>.run.tmp`."""
+        """Temporary files are named `<place>.<number>.run.tmp`. The caller must delete them."""
         self._files = files
         self._place = place
         self._rest = rest
-        self._runs: list[Path] = []
-        self._changes = Changes()
+        self._spools = 0
+        self._spool = self._new_spool()
+        self._runs: list[Extent] = []
+        self._preamble = Preamble()
+        self._changes = Changes(self._preamble)
         self._size = 0
-        self._forgets_all = False
+        self._has_flushed = self._has_renamed = False
 
     def add(self, entries: Sequence[Entry], size: int) -> None:
-        """Add the entries of the next record. `size` is the size of that record in bytes."""
+        """Add the next entries, which take `size` bytes in the log."""
         changes = self._changes
         changes.add(entries)
         self._size += size
-        if changes.forgets_all:
-            self._forgets_all, changes.forgets_all = True, False
-            self._runs.clear()
-        if self._size >= RUN_BYTES:
-            self._write_run(changes)
-            self._changes, self._size = Changes(changes.preamble), 0
+        if changes.has_flushed:
+            self._has_flushed, changes.has_flushed = True, False
+            if self._runs:
+                self._replace_runs(self._new_spool(), [])
+        if self._size + changes.overhead_bytes >= RUN_BYTES:
+            self._end_run()
 
-    def entries(self, before: Iterator[Entry]) -> Iterator[Entry]:
-        """Return the folded entries. `before` is the folded state that precedes the added records."""
-        runs = [*map(self._read_run, self._runs), self._changes.in_order()]
-        preamble, keys = self._changes.preamble.fold(before)
-        return chain(preamble, fold(iter(()) if self._forgets_all else keys, joined(runs)))
+    def entries(self, before: StoredState | None, on_block: Callable[[Sequence[Entry]], None]) -> Iterator[Entry]:
+        """Return the folded entries. Call this once, after the last `add`.
 
-    def _write_run(self, changes: Changes) -> None:
-        path = self._place.with_name(f"{self._place.name}.{len(self._runs)}.run.tmp")
-        packing, parts, size, at = Packing(), [], 0, 0
-        fd = self._files.create(path)
-        try:
-            for change in changes.in_order():
-                parts.append(packing.pack(change))
-                size += len(parts[-1])
-                if size >= PIECE_BYTES:
-                    self._files.pwrite(fd, b"".join(parts), at)
-                    at, parts, size = at + size, [], 0
-                    self._rest()
-            self._files.pwrite(fd, b"".join(parts), at)
-        finally:
-            self._files.close(fd)
-        self._runs.append(path)
+        `before` is the state that precedes the added entries, and `on_block` is called with each of its blocks."""
+        preamble, keys = self._preamble.fold(_entries_of(before, on_block))
+        if self._has_flushed:
+            before, keys = None, iter(())
+        runs: list[Run] = []
+        if self._has_renamed or self._changes.has_renamed:
+            runs.append(self._resolve_renames().first_run(before, self._rest))
+        while len(self._runs) > MERGED_RUNS_MAX:
+            self._merge_groups()
+        runs += [*map(read_run, self._runs), self._changes.in_order()]
+        return chain(preamble, fold(keys, runs, self._rest))
 
-    def _read_run(self, path: Path) -> Iterator[Change]:
-        unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
-        fd = self._files.open_read(path)
-        try:
-            at = 0
-            while data := self._files.pread(fd, PIECE_BYTES, at):
-                at += len(data)
-                unpacker.feed(data)
-                for key, change in unpacker:  # Compiled code does not treat lists and tuples as interchangeable.
-                    yield key, list(change) if type(change) is tuple else change
-        finally:
-            self._files.close(fd)
+    def _end_run(self) -> None:
+        self._runs.append(write_run(self._spool, self._changes.in_order()))
+        self._has_renamed = self._has_renamed or self._changes.has_renamed
+        self._changes, self._size = Changes(self._preamble), 0
+
+    def _resolve_renames(self) -> Renames:
+        self._end_run()
+        renames, spool = Renames(), self._new_spool()
+        resolved: list[Extent] = []
+        for run in reversed(self._runs):
+            resolved.append(write_run(spool, renames.resolve(read_run(run))))
+            self._spool.release(run.start)
+        self._replace_runs(spool, resolved[::-1])
+        return renames
+
+    def _merge_groups(self) -> None:
+        """Replace each MERGED_RUNS_MAX consecutive runs by one, in which a key may have several changes."""
+        self._end_run()
+        spool = self._new_spool()
+        merged: list[Extent] = []
+        for start in range(0, len(self._runs), MERGED_RUNS_MAX):
+            merged.append(write_run(spool, _merged(self._runs[start : start + MERGED_RUNS_MAX])))
+        self._replace_runs(spool, merged)
+
+    def _new_spool(self) -> Spool:
+        self._spools += 1
+        return Spool(self._files, self._place.with_name(f"{self._place.name}.{self._spools}.run.tmp"), self._rest)
+
+    def _replace_runs(self, spool: Spool, runs: list[Extent]) -> None:
+        """Two spools exist only before the checkpoint is written, so the second one can use its disk space."""
+        self._spool.delete()
+        self._spool, self._runs = spool, runs
+
+
+def _merged(runs: list[Extent]) -> Iterator[tuple[bytes, Any]]:
+    for key, changes in merge_runs([read_run(run) for run in runs]):
+        for change in changes:
+            yield key, change
+
+
+def _entries_of(state: StoredState | None, on_block: Callable[[Sequence[Entry]], None]) -> Iterator[Entry]:
+    if state is not None:
+        for block in state.blocks():
+            on_block(block)
+            yield from block

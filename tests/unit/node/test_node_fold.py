@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, read_checkpoint
 from kvnode.log.record import Record, encode
-from kvnode.node.checkpoints import fold
+from kvnode.node.checkpoints import fold, runs
 from kvnode.node.checkpoints.fold import FoldError, make_checkpoint
 from kvnode.store.keyspace import KeySpace
 from tests.crash.log_maker import DIRECTORY, make_log, open_memory, segment_paths
@@ -77,6 +77,7 @@ def contents(disk: MemoryDisk, seq: int) -> dict[bytes, bytes]:
 @pytest.mark.parametrize("seed", range(20))
 def test_any_steps_give_the_same_bytes(seed: int, run_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fold, "RUN_BYTES", run_bytes)
+    monkeypatch.setattr(runs, "FILE_STEP_BYTES", run_bytes)
     records = history(seed)
     seqs = places(records)
     at_once, in_steps = make_log(records), make_log(records)

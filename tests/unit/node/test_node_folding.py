@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.invariant import InvariantError
+from kvnode.node.checkpoints.changes import Changes, Preamble, fold
 from kvnode.store.committed import Committed
 from kvnode.store.digest import digest, digest_of_log
 from kvnode.store.effects import Entry
-from kvnode.store.folding import Changes, fold, joined
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.hashes import Hash
 from tests.key_space import content
@@ -70,12 +70,12 @@ def entry_of(keyspace: KeySpace, verb: str, key: bytes, value: bytes) -> Entry:
 
 
 def folded(shortest: list[Entry], entries: list[Entry]) -> list[Entry]:
-    """In two runs, as where the changes do not fit into memory."""
-    first, second = Changes(), Changes()
+    """Fold `entries` in two runs, as when their changes do not fit in memory."""
+    first, second = Changes(Preamble()), Changes(Preamble())
     first.add(entries[: len(entries) // 2])
     second.add(entries[len(entries) // 2 :])
-    runs = [second.in_order()] if second.forgets_all else [first.in_order(), second.in_order()]
-    return list(fold([] if first.forgets_all or second.forgets_all else shortest, joined(runs)))
+    runs = [second.in_order()] if second.has_flushed else [first.in_order(), second.in_order()]
+    return list(fold(iter([] if first.has_flushed or second.has_flushed else shortest), runs, lambda: None))
 
 
 @given(WANTED, st.lists(st.integers(0, 30)))
