@@ -557,4 +557,11 @@ TABLE = {
         unseen=TESTS_ONLY,
     ),
     "M218": Row(_in("unit/store/test_store_table", "test_only_commands_that_opt_in_are_split"), unseen=TESTS_ONLY),
+    "M219": Row(_in("unit/node/test_node_fold_limits", "test_renames_fold_to_the_replayed_state"), unseen=TESTS_ONLY),
+    "M220": Row(_in("unit/node/test_node_fold_limits", "test_renames_fold_to_the_replayed_state"), unseen=TESTS_ONLY),
+    "M221": Row(_in("unit/node/test_node_fold_limits", "test_renames_fold_to_the_replayed_state"), unseen=TESTS_ONLY),
+    "M222": Row(
+        _in("unit/node/test_node_fold_limits", "test_a_large_record_that_changes_between_its_two_reads_is_detected"),
+        unseen=TESTS_ONLY,
+    ),
 }

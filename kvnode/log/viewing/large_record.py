@@ -88,5 +88,6 @@ class LargeEntries:
         except (ValueError, msgpack.OutOfData):
             raise BadRecord("the payload is not valid msgpack", self._payload.offset) from None
         yield batch, unpacker.tell() - start
+        # Safety: the bytes that were decoded must match the checksum, not only those of the first read.
         while self._payload.read(CHUNK_BYTES):
             pass

@@ -163,6 +163,7 @@ class Folding:
         `before` is the state that precedes the added entries, and `on_block` is called with each of its blocks."""
         preamble, keys = self._preamble.fold(_entries_of(before, on_block))
         if self._has_flushed:
+            # Safety: FLUSHALL discards the earlier values of renamed keys too.
             before, keys = None, iter(())
         runs: list[Run] = []
         if self._has_renamed or self._changes.has_renamed:
