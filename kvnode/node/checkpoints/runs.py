@@ -20,7 +20,7 @@ import msgpack
 
 from kvnode.log.files import CHUNK_BYTES, Files
 from kvnode.log.space import SPILL_BYTES
-from kvnode.node.checkpoints.changes import KEY_OVERHEAD_BYTES, PIECE_BYTES, Run, pieces_of
+from kvnode.node.checkpoints.changes import KEY_OVERHEAD_BYTES, PIECE_BYTES, Run, base_of, pieces_of
 from kvnode.packing import Packing
 
 FILE_STEP_BYTES = SPILL_BYTES
@@ -152,12 +152,14 @@ def _size(change: Any) -> int:
 
 def _write_large(spool: Spool, packing: Packing, pairs: list[Any], key: bytes, change: Any) -> None:
     """End a block with a change whose contents all become large edits."""
-    base, edits, last = (change, b"", None) if type(change) is bytes else change
+    base: Any = base_of(change)
+    edits: Any = b"" if change is base else change[1]
+    last: Any = None if change is base else change[2]
     head = b""
     if type(base) is bytes:
-        base, head = None, packing.pack(("SET", base))
+        head = packing.pack(("SET", base))
     tail = b"" if last is None else packing.pack(last)
-    _write_block(spool, packing.pack([*pairs, (key, base)]), len(head) + len(edits) + len(tail))
+    _write_block(spool, packing.pack([*pairs, (key, None if head else base)]), len(head) + len(edits) + len(tail))
     spool.append(head)
     for piece in pieces_of(edits):
         spool.append(piece)
