@@ -27,7 +27,7 @@ COMPILED = {
     "kvnode/node/sessions": "clients session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop",
-    "kvnode/scripting": "clock known scripts texts",
+    "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "before committed contents deadlines evaluation keyspace limits partitions scan_order "
     "script_sources slices snapshot values watches",
     "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",

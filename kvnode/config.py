@@ -125,7 +125,7 @@ class Config:
     )
     script_time_max_ms: int = _setting(40, "time after which a Lua script is aborted and rolled back", 1, 10_000)
     script_memory_bytes_max: int = _setting(
-        16 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB
+        64 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB
     )
     clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
     output_bytes_max: int = _setting(64 * MIB, "output buffer size at which a client is disconnected", KIB, 4096 * MIB)

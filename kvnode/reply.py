@@ -8,6 +8,8 @@ None            null
 list            an array of replies
 dict            a map (RESP3), a flat array (RESP2)
 Pairs           an array of pairs or a map (RESP3), a flat array (RESP2)
+Members         a set (RESP3), an array (RESP2)
+Resp3Value      a double, boolean, big number or verbatim string (RESP3), a bulk string or an integer (RESP2)
 Verbatim        human-readable text, "=txt:…" (RESP3), a bulk string (RESP2)
 """
 
@@ -74,6 +76,31 @@ class Pairs:
         return f"Pairs is_map={self.is_map} {self.flat!r}"
 
 
+class Members:
+    """The members of a set."""
+
+    __slots__ = ("items",)
+
+    def __init__(self, items: list[Reply]) -> None:
+        self.items = items
+
+    def __repr__(self) -> str:
+        return f"~{self.items!r}"
+
+
+class Resp3Value:
+    """A scalar of a type that only RESP3 has. `data` is its RESP3 encoding, and RESP2 clients receive `fallback`."""
+
+    __slots__ = ("data", "fallback")
+
+    def __init__(self, data: bytes, fallback: bytes | int) -> None:
+        self.data = data
+        self.fallback = fallback
+
+    def __repr__(self) -> str:
+        return repr(self.data)
+
+
 class CommandError(Exception):
     """An error reply: `text` begins with its code ("ERR", "CLUSTERDOWN", "UNKNOWN", …), without the leading '-'."""
 
@@ -91,7 +118,7 @@ class CommandAborted(CommandError):
 
 # This needs Union instead of |, because the alias has forward references and other aliases use it at run time.
 Reply = Union[  # noqa: UP007
-    Status, Encoded, NullArray, Verbatim, Pairs, CommandError,
+    Status, Encoded, NullArray, Verbatim, Pairs, Members, Resp3Value, CommandError,
     bytes, str, int, list["Reply"], dict["Reply", "Reply"], None,
 ]  # fmt: skip
 

@@ -10,6 +10,8 @@
     list            *2 …                *2 …
     dict            *4, flat            %2 …
     Pairs           *4, flat            *2 *2 … or %2 …
+    Members         *2 …                ~2 …
+    Resp3Value      its fallback        its data
     Verbatim        $5 CRLF hello       =9 CRLF txt:hello
 
 Status and error replies are single lines. Any CR or LF in them is replaced with a space, so that text supplied by a
@@ -23,7 +25,7 @@ from collections.abc import Generator
 from typing import Final
 
 from kvnode.invariant import InvariantError
-from kvnode.reply import OK, CommandError, Encoded, NullArray, Pairs, Reply, Status, Verbatim
+from kvnode.reply import OK, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value, Status, Verbatim
 
 RESP2: Final = 2
 RESP3: Final = 3
@@ -92,6 +94,12 @@ def _encode_rare(reply: Reply, protocol: int) -> bytes:
         parts = [_pairs_header(reply, protocol)]
         _append_pairs(parts, reply, reply.flat, protocol)
         return b"".join(parts)
+    if isinstance(reply, Members):
+        parts = [(b"~%d\r\n" if protocol == RESP3 else b"*%d\r\n") % len(reply.items)]
+        _append_all(parts, reply.items, protocol)
+        return b"".join(parts)
+    if isinstance(reply, Resp3Value):
+        return reply.data if protocol == RESP3 else encode(reply.fallback, protocol)
     raise InvariantError(f"not a reply: {reply!r}")
 
 

@@ -1,10 +1,15 @@
-"""EVAL: scripts in Lua. Commands they run by a function that they are given; of nodes nothing here knows.
+"""Runs Lua scripts for EVAL. The caller supplies the function that executes commands, so nothing here knows the store.
 
-scripts     the texts that are kept, and running one
-known       scripts of lock libraries, as Python
-texts       what is wrong with a text before Lua sees it
-machine     Lua, and what crosses its border: strings and numbers, never an object or an exception
-values      replies on their way over that border
-functions   what the libraries `bit` and `struct` do
-*.lua       the other side: world (what scripts see), guard (how they end), redis, json, msgpack, patterns, limits
+scripts         the cache of scripts by SHA1, and the package's interface
+source          checks of a script's source before Lua compiles it
+machine         the Lua runtime and the callbacks that it uses
+values          conversion of replies between Python and Lua
+memory          the runtime's memory accounting
+clock           the clock that limits a script's time
+functions       the `bit` and `struct` libraries
+
+sandbox.lua     the environment that scripts see
+guard.lua       the time and memory limits
+redis.lua, json.lua, msgpack.lua        the `redis`, `cjson` and `cmsgpack` libraries
+patterns.lua, limits.lua, arguments.lua interruptible versions of Lua's standard functions
 """

@@ -7,6 +7,13 @@ function arguments.reject(value, index, name, expected)
   error("bad argument #" .. index .. " to '" .. name .. "' (" .. expected .. " expected, got " .. type(value) .. ")")
 end
 
+-- Returns argument `index` of the function `name` as a string. A number is converted.
+function arguments.string(value, index, name)
+  local kind = type(value)
+  if kind ~= "string" and kind ~= "number" then arguments.reject(value, index, name, "string") end
+  return kind == "string" and value or value .. ""
+end
+
 -- Returns argument `index` of the function `name` as a 64-bit integer. It is optional if there is a default.
 local function long(value, index, name, default)
   if value == nil and default then return default end

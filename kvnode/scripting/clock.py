@@ -8,6 +8,7 @@ from typing import Final
 
 ELAPSED_MS_MIN: Final = 2_000
 ELAPSED_FACTOR: Final = 2.5
+READING_AGE_MAX_S: Final = 0.0002
 
 
 def elapsed_limit_ms(cpu_limit_ms: float) -> float:
@@ -19,7 +20,8 @@ class ScriptClock:
     """Measures CPU time, so that a busy machine does not abort a script that fits its limit on an idle one.
 
     Elapsed time is capped as well, because every other client waits for the script. `cpu_time` and `stopwatch` return
-    seconds. Each reading calls `pulse`, which keeps the node's heartbeats going while the event loop is blocked.
+    seconds. Reading the CPU time takes a system call, so a reading is reused for READING_AGE_MAX_S. Each new reading
+    calls `pulse`, which keeps the node's heartbeats going while the event loop is blocked.
     """
 
     def __init__(
@@ -32,13 +34,26 @@ class ScriptClock:
         self._stopwatch = stopwatch
         self._pulse = pulse
         self._elapsed_deadline = math.inf
+        self._reading = 0.0
+        self._read_at = -math.inf
 
     def start(self, limit_ms: float) -> float:
         """Start timing a piece of work. Return its deadline, to be compared with `now`."""
-        self._elapsed_deadline = self._stopwatch() + elapsed_limit_ms(limit_ms) / 1000
-        return self._cpu_time() + limit_ms / 1000
+        elapsed = self._stopwatch()
+        self._elapsed_deadline = elapsed + elapsed_limit_ms(limit_ms) / 1000
+        self._refresh(elapsed)
+        return self._reading + limit_ms / 1000
 
     def now(self) -> float:
         """Return the CPU time, or infinity once the work has exceeded its cap on elapsed time."""
-        self._pulse()
-        return math.inf if self._stopwatch() > self._elapsed_deadline else self._cpu_time()
+        elapsed = self._stopwatch()
+        if self._refresh(elapsed):
+            self._pulse()
+        return math.inf if elapsed > self._elapsed_deadline else self._reading
+
+    def _refresh(self, elapsed: float) -> bool:
+        """Read the CPU time unless the last reading is recent. A stopwatch that stands still cannot show that it is."""
+        if 0.0 < elapsed - self._read_at < READING_AGE_MAX_S:
+            return False
+        self._reading, self._read_at = self._cpu_time(), elapsed
+        return True

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, Literal
 
-from kvnode.scripting.texts import refusal
+from kvnode.scripting.source import find_unsafe_code
 
-FORMAT_MAX: Final = 1_000
+FORMAT_BYTES_MAX: Final = 1_000
 SIZES: Final = {"b": 1, "B": 1, "h": 2, "H": 2, "l": 8, "L": 8, "T": 8, "f": 4, "d": 8}
 _OPTION: Final = re.compile(r"[!iIc][0-9]*|.", re.DOTALL)
 
@@ -23,7 +23,7 @@ Order = Literal["little", "big"]
 
 
 class ArgumentError(Exception):
-    """A wrong argument: the text is for the script."""
+    """An invalid argument. `text` becomes part of the error that the script sees."""
 
     def __init__(self, index: int, text: str) -> None:
         super().__init__(index, text)
@@ -32,7 +32,7 @@ class ArgumentError(Exception):
 
 
 def _number(values: tuple[Value, ...], index: int) -> int | float:
-    """As Lua converts: a string may be a number, too."""
+    """Return an argument as a number. As in Lua, a numeric string is converted."""
     if index >= len(values):
         raise ArgumentError(index + 1, "number expected, got no value")
     value = values[index]
@@ -72,14 +72,14 @@ def _signed(number: int) -> int:
     return number - 2**32 if number & 0x80000000 else number
 
 
-def _folded(values: tuple[Value, ...], combine: Callable[[int, int], int]) -> int:
+def _reduce(values: tuple[Value, ...], combine: Callable[[int, int], int]) -> int:
     result = _unsigned(values, 0)
     for index in range(1, len(values)):
         result = combine(result, _unsigned(values, index))
     return _signed(result)
 
 
-def _shifted(values: tuple[Value, ...], shift: Callable[[int, int], int]) -> int:
+def _shift(values: tuple[Value, ...], shift: Callable[[int, int], int]) -> int:
     return _signed(shift(_unsigned(values, 0), _unsigned(values, 1) & 31))
 
 
@@ -93,26 +93,26 @@ def _hex(values: tuple[Value, ...]) -> bytes:
 BITS: Final[dict[bytes, Callable[[tuple[Value, ...]], Value]]] = {
     b"tobit": lambda values: _signed(_unsigned(values, 0)),
     b"bnot": lambda values: _signed(~_unsigned(values, 0)),
-    b"band": lambda values: _folded(values, int.__and__),
-    b"bor": lambda values: _folded(values, int.__or__),
-    b"bxor": lambda values: _folded(values, int.__xor__),
-    b"lshift": lambda values: _shifted(values, lambda number, by: number << by),
-    b"rshift": lambda values: _shifted(values, lambda number, by: number >> by),
-    b"arshift": lambda values: _shifted(values, lambda number, by: _signed(number) >> by),
-    b"rol": lambda values: _shifted(values, lambda number, by: number << by | number >> (32 - by)),
-    b"ror": lambda values: _shifted(values, lambda number, by: number >> by | number << (32 - by)),
+    b"band": lambda values: _reduce(values, int.__and__),
+    b"bor": lambda values: _reduce(values, int.__or__),
+    b"bxor": lambda values: _reduce(values, int.__xor__),
+    b"lshift": lambda values: _shift(values, lambda number, by: number << by),
+    b"rshift": lambda values: _shift(values, lambda number, by: number >> by),
+    b"arshift": lambda values: _shift(values, lambda number, by: _signed(number) >> by),
+    b"rol": lambda values: _shift(values, lambda number, by: number << by | number >> (32 - by)),
+    b"ror": lambda values: _shift(values, lambda number, by: number >> by | number << (32 - by)),
     b"bswap": lambda values: _signed(int.from_bytes(_unsigned(values, 0).to_bytes(4, "little"), "big")),
     b"tohex": _hex,
 }
 
 
-# struct: https://github.com/redis/redis/blob/7.0/deps/lua/src/lua_struct.c says what the letters mean
+# struct: https://github.com/redis/redis/blob/7.0/deps/lua/src/lua_struct.c defines the format letters.
 
 
 def _options(values: tuple[Value, ...], *, skip_unknown: bool = False) -> Iterator[tuple[str, int, Order, int]]:
-    """Each option of the format: its letter, size (-1: none given, of `c`), byte order, and alignment."""
+    """Yield each format option's letter, size, byte order and alignment. The size of a bare `c` is -1."""
     text = _text(values, 0).partition(b"\0")[0]
-    if len(text) > FORMAT_MAX:
+    if len(text) > FORMAT_BYTES_MAX:
         raise ArgumentError(1, "format too long")
     order: Order = "little"
     align = 1
@@ -148,7 +148,7 @@ def _padding(position: int, size: int, align: int) -> int:
 def _float(code: str, number: float) -> bytes:
     try:
         return struct.pack(code, number)
-    except OverflowError:  # as C has it
+    except OverflowError:  # C converts such a number to infinity.
         return struct.pack(code, float("inf") if number > 0 else float("-inf"))
 
 
@@ -222,9 +222,20 @@ def _size(values: tuple[Value, ...]) -> int:
     return total
 
 
-def _refusal(values: tuple[Value, ...]) -> bytes | None:
-    wrong = refusal(_text(values, 0))
-    return None if wrong is None else wrong.encode()
+def pack_float(number: float) -> bytes:
+    """Encode a number as a MessagePack float. Like cmsgpack, use 32 bits if that is exact."""
+    single = _float(">f", number)
+    return b"\xca" + single if unpack_float(single) == number else b"\xcb" + struct.pack(">d", number)
+
+
+def unpack_float(data: bytes) -> float:
+    number: float = struct.unpack(">f" if len(data) == 4 else ">d", data)[0]
+    return number
+
+
+def _find_unsafe_code(values: tuple[Value, ...]) -> bytes | None:
+    problem = find_unsafe_code(_text(values, 0))
+    return None if problem is None else problem.encode()
 
 
 _FUNCTIONS: Final[dict[bytes, Callable[[tuple[Value, ...]], Any]]] = {
@@ -233,7 +244,7 @@ _FUNCTIONS: Final[dict[bytes, Callable[[tuple[Value, ...]], Any]]] = {
     b"unpack": _unpack,
     b"size": _size,
     b"sha1hex": lambda values: hashlib.sha1(_text(values, 0), usedforsecurity=False).hexdigest().encode(),
-    b"refusal": _refusal,
+    b"find_unsafe_code": _find_unsafe_code,
 }
 
 

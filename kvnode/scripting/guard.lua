@@ -1,38 +1,40 @@
--- How a script ends that does not end by itself, and where errors are.
+-- Enforces the time and memory limits, and finds the script line that caused an error.
 --
--- A hook comes every so many instructions and raises an error. Whatever catches errors passes that one on (`caught`), or
--- a loop around pcall would go on. The same holds for an overflow of the stack: where there is no room for one call more,
--- there is none for the hook either, and what runs there would never be ended.
-local python, TIME, MEMORY = ...
-local now, lone_return = python.now, python.lone_return
-local error, type, pcall, rawget, select = error, type, pcall, rawget, select
+-- A hook runs at intervals of some instructions and aborts the script by raising an error. Every function that catches
+-- errors raises that one again (see `caught`), or a loop around pcall would never end. The same applies to a stack
+-- overflow: the hook cannot run on a full stack, so code that kept running there could not be aborted.
+local python, kinds = ...
+local now, tail_call_line, TIME, MEMORY = python.now, python.tail_call_line, kinds.TIME, kinds.MEMORY
+local error, type, pcall, rawget, next = error, type, pcall, rawget, next
 local find, gsub, sub = string.find, string.gsub, string.sub
 local sethook, getinfo, collectgarbage = debug.sethook, debug.getinfo, collectgarbage
 local resume, create = coroutine.resume, coroutine.create
 local newproxy, load, loadstring, floor = newproxy, load, loadstring, math.floor
 
-local INSTRUCTIONS = 200          -- between two memory checks
-local CLOCK_INSTRUCTIONS = 1000   -- between two clock checks, at most
-local WORK_MAX = 200000           -- instructions times KiB in use between two clock checks
-local PIECE_BYTES = 2048          -- of source that is compiled between two clock checks
+local INSTRUCTIONS = 200          -- Instructions between two memory checks.
+local CLOCK_INSTRUCTIONS = 1000   -- The most instructions between two clock checks.
+local WORK_MAX = 200000           -- The most instructions times KiB in use between two clock checks.
+local PIECE_BYTES = 2048          -- Bytes of source that are compiled between two clock checks.
 local NEVER = math.huge
 
-local guard = {}
-local deadline, ending = NEVER, nil
-local room, baseline = 0, 0       -- in KiB: the memory limit, and the memory that is not the script's
+local guard = {null = newproxy()}   -- `null` is cjson.null, the only userdata that scripts may see.
+local deadline, abort_reason = NEVER, nil
+local memory_limit, baseline = 0, 0   -- Both are in KiB. The baseline is the memory that no script is charged for.
 local interval, since_clock, since_memory = INSTRUCTIONS, 0, 0
+local is_in_codec = false
+local resets
 local hook
 
-local function finish(reason)
-  ending = reason
+local function abort(reason)
+  abort_reason = reason
   sethook(hook, "", INSTRUCTIONS)   -- This leaves enough instructions to reach guard.stop.
   error(reason, 0)
 end
-guard.finish = finish
+guard.abort = abort
 
--- For what has just spent time in C
-function guard.look()
-  if now() > deadline then finish(TIME) end
+-- Call this around slow C functions, because the hook does not run inside them.
+function guard.check_time()
+  if now() > deadline then abort(TIME) end
 end
 
 -- A hook that runs once, before the next instruction, when a thread's interval may be too long.
@@ -42,12 +44,12 @@ local function recheck()
   hook()
 end
 
--- Safety: a few instructions can build a huge string, so the interval is recomputed whenever memory has doubled. That is
--- when the collector runs a whole cycle, which finalizes an unreferenced copy of `sentinel`.
+-- Safety: a few instructions can build a huge string, so the interval is recomputed whenever memory has doubled. That
+-- is when the collector runs a whole cycle, which finalizes an unreferenced copy of `sentinel`.
 local sentinel, is_armed = newproxy(true), false
 getmetatable(sentinel).__gc = function()
   is_armed = false
-  if deadline ~= NEVER and not ending then sethook(recheck, "", 1) end
+  if deadline ~= NEVER and not abort_reason then sethook(recheck, "", 1) end
 end
 collectgarbage("setstepmul", 0)
 local function arm()
@@ -55,7 +57,7 @@ local function arm()
   newproxy(sentinel)
 end
 
--- Safety: the finalizer can run while Python pushes a string, and an error must not unwind Python's frames. Call this
+-- Safety: the finalizer can run while Python pushes a value, and an error must not unwind Python's frames. Call this
 -- first, so that a nearly full stack overflows here instead.
 local function descend() type(nil) end
 local probe = setmetatable({}, {__index = function() descend() end})
@@ -64,15 +66,15 @@ guard.check_stack = check_stack
 
 function hook()
   if deadline == NEVER then return end
-  if ending then finish(ending) end
+  if abort_reason then abort(abort_reason) end
   local used = collectgarbage("count")
   since_clock, since_memory = since_clock + interval, since_memory + interval
   if since_memory >= INSTRUCTIONS then
     since_memory = 0
-    if used > room then
+    if used > memory_limit then
       collectgarbage()
       used, since_clock = collectgarbage("count"), CLOCK_INSTRUCTIONS
-      if used > room then finish(MEMORY) end
+      if used > memory_limit then abort(MEMORY) end
     end
   end
   if not is_armed then arm() end
@@ -80,80 +82,113 @@ function hook()
   used = used - baseline
   if since_clock < CLOCK_INSTRUCTIONS and (since_clock + INSTRUCTIONS) * used < WORK_MAX then return end
   since_clock = 0
-  if now() > deadline then finish(TIME) end
+  if now() > deadline then abort(TIME) end
   local wanted = used * INSTRUCTIONS <= WORK_MAX and INSTRUCTIONS or floor(WORK_MAX / used) + 1
+  if is_in_codec then wanted = CLOCK_INSTRUCTIONS end
   if wanted ~= interval then
     interval = wanted
     sethook(hook, "", interval)
   end
 end
 
+-- Safety: the script's own code must not inherit a codec's long interval, even after an error.
+local function leave_codec(...)
+  is_in_codec = false
+  if interval > INSTRUCTIONS then
+    interval, since_clock = INSTRUCTIONS, CLOCK_INSTRUCTIONS
+    sethook(recheck, "", 1)
+  end
+  return ...
+end
+
+-- Wraps a function so that it runs with the longest hook interval, however much memory is in use. The function must not
+-- run any of the script's code, including metamethods, and must check the clock itself when it scans a long string.
+function guard.codec(f)
+  return function(...)
+    is_in_codec = true
+    return leave_codec(f(...))
+  end
+end
+
 function guard.set_baseline(kib) baseline = kib end
+
+-- Calls `reset` once before the next script starts. Register it before changing state that scripts share.
+function guard.reset_later(reset)
+  resets = resets or {}
+  resets[reset] = true
+end
 
 -- Starts enforcing a deadline and a memory limit. Arguments do not count towards the limit. Sizes are in KiB.
 function guard.start(limit, memory, arguments)
+  if resets then
+    for reset in next, resets do reset() end
+    resets = nil
+  end
   sethook(hook, "", INSTRUCTIONS)
   if not is_armed then arm() end
-  interval, since_clock, since_memory = INSTRUCTIONS, 0, 0
-  deadline, ending, room = limit, nil, baseline + memory + arguments
+  interval, since_clock, since_memory, is_in_codec = INSTRUCTIONS, 0, 0, false
+  deadline, abort_reason, memory_limit = limit, nil, baseline + memory + arguments
   if arguments * INSTRUCTIONS > WORK_MAX then sethook(recheck, "", 1) end
 end
+
+-- Stops enforcing the limits. Returns the reason if the script was aborted.
 function guard.stop()
   deadline = NEVER
-  return ending
+  return abort_reason
 end
 
--- The line of the script that is to blame. Of `return f()` the stack keeps nothing: then it is the only line that has such
--- a return, or none.
-local function place()
+-- Returns the line and chunk name of the script's innermost frame. A tail call leaves no frame, so its line is known
+-- only if the source has exactly one `return f()`.
+local function locate()
   for level = 2, 100 do
-    local at = getinfo(level, "Sl")
-    if not at then return nil end
-    if at.what == "tail" then
-      local before = getinfo(level + 1, "S")
-      if not before or before.source ~= "=kvnode" then
+    local frame = getinfo(level, "Sl")
+    if not frame then return nil end
+    if frame.what == "tail" then
+      local caller = getinfo(level + 1, "S")
+      if not caller or caller.source ~= "=kvnode" then
         since_clock = CLOCK_INSTRUCTIONS      -- Python scans the whole source.
-        return lone_return(), "@user_script"
+        return tail_call_line(), "@user_script"
       end
-    elseif at.what ~= "C" and at.source ~= "=kvnode" then return at.currentline, at.source end
+    elseif frame.what ~= "C" and frame.source ~= "=kvnode" then return frame.currentline, frame.source end
   end
 end
-guard.place = place
+guard.locate = locate
 
--- Errors of our own Lua name its lines; scripts see theirs.
-local function tidy(text, line)
-  if type(text) ~= "string" or not find(text, "^kvnode:%d+: ") then return text end
-  return (gsub(text, "^kvnode:%d+: ", line and "user_script:" .. line .. ": " or ""))
+-- An error raised by the sandbox's own code starts with a position in that code. Replaces it with the script's line.
+local function relocate(message, line)
+  if type(message) ~= "string" or not find(message, "^kvnode:%d+: ") then return message end
+  return (gsub(message, "^kvnode:%d+: ", line and "user_script:" .. line .. ": " or ""))
 end
-guard.tidy = tidy
+guard.relocate = relocate
 
--- `f` is what pcall was given, nil for what else catches: only pcall makes a text of an error of Redis.
+-- Filters the results of a protected call. `f` is the function given to pcall, and nil for the other ways to catch an
+-- error. As in Redis, only pcall converts an error table to a string.
 local function caught(f, ok, value, ...)
-  if ok then
-    if ending then error(ending, 0) end
-    return ok, value, ...
-  end
-  if ending then error(ending, 0) end
+  if abort_reason then error(abort_reason, 0) end
+  if ok then return ok, value, ... end
+  leave_codec()
   if type(value) == "string" then
-    if value == "not enough memory" then finish(MEMORY) end
-    if find(value, "stack overflow", 1, true) or find(value, "error in error handling", 1, true) then finish(value) end
+    if value == "not enough memory" then abort(MEMORY) end
+    if find(value, "stack overflow", 1, true) or find(value, "error in error handling", 1, true) then abort(value) end
     if find(value, "^kvnode:") then
-      local is_ours = f and getinfo(f, "S").source == "=kvnode"      -- then no line of the script is between
-      value = tidy(value, not is_ours and place() or nil)
+      local is_library = f and getinfo(f, "S").source == "=kvnode"   -- Then no script line made the failing call.
+      value = relocate(value, not is_library and locate() or nil)
     end
   elseif f and type(value) == "table" and type(rawget(value, "err")) == "string" then value = rawget(value, "err")
-  elseif type(value) == "userdata" and value ~= guard.null then finish(value) end   -- an exception of Python: KeyboardInterrupt
+  elseif type(value) == "userdata" and value ~= guard.null then
+    abort(value)   -- This is a Python exception, such as KeyboardInterrupt.
+  end
   return ok, value, ...
 end
 
 -- Like loadstring. Safety: compiling can take quadratic time, so the clock is checked between pieces of the source.
-function guard.compile(text, name)
-  if #text <= PIECE_BYTES then return caught(nil, loadstring(text, name)) end
+function guard.compile(source, name)
+  if #source <= PIECE_BYTES then return caught(nil, loadstring(source, name)) end
   local done = 0
   return caught(nil, load(function()
-    guard.look()
+    guard.check_time()
     done = done + PIECE_BYTES
-    return sub(text, done - PIECE_BYTES + 1, done)
+    return sub(source, done - PIECE_BYTES + 1, done)
   end, name))
 end
 
@@ -161,16 +196,15 @@ function guard.pcall(f, ...)
   return caught(type(f) == "function" and f or error, pcall(f, ...))
 end
 
--- Lua's own xpcall runs the handler before the stack is unwound: for an error of the hook that is inside of the hook, where
--- no hook comes, so that a handler could loop for ever.
-local function handled(handler, ok, ...)
+-- Lua's own xpcall runs the handler before it unwinds the stack. For an error raised by the hook, the handler would run
+-- inside the hook, where hooks are disabled, and could loop forever. This version unwinds first.
+local function apply_handler(handler, ok, ...)
   if ok then return ok, ... end
   return false, (handler(...))
 end
-function guard.xpcall(f, handler) return handled(handler, caught(nil, pcall(f))) end
+function guard.xpcall(f, handler) return apply_handler(handler, caught(nil, pcall(f))) end
 
-local threads = {yield = coroutine.yield, status = coroutine.status, running = coroutine.running}
-threads.create = create
+local threads = {create = create, yield = coroutine.yield, status = coroutine.status, running = coroutine.running}
 
 -- Safety: each coroutine counts its own instructions, so the limits are checked at every switch. Otherwise a tree of
 -- short coroutines would never reach a hook.
@@ -183,13 +217,13 @@ function threads.resume(thread, ...)
   if type(thread) == "thread" then sethook(thread, recheck, "", 1) end
   return resumed(resume(thread, ...))
 end
-local function pass(ok, ...)
+local function results_or_raise(ok, ...)
   if ok then return ... end
   error((...), 0)
 end
 function threads.wrap(f)
-  local thread = threads.create(f)
-  return function(...) return pass(threads.resume(thread, ...)) end
+  local thread = create(f)
+  return function(...) return results_or_raise(threads.resume(thread, ...)) end
 end
 guard.coroutine = threads
 

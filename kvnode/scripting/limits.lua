@@ -1,12 +1,12 @@
--- What is C in Lua's libraries and could run for long, or past its own stack, with the arguments that make it do so.
-local size_max, check_writable, look, arguments = ...
+-- Replaces the C functions of Lua's libraries that some arguments could make run for long or overflow their stack.
+local size_max, check_writable, check_time, arguments = ...
 local int, reject = arguments.int, arguments.reject
 local rep, upper, lower, reverse = string.rep, string.upper, string.lower, string.reverse
 local sort, concat, unpack = table.sort, table.concat, unpack
 local type, tonumber, error, select, next = type, tonumber, error, select, next
 local rawget, rawset, floor = rawget, rawset, math.floor
 local RESULTS_MAX = 8000
-local LONG = 1e5           -- bytes that take C some tenth of a millisecond: after that the clock is looked at
+local LONG_BYTES = 1e5   -- C takes about 0.1 ms for a string of this size. The clock is checked for longer ones.
 
 local limited = {}
 
@@ -18,24 +18,24 @@ function limited.rep(...)
   if not (count >= 1) then return "" end          -- Safety: C would wrap a negative count to a positive one.
   local size = (#text > 0 and #text or 1) * count
   if size > size_max then error("resulting string too large") end
-  if size < LONG then return rep(text, count) end
-  look()
+  if size < LONG_BYTES then return rep(text, count) end
+  check_time()
   if count < 1000 then return rep(text, count) end
-  -- C appends one after the other, a byte at a time if it must: so it gets blocks.
+  -- C copies the string once per repetition, which is slow for short strings, so this repeats larger blocks.
   count = floor(count)
   return rep(rep(text, 1000), floor(count / 1000)) .. rep(text, count % 1000)
 end
 
-local function seen(text)
-  if #text > LONG then look() end
+local function checked(text)
+  if #text > LONG_BYTES then check_time() end
   return text
 end
-function limited.upper(...) return seen(upper(...)) end
-function limited.lower(...) return seen(lower(...)) end
-function limited.reverse(...) return seen(reverse(...)) end
-function limited.concat(...) return seen(concat(...)) end
+function limited.upper(...) return checked(upper(...)) end
+function limited.lower(...) return checked(lower(...)) end
+function limited.reverse(...) return checked(reverse(...)) end
+function limited.concat(...) return checked(concat(...)) end
 
--- Lua 5.1 counts the results in 32 bits, which overflow.
+-- Safety: Lua 5.1 counts the results in 32 bits, and writes past its stack if that count overflows.
 function limited.unpack(...)
   local list, first, last = ...
   if type(list) == "table" then
@@ -47,30 +47,31 @@ function limited.unpack(...)
 end
 
 function limited.insert(...)
-  local list, place, value = ...
+  local list, position, value = ...
   local count = select("#", ...)
-  if type(list) ~= "table" then error("bad argument #1 to 'insert' (table expected, got " .. (count > 0 and type(list) or "no value") .. ")") end
+  if count == 0 then error("bad argument #1 to 'insert' (table expected, got no value)") end
+  if type(list) ~= "table" then reject(list, 1, "insert", "table") end
   check_writable(list)
-  if count == 2 then rawset(list, #list + 1, place) return end
+  if count == 2 then rawset(list, #list + 1, position) return end
   if count ~= 3 then error("wrong number of arguments to 'insert'") end
-  place = int(place, 2, "insert")
-  for i = #list, place, -1 do rawset(list, i + 1, rawget(list, i)) end
-  rawset(list, place, value)
+  position = int(position, 2, "insert")
+  for i = #list, position, -1 do rawset(list, i + 1, rawget(list, i)) end
+  rawset(list, position, value)
 end
 
 function limited.remove(...)
-  local list, place = ...
-  if type(list) ~= "table" then error("bad argument #1 to 'remove' (table expected, got " .. type(list) .. ")") end
+  local list, position = ...
+  if type(list) ~= "table" then reject(list, 1, "remove", "table") end
   local size = #list
-  place = place == nil and size or int(place, 2, "remove")
-  if place < 1 or place > size then return end
-  local value = rawget(list, place)
-  for i = place, size - 1 do rawset(list, i, rawget(list, i + 1)) end
+  position = position == nil and size or int(position, 2, "remove")
+  if position < 1 or position > size then return end
+  local value = rawget(list, position)
+  for i = position, size - 1 do rawset(list, i, rawget(list, i + 1)) end
   rawset(list, size, nil)
   return value
 end
 
--- With a comparison in Lua, in which the hook comes
+-- The comparison is always a Lua function, so that the hook runs during the sort.
 function limited.sort(list, is_less)
   if is_less == nil then return sort(list, function(a, b) return a < b end) end
   if type(is_less) ~= "function" then return sort(list, is_less) end

@@ -1,173 +1,211 @@
-"""Lua for scripts: one runtime, which they have one after the other, and its border.
+"""The Lua runtime, which runs one script at a time, and the callbacks through which it reaches Python.
 
-What crosses is strings and numbers. The functions that Lua calls here return always: an exception would be an object in
-the script's hands. One that is not for the script is kept, the script ends, and `run` raises it.
-
-Lupa asks for memory outside of Lua's protected calls, and where there is none, Lua ends the process. So it is asked
-here, before anything is handed over, whether there is enough (`_has_room`).
+Safety: a callback never raises into Lua, because the script would receive the exception as a Python object. It stores
+the exception and aborts the script instead, and `run` raises the exception afterward.
 """
 
 from __future__ import annotations
 
+import math
+import traceback
 from collections.abc import Callable
 from importlib.resources import files
 from typing import Any, Final
 
-from kvnode.reply import CommandAborted, CommandError, Reply
-from kvnode.scripting import values
+from lupa import lua51  # lupa's default may be LuaJIT, whose compiled loops never call the hook.
+
+from kvnode.reply import CommandAborted, CommandError, Reply, Status
+from kvnode.scripting import functions, values
 from kvnode.scripting.clock import ScriptClock
-from kvnode.scripting.functions import call_function
-from kvnode.scripting.texts import Text, compile_error
+from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
+from kvnode.scripting.source import Script, compile_aborted, compile_error
+from kvnode.scripting.values import ABORTED, ERROR, EXCEPTION, FAILED, LIST, MEMORY, PACKED, STATUS, TIME
 
 # Safety: everything is loaded on import, because an upgrade may replace the installed files under a running node.
-try:
-    from lupa import lua51  # LuaJIT, which lupa prefers, runs loops where no hook comes.
-except ImportError:
-    lua51 = None
 _SOURCES: Final = {
     file.name.encode(): file.read_bytes() for file in files("kvnode.scripting").iterdir() if file.name.endswith(".lua")
 }
 
-MISSING: Final = "ERR EVAL needs the Python package lupa, which is not installed on this node"
-WORDS_MAX: Final = 1_000  # keys and arguments that are handed over one by one
 MEMORY_MIN: Final = 4 * 1024 * 1024
 COMPILED_BYTES_MAX: Final = 8 * 1024 * 1024  # Beyond this, the oldest scripts are compiled again when they next run.
-GARBAGE_BYTES_MAX: Final = 2 * 1024 * 1024  # More than this is collected between scripts.
 COMPILE_MS: Final = 250  # The time limit for compiling a script: half of the default election timeout.
 ARGUMENTS_MS: Final = 400  # The time limit for passing many arguments: less than the default election timeout.
+ARGUMENTS_PER_CALL_MAX: Final = 1_000
+SMALL_ARGUMENTS_BYTES: Final = 64 * 1024  # Arguments up to this size always fit into a runtime between scripts.
 INTERNING_MAX: Final = 10**10
 """Arguments per call times the size of all arguments: Lua may compare each new string with all the others."""
-ARGUMENT_OVERHEAD_BYTES: Final = 60
+PIECE_INTERNING_MAX: Final = INTERNING_MAX // 4
+"""The same for each of several calls. It is lower because it bounds how far they can overrun ARGUMENTS_MS."""
 
-TIME, MEMORY, BROKEN = 1, 2, 3  # why a script ended
+Call = Callable[[list[bytes]], Reply]
+
+
+class _LimitExceeded(Exception):
+    """Raised inside a callback with TIME or MEMORY as its argument."""
+
+
+class _Runtime:
+    """A Lua state, the functions that sandbox.lua exports, and the scripts compiled in it."""
+
+    def __init__(self, callbacks: dict[bytes, Any], memory_max: int) -> None:
+        lua = lua51.LuaRuntime(
+            encoding=None,
+            unpack_returned_tuples=True,
+            register_eval=False,
+            register_builtins=False,
+            attribute_filter=_refuse_attribute,
+            max_memory=2 * memory_max,
+        )
+        load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
+        exported = load(_SOURCES[b"sandbox.lua"])(lua.table_from(callbacks), memory_max, lua.table_from(values.KINDS))
+        self.compile, self.reset_arguments, self.add_arguments, self.run = exported[:4]
+        self._evict, self.stop, self._set_baseline = exported[4:]
+        self.table_from = lua.table_from
+        self.memory = LuaMemory(lua, memory_max)
+        self.compiled: dict[bytes, tuple[int, int]] = {}
+        """Each compiled script's number in Lua and its size in bytes, by SHA1, oldest first."""
+        self.memory.collect()
+        self.add_to_baseline(self.memory.used())
+
+    def add_to_baseline(self, size: int) -> None:
+        self._set_baseline((self.memory.baseline + size) / 1024)
+        self.memory.add_to_baseline(size)
+
+    def evict(self, sha: bytes) -> None:
+        if sha in self.compiled:
+            number, size = self.compiled.pop(sha)
+            self._evict(number)
+            self.add_to_baseline(-size)
 
 
 class Machine:
+    """Compiles and runs scripts under the time and memory limits. The runtime is created when it is first needed."""
+
     def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock) -> None:
         self.time_max_ms = time_max_ms
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
-        self._lua: Any = None
-        self._functions: dict[bytes, tuple[int, int]] = {}  # SHA1 -> number in Lua, bytes of memory
-        self._baseline = 0  # Bytes of libraries and compiled scripts, which no script is charged for.
+        self._runtime: _Runtime | None = None
         self._last_number = 0
-        # Of the script that runs:
-        self._script: Text | None = None
-        self._call: Callable[[list[bytes]], Reply] = _no_call
+        # The state of the running script.
+        self._script: Script | None = None
+        self._call: Call = _no_call
         self._deadline = 0.0
-        self._failure: BaseException | None = None
+        self._exception: BaseException | None = None
         self._is_resp3 = False
 
-    def compile(self, script: Text) -> int:
-        """The number that Lua has for the script. Raises CommandError where it does not compile."""
-        self.forget(script.sha)
-        if self._lua is not None:
-            while self._baseline > COMPILED_BYTES_MAX and self._functions:
-                self.forget(next(iter(self._functions)))
+    def compile(self, script: Script) -> int:
+        """Compile a script and return its number in Lua. Raises CommandError if it does not compile."""
+        runtime = self._runtime
+        if runtime is not None:
+            runtime.evict(script.sha)
+            while runtime.memory.baseline > COMPILED_BYTES_MAX and runtime.compiled:
+                runtime.evict(next(iter(runtime.compiled)))
             self._clean_up()
-        if self._lua is None:
-            self._start()
-        if not self._has_room(len(script.code)):
-            raise self._ended(MEMORY)
+        runtime = self._get_runtime()
+        if not runtime.memory.has_space(len(script.code)):
+            raise self._limit_error(MEMORY)
         number = self._last_number = self._last_number + 1
-        before = self._lua.get_memory_used()
+        before = runtime.memory.used()
         try:
-            wrong = self._compile(number, script.code, self._clock.start(COMPILE_MS))
+            problem = runtime.compile(number, script.code, self._clock.start(COMPILE_MS))
         except lua51.LuaError:
-            wrong = self._abandon()
-        if wrong is None:
-            size = max(self._lua.get_memory_used() - before, len(script.code))
-            self._functions[script.sha] = number, size
-            self._add_to_baseline(size)
+            problem = self._discard_runtime(runtime)
+        if problem is None:
+            size = max(runtime.memory.used() - before, len(script.code))
+            runtime.compiled[script.sha] = number, size
+            runtime.add_to_baseline(size)
             return number
         self._clean_up()
-        failure, self._failure = self._failure, None
-        if failure is not None:
-            raise failure
-        if isinstance(wrong, bytes):
-            raise compile_error(values.one_line(wrong))
-        if wrong == TIME:
-            raise CommandAborted(compile_error(f"user_script: compiling took more than {COMPILE_MS} ms").text)
-        raise self._ended(MEMORY)
+        exception, self._exception = self._exception, None
+        if exception is not None:
+            raise exception
+        if isinstance(problem, bytes):
+            raise compile_error(values.to_line(problem))
+        if problem == TIME:
+            raise compile_aborted(f"user_script: compiling took more than {COMPILE_MS} ms")
+        raise self._limit_error(MEMORY)
 
     def check_time(self) -> None:
-        """For a command that takes long. Raises Undone when the script has had its time."""
+        """Raise CommandAborted if the running script is out of time."""
         if self._clock.now() > self._deadline:
-            raise self._ended(TIME)
+            raise self._limit_error(TIME)
 
-    def forget(self, sha: bytes) -> None:
-        if sha in self._functions:
-            number, size = self._functions.pop(sha)
-            self._forget(number)
-            self._add_to_baseline(-size)
+    def evict(self, sha: bytes) -> None:
+        if self._runtime is not None:
+            self._runtime.evict(sha)
 
-    def run(self, script: Text, keys: list[bytes], args: list[bytes], call: Callable[[list[bytes]], Reply]) -> Reply:
+    def run(self, script: Script, keys: list[bytes], args: list[bytes], call: Call) -> Reply:
         if self._script is not None:
             raise CommandError("ERR This Redis command is not allowed from script")
-        compiled = self._functions.get(script.sha)
-        number = compiled[0] if compiled else self.compile(Text.checked(script.sha, script.text))
-        count = len(keys) + len(args)
-        size = sum(map(len, keys)) + sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * count
-        # After _clean_up there is always room for small arguments.
-        if size > 65536 and not self._has_room(size):
-            raise self._ended(MEMORY)
+        compiled = self._get_runtime().compiled.get(script.sha)
+        number = self.compile(script) if compiled is None else compiled[0]
+        runtime = self._get_runtime()
+        count, size = len(keys) + len(args), _size_in_lua(keys) + _size_in_lua(args)
+        if size > SMALL_ARGUMENTS_BYTES and not runtime.memory.has_space(size):
+            raise self._limit_error(MEMORY)
         self._script = script
         self._call = call
         try:
-            if count <= WORDS_MAX and count * size <= INTERNING_MAX:
+            if count <= ARGUMENTS_PER_CALL_MAX and count * size <= INTERNING_MAX:
                 self._deadline = self._clock.start(self.time_max_ms)
-                result = self._run(number, self._deadline, size, len(keys), *keys, *args)
+                result = runtime.run(number, self._deadline, size, len(keys), *keys, *args)
             else:
-                self._pass_in_pieces(keys, args, max(1, min(WORDS_MAX, INTERNING_MAX // 4 // size)))
+                self._pass_in_pieces(runtime, keys, args, size)
                 self._deadline = self._clock.start(self.time_max_ms)
-                result = self._run(number, self._deadline, size)
-        except lua51.LuaError:  # the end came just before the script or after it, where nothing in Lua catches it
-            ending = self._abandon()
-            result = (values.FAILED, b"ERR " + ending) if isinstance(ending, bytes) else (values.ENDED, ending)
+                result = runtime.run(number, self._deadline, size)
+        except lua51.LuaError:  # A limit was hit just before or after the script, outside Lua's protected call.
+            reason = self._discard_runtime(runtime)
+            result = (FAILED, b"ERR " + reason, None, None) if isinstance(reason, bytes) else (ABORTED, reason)
         finally:
             self._script = None
             self._call = _no_call
             self._is_resp3 = False
-            failure, self._failure = self._failure, None
+            exception, self._exception = self._exception, None
             self._clean_up()
-        if failure is not None:
-            raise failure
-        if type(result) is not tuple:
-            return values.out_of_lua(result)
-        if result[0] == values.LIST:
-            return [values.out_of_lua(item) for item in result[1:]]
-        return self._result(script, *result)
+        if exception is not None:
+            raise exception
+        return self._to_reply(script, result) if isinstance(result, tuple) else values.scalar_to_reply(result)
 
-    def _pass_in_pieces(self, keys: list[bytes], args: list[bytes], step: int) -> None:
-        """Set KEYS and ARGV, `step` strings at a time. Raises Undone if that takes too much time or memory."""
-        limit_ms = max(ARGUMENTS_MS, self.time_max_ms)
+    def _pass_in_pieces(self, runtime: _Runtime, keys: list[bytes], args: list[bytes], size: int) -> None:
+        """Set KEYS and ARGV in several calls. Raises CommandAborted if that takes too much time or memory."""
+        step = max(1, min(ARGUMENTS_PER_CALL_MAX, PIECE_INTERNING_MAX // size))
+        limit_ms = max(float(ARGUMENTS_MS), self.time_max_ms)
         deadline = self._clock.start(limit_ms)
-        self._reset_arguments()
+        runtime.reset_arguments()
         try:
-            for name, words in ((b"KEYS", keys), (b"ARGV", args)):
-                for offset in range(0, len(words), step):
-                    piece = words[offset : offset + step]
-                    if not self._has_room(sum(map(len, piece)) + ARGUMENT_OVERHEAD_BYTES * len(piece)):
-                        raise self._ended(MEMORY)
+            for name, strings in ((b"KEYS", keys), (b"ARGV", args)):
+                for offset in range(0, len(strings), step):
+                    piece = strings[offset : offset + step]
+                    if not runtime.memory.has_space(_size_in_lua(piece)):
+                        raise self._limit_error(MEMORY)
                     if self._clock.now() > deadline:
                         what = f"passing its {len(keys) + len(args)} keys and arguments"
                         raise CommandAborted(f"ERR script aborted: {what} took more than {limit_ms:g} ms")
-                    self._add_arguments(name, offset, *piece)
+                    runtime.add_arguments(name, offset, *piece)
         except CommandAborted:
-            self._reset_arguments()
+            runtime.reset_arguments()
             raise
 
-    def _result(self, script: Text, kind: int, value: Any, line: int | None = None, source: bytes = b"") -> Reply:
-        if kind == values.PACKED:
-            return values.unpacked(value)
-        if kind == values.ENDED:
-            raise self._ended(value)
-        text = values.one_line(value)
-        if kind == values.FAILED:
-            raise script.blamed(text, line, values.one_line(source or b"@user_script"))
-        raise CommandError(text)
+    def _to_reply(self, script: Script, result: tuple[Any, ...]) -> Reply:
+        kind: int = result[0]
+        if kind == LIST:
+            return [values.scalar_to_reply(result[index]) for index in range(1, len(result))]
+        if kind == STATUS:
+            return Status(values.to_line(result[1]))
+        if kind == PACKED:
+            reply = values.unpack_reply(result[1])
+            if isinstance(reply, CommandError):
+                raise reply
+            return reply
+        if kind == ABORTED:
+            raise self._limit_error(result[1])
+        message = values.to_line(result[1])
+        if kind == FAILED:
+            raise script.error_at(message, result[2], values.to_line(result[3] or b"@user_script"))
+        raise CommandError(message)
 
-    def _ended(self, reason: int) -> CommandError:
+    def _limit_error(self, reason: int) -> CommandAborted:
         if reason == TIME:
             return CommandAborted(
                 f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)"
@@ -176,119 +214,98 @@ class Machine:
             f"ERR script aborted: it needed more than {self._memory_max} bytes of memory (script_memory_bytes_max)"
         )
 
-    def _start(self) -> None:
-        if lua51 is None:
-            raise CommandError(MISSING)
-        self._lua = lua = lua51.LuaRuntime(
-            encoding=None,
-            unpack_returned_tuples=True,
-            register_eval=False,
-            register_builtins=False,
-            attribute_filter=_refuse_attribute,
-            max_memory=2 * self._memory_max,
-        )
-        border = lua.table_from(
-            {
+    def _get_runtime(self) -> _Runtime:
+        if self._runtime is None:
+            callbacks: dict[bytes, Any] = {
                 b"read": _SOURCES.get,
                 b"command": self._command,
                 b"wide_command": self._wide_command,
                 b"now": self._now,
-                b"lone_return": self._lone_return,
+                b"tail_call_line": self._tail_call_line,
                 b"set_resp3": self._set_resp3,
                 b"library": self._library,
+                b"pack_float": self._pack_float,
+                b"unpack_float": functions.unpack_float,
             }
-        )
-        load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
-        kinds = (values.STATUS, values.ERROR, values.LIST, values.PACKED, values.ENDED, values.FAILED)
-        exported = load(_SOURCES[b"world.lua"])(border, self._memory_max, TIME, MEMORY, *kinds)
-        self._compile, self._reset_arguments, self._add_arguments, self._run = exported[:4]
-        self._forget, self._stop, self._set_baseline = exported[4:]
-        lua.gccollect()
-        self._add_to_baseline(lua.get_memory_used())
-
-    def _add_to_baseline(self, size: int) -> None:
-        self._baseline += size
-        self._set_baseline(self._baseline / 1024)
-        if size > 0:  # A forgotten script takes memory until it is collected.
-            self._lua.set_max_memory(2 * (self._memory_max + self._baseline))
+            self._runtime = _Runtime(callbacks, self._memory_max)
+        return self._runtime
 
     def _clean_up(self) -> None:
-        """Safety: no script may take memory from the next. A runtime that does not shrink again is replaced."""
-        if self._lua is None or self._lua.get_memory_used() - self._baseline <= GARBAGE_BYTES_MAX:
-            return
-        for _ in range(4):  # Each cycle only halves Lua's stack, string table and concatenation buffer.
-            self._collect()
-            if self._lua.get_memory_used() - self._baseline <= GARBAGE_BYTES_MAX // 2:
-                return
-        self._discard_runtime()
+        """Free the last script's memory. A runtime that does not shrink is replaced."""
+        if self._runtime is not None and not self._runtime.memory.shrink():
+            self._runtime = None
 
-    def _abandon(self) -> int | bytes:
-        """Discard the runtime after an error that Lua did not catch, and return the reason for that error."""
+    def _discard_runtime(self, runtime: _Runtime) -> Any:
+        """Discard the runtime after an error that Lua did not catch. Return the abort reason or the error message."""
+        self._runtime = None
         try:
-            return self._stop() or MEMORY
+            return runtime.stop() or MEMORY
         except lua51.LuaError:
             return MEMORY
-        finally:
-            self._discard_runtime()
 
-    def _discard_runtime(self) -> None:
-        self._lua = None
-        del self._compile, self._reset_arguments, self._add_arguments, self._run
-        del self._forget, self._stop, self._set_baseline
-        self._functions.clear()
-        self._baseline = 0
+    def _check_limits(self, size: int) -> None:
+        """Raise _LimitExceeded unless the script has time left and Lua can allocate `size` more bytes."""
+        if self._clock.now() > self._deadline:
+            raise _LimitExceeded(TIME)
+        if size and not self._get_runtime().memory.has_space(size):
+            raise _LimitExceeded(MEMORY)
 
-    def _has_room(self, size: int) -> bool:
-        """Whether Lua can take strings of so many bytes. Its table of strings may double then, and is up to 0.6 times
-        as large as all that it holds."""
-        lua = self._lua
-        if 1.6 * (lua.get_memory_used() - self._baseline) + size < 1.9 * self._memory_max:
-            return True
-        self._collect()
-        return bool(1.6 * (lua.get_memory_used() - self._baseline) + size < 1.9 * self._memory_max)
+    def _abort_reason(self, error: BaseException) -> int:
+        # Safety: the frames may refer to Lua tables, which must be released while their coroutine still exists.
+        traceback.clear_frames(error.__traceback__)
+        if isinstance(error, _LimitExceeded):
+            return int(error.args[0])
+        self._exception = error
+        return EXCEPTION
 
-    def _collect(self) -> None:
-        self._lua.set_max_memory(0)  # it takes some, too
-        self._lua.gccollect()
-        self._lua.set_max_memory(2 * (self._memory_max + self._baseline))
+    # The callbacks that Lua uses.
 
-    # What Lua calls
-
-    def _command(self, *words: Any) -> values.Crossing:
+    def _command(self, *arguments: object) -> object:
         try:
+            command = [each if isinstance(each, bytes) else values.to_argument(each) for each in arguments]
             try:
-                reply = self._call([word if type(word) is bytes else values.word(word) for word in words])
-            except CommandError as error:
-                if type(error) is not CommandError:  # an heir is the node's own
+                reply = self._call(command)
+            except Exception as failure:
+                if type(failure) is not CommandError:  # Scripts must not catch subclasses, such as CommandAborted.
                     raise
-                reply = error
-            if self._clock.now() > self._deadline:
-                return None, values.ENDED, TIME
-            crossing = values.into_lua(reply, self._is_resp3)
-            if self._has_room(values.size_of(crossing)):
-                return crossing
-            return None, values.ENDED, MEMORY
+                reply = failure
+            return self._to_lua(reply)
         except BaseException as error:
-            self._failure = error
-            return None, values.ENDED, BROKEN
+            return None, ABORTED, self._abort_reason(error)
 
-    def _wide_command(self, text: bytes, sizes: bytes) -> values.Crossing:
-        words = []
+    def _to_lua(self, reply: Reply) -> object:
+        if isinstance(reply, int):
+            self._check_limits(0)
+            return float(reply)
+        if isinstance(reply, bytes):
+            self._check_limits(len(reply) + STRING_OVERHEAD_BYTES)
+            return reply
+        if reply is None:
+            self._check_limits(0)
+            return None if self._is_resp3 else False
+        if isinstance(reply, (Status, CommandError)):
+            text = values.to_bytes(reply.text)
+            self._check_limits(len(text) + STRING_OVERHEAD_BYTES)
+            return None, STATUS if isinstance(reply, Status) else ERROR, text
+        return values.TableBuilder(self._get_runtime().table_from, self._check_limits, self._is_resp3).convert(reply)
+
+    def _wide_command(self, joined: bytes, sizes: bytes) -> object:
+        arguments = []
         at = 0
         for size in map(int, sizes.split()):
-            words.append(text[at : at + size])
+            arguments.append(joined[at : at + size])
             at += size
-        return self._command(*words)
+        return self._command(*arguments)
 
     def _now(self) -> float:
         try:
             return self._clock.now()
         except BaseException as error:
-            self._failure = error
-            return float("inf")
+            self._exception = error
+            return math.inf
 
-    def _lone_return(self) -> int | None:
-        return None if self._script is None else self._script.lone_return()
+    def _tail_call_line(self) -> int | None:
+        return None if self._script is None else self._script.tail_call_line()
 
     def _set_resp3(self, is_resp3: bool) -> None:
         self._is_resp3 = is_resp3
@@ -296,17 +313,28 @@ class Machine:
     def _library(self, name: bytes, *arguments: Any) -> tuple[Any, ...]:
         """Return True and the results, False and an error message, or None and the reason to abort the script."""
         try:
-            results = call_function(name, arguments)
-            size = values.size_of(results)
-            return results if self._has_room(size) else (None, MEMORY)
+            results = functions.call_function(name, arguments)
+            size = _size_in_lua([result for result in results if isinstance(result, bytes)])
+            return results if self._get_runtime().memory.has_space(size) else (None, MEMORY)
         except BaseException as error:
-            self._failure = error
-            return None, BROKEN
+            return None, self._abort_reason(error)
+
+    def _pack_float(self, number: Any) -> object:
+        """Return a number as a MessagePack float, or None and the reason to abort the script."""
+        has_space = self._get_runtime().memory.has_space(STRING_OVERHEAD_BYTES)
+        return functions.pack_float(number) if has_space else (None, MEMORY)
+
+
+def _size_in_lua(strings: list[bytes]) -> int:
+    size = STRING_OVERHEAD_BYTES * len(strings)
+    for string in strings:
+        size += len(string)
+    return size
 
 
 def _refuse_attribute(_object: object, _name: object, _is_setting: bool) -> object:
     raise AttributeError("scripts cannot access Python attributes")
 
 
-def _no_call(_words: list[bytes]) -> Reply:
+def _no_call(_command: list[bytes]) -> Reply:
     raise CommandError("ERR no script is running")

@@ -1,183 +1,164 @@
--- cmsgpack: MessagePack as Redis's scripts have it. Tables cross the border to Python in it, too, since a script can be
--- ended while it packs and unpacks, and cannot while Python does.
-local from_number, to_number, arguments = ...    -- (number) -> its code and bytes, (4 or 8 bytes) -> number
-local byte, char, sub, floor, concat = string.byte, string.char, string.sub, math.floor, table.concat
-local type, error, select, next, rawget, unpack = type, error, select, next, rawget, unpack
-local DEPTH_MAX = 16
+-- The cmsgpack library of Redis, and the MessagePack writer that also encodes a script's reply. See guard.codec for the
+-- rules that this code obeys.
+local python, guard, arguments = ...
+local pack_float, unpack_float, check_stack = python.pack_float, python.unpack_float, guard.check_stack
+local byte, char, sub, concat = string.byte, string.char, string.sub, table.concat
+local type, error, select, next, unpack = type, error, select, next, unpack
+local DEPTH_MAX = 16   -- As in Redis, deeper tables are packed as nil.
 
-local function big_endian(value, size)
-  local bytes = {}
-  for i = size, 1, -1 do
-    bytes[i] = char(value % 256)
-    value = floor(value / 256)
-  end
-  return concat(bytes)
+-- Packing
+
+local BYTES = {}
+for code = 0, 255 do BYTES[code] = char(code) end
+
+-- These return the low bytes of an integer in two's complement, most significant first.
+local function bytes16(value)
+  local low = value % 256
+  return (value - low) / 256 % 256, low
+end
+local function bytes32(value)
+  local low = value % 65536
+  local first, second = bytes16((value - low) / 65536)
+  return first, second, bytes16(low)
 end
 
-local function integer(value)
-  if value >= 0 then
-    if value < 128 then return char(value) end
-    if value < 256 then return "\204" .. char(value) end
-    if value < 65536 then return "\205" .. big_endian(value, 2) end
-    if value < 2 ^ 32 then return "\206" .. big_endian(value, 4) end
-    return "\207" .. big_endian(value, 8)
-  end
-  if value >= -32 then return char(256 + value) end
-  if value >= -128 then return "\208" .. char(256 + value) end
-  if value >= -32768 then return "\209" .. big_endian(65536 + value, 2) end
-  if value >= -2 ^ 31 then return "\210" .. big_endian(2 ^ 32 + value, 4) end
-  -- In two halves: 2^64 + value has more digits than a number holds.
-  local high = floor(value / 2 ^ 32)
-  return "\211" .. big_endian(2 ^ 32 + high, 4) .. big_endian(value - high * 2 ^ 32, 4)
+local function pack_integer(value)
+  if value >= -32 and value < 128 then return BYTES[value % 256] end
+  local is_unsigned = value > 0
+  if value >= -2 ^ 7 and value < 2 ^ 8 then return char(is_unsigned and 0xCC or 0xD0, value % 256) end
+  if value >= -2 ^ 15 and value < 2 ^ 16 then return char(is_unsigned and 0xCD or 0xD1, bytes16(value)) end
+  if value >= -2 ^ 31 and value < 2 ^ 32 then return char(is_unsigned and 0xCE or 0xD2, bytes32(value)) end
+  local low = value % 2 ^ 32
+  return char(is_unsigned and 0xCF or 0xD3, bytes32((value - low) / 2 ^ 32)) .. char(bytes32(low))
 end
 
-local function head(size, short, short_max, codes)
-  if size <= short_max then return char(short + size) end
-  if size < 256 and codes[1] then return char(codes[1], size) end
-  if size < 65536 then return char(codes[2]) .. big_endian(size, 2) end
-  return char(codes[3]) .. big_endian(size, 4)
+local function string_header(size)
+  if size < 32 then return BYTES[0xA0 + size] end
+  if size < 2 ^ 8 then return char(0xD9, size) end
+  return size < 2 ^ 16 and char(0xDA, bytes16(size)) or char(0xDB, bytes32(size))
 end
-local STRING, ARRAY, MAP = {217, 218, 219}, {false, 220, 221}, {false, 222, 223}
 
--- How many items, and whether the keys are 1, 2, 3 … without gaps
-local function shape(value)
+local function array_header(count)
+  if count < 16 then return BYTES[0x90 + count] end
+  return count < 2 ^ 16 and char(0xDC, bytes16(count)) or char(0xDD, bytes32(count))
+end
+
+local function map_header(count)
+  if count < 16 then return BYTES[0x80 + count] end
+  return count < 2 ^ 16 and char(0xDE, bytes16(count)) or char(0xDF, bytes32(count))
+end
+
+local function extension_header(kind, size) return char(0xC9, bytes32(size)) .. BYTES[kind] end
+
+-- Returns the number of keys, and whether they are 1, 2, 3 and so on without gaps.
+local function measure(value)
   local count, highest = 0, 0
   for key in next, value do
     count = count + 1
-    if highest and type(key) == "number" and key > 0 and key == floor(key) then
-      if key > highest then highest = key end
-    else
-      highest = nil
+    if highest then
+      if key ~= count and (type(key) ~= "number" or key < 1 or key % 1 ~= 0) then highest = nil
+      elseif key > highest then highest = key end
     end
   end
   return count, highest == count
 end
 
-local append
-local function append_table(value, parts, depth)
-  local count, is_array = shape(value)
-  if is_array then
-    parts[#parts + 1] = head(count, 144, 15, ARRAY)
-    for i = 1, count do append(rawget(value, i), parts, depth + 1) end
-  else
-    parts[#parts + 1] = head(count, 128, 15, MAP)
-    for key, item in next, value do
-      append(key, parts, depth + 1)
-      append(item, parts, depth + 1)
-    end
-  end
-end
-
-function append(value, parts, depth)
+-- Appends the encoded value to the `count` strings in `parts`. Returns the new count.
+local function append(parts, count, value, depth)
   local kind = type(value)
+  count = count + 1
   if kind == "string" then
-    parts[#parts + 1] = head(#value, 160, 31, STRING)
-    parts[#parts + 1] = value
+    parts[count], parts[count + 1] = string_header(#value), value
+    return count + 1
   elseif kind == "number" then
-    local is_whole = value == floor(value) and value >= -2 ^ 63 and value < 2 ^ 63
-    parts[#parts + 1] = is_whole and integer(value) or from_number(value)
-  elseif kind == "boolean" then parts[#parts + 1] = value and "\195" or "\194"
-  elseif kind == "table" and depth < DEPTH_MAX then append_table(value, parts, depth)
-  else parts[#parts + 1] = "\192" end
+    if value % 1 == 0 and value >= -2 ^ 63 and value < 2 ^ 63 then parts[count] = pack_integer(value)
+    else
+      check_stack()
+      local packed, abort_reason = pack_float(value)
+      parts[count] = packed or guard.abort(abort_reason)
+    end
+  elseif kind == "table" and depth < DEPTH_MAX then
+    local size, is_array = measure(value)
+    if is_array then
+      parts[count] = array_header(size)
+      for i = 1, size do count = append(parts, count, value[i], depth + 1) end   -- No gaps, so no __index call.
+    else
+      parts[count] = map_header(size)
+      for key, item in next, value do count = append(parts, append(parts, count, key, depth + 1), item, depth + 1) end
+    end
+  elseif kind == "boolean" then parts[count] = value and "\195" or "\194"
+  else parts[count] = "\192" end
+  return count
 end
 
 local function pack(...)
-  local count = select("#", ...)
+  local values, parts, count = {...}, {}, 0
+  for i = 1, select("#", ...) do count = append(parts, count, values[i], 0) end
   if count == 0 then error("bad argument #0 to 'pack' (MessagePack pack needs input.)") end
-  local parts, values = {}, {...}
-  for i = 1, count do append(values[i], parts, 0) end
-  return concat(parts)
+  return (concat(parts))
 end
 
-local function need(data, at, size)
-  if at + size - 1 > #data then error("Missing bytes in input.") end
-end
+-- Unpacking. Each read function takes a position, and returns a value and the position after it.
 
-local function unsigned(data, at, size)
-  need(data, at, size)
-  if size == 8 then return unsigned(data, at, 4) * 2 ^ 32 + unsigned(data, at + 4, 4), at + 8 end   -- This rounds only once.
-  local value = 0
-  for i = at, at + size - 1 do value = value * 256 + byte(data, i) end
-  return value, at + size
-end
+local TRUNCATED, INVALID = "Missing bytes in input.", "Bad data format in input."
 
-local function signed(data, at, size)
-  need(data, at, size)
-  if size == 8 then return signed(data, at, 4) * 2 ^ 32 + unsigned(data, at + 4, 4), at + 8 end
-  local value = byte(data, at)
-  if value > 127 then value = value - 256 end
-  for i = at + 1, at + size - 1 do value = value * 256 + byte(data, i) end
-  return value, at + size
-end
-
-local function text(data, at, size)
-  need(data, at, size)
-  return sub(data, at, at + size - 1), at + size
-end
-
--- `null` is what a nil becomes, `special` makes a value of an extension: (type, text).
-local read
-local function array(data, at, count, null, special)
-  local items = {}
-  for i = 1, count do items[i], at = read(data, at, null, special) end
-  return items, at
-end
-local function map(data, at, count, null, special)
-  local items, key, item = {}, nil, nil
-  for _ = 1, count do
-    key, at = read(data, at, null, special)
-    item, at = read(data, at, null, special)
-    if key == nil or key ~= key then error("Bad data format in input.") end
-    items[key] = item
+local function read_integer(data, at, size, is_signed)
+  if at + size - 1 > #data then error(TRUNCATED) end
+  if size == 8 then   -- Adding two exact halves rounds only once.
+    return read_integer(data, at, 4, is_signed) * 2 ^ 32 + read_integer(data, at + 4, 4), at + 8
   end
-  return items, at
+  local value, second, third, fourth = byte(data, at, at + size - 1)
+  if is_signed and value > 127 then value = value - 256 end
+  if second then value = value * 256 + second end
+  if third then value = (value * 256 + third) * 256 + fourth end
+  return value, at + size
 end
 
-function read(data, at, null, special)
-  local code = byte(data, at)
-  if not code then error("Missing bytes in input.") end
+-- The size of the integer that follows each of these codes: a value up to 0xD3, and a length from 0xD9 on.
+local INTEGER_BYTES = {[0xCC] = 1, [0xCD] = 2, [0xCE] = 4, [0xCF] = 8, [0xD0] = 1, [0xD1] = 2, [0xD2] = 4, [0xD3] = 8,
+  [0xD9] = 1, [0xDA] = 2, [0xDB] = 4, [0xDC] = 2, [0xDD] = 4, [0xDE] = 2, [0xDF] = 4}
+
+local function read(data, at)
+  local code = byte(data, at) or error(TRUNCATED)
   at = at + 1
-  if code < 128 then return code, at end
-  if code < 144 then return map(data, at, code - 128, null, special) end
-  if code < 160 then return array(data, at, code - 144, null, special) end
-  if code < 192 then return text(data, at, code - 160) end
-  if code > 223 then return code - 256, at end
-  if code == 192 then return null, at end
-  if code == 194 or code == 195 then return code == 195, at end
-  if code == 202 or code == 203 then
-    local bytes, after = text(data, at, code == 202 and 4 or 8)
-    return to_number(bytes), after
+  if code < 0x80 then return code, at end
+  local kind, size
+  if code < 0x90 then kind, size = "map", code - 0x80
+  elseif code < 0xA0 then kind, size = "array", code - 0x90
+  elseif code < 0xC0 then kind, size = "string", code - 0xA0
+  elseif code >= 0xE0 then return code - 256, at
+  elseif INTEGER_BYTES[code] then
+    size, at = read_integer(data, at, INTEGER_BYTES[code], code >= 0xD0 and code <= 0xD3)
+    if code <= 0xD3 then return size, at end
+    kind = code <= 0xDB and "string" or code <= 0xDD and "array" or "map"
+  elseif code == 0xCA or code == 0xCB then kind, size = "float", code == 0xCA and 4 or 8
+  elseif code == 0xC2 or code == 0xC3 then return code == 0xC3, at
+  elseif code == 0xC0 then return nil, at
+  else error(INVALID) end
+
+  if kind == "string" or kind == "float" then
+    if at + size - 1 > #data then error(TRUNCATED) end
+    local bytes = sub(data, at, at + size - 1)
+    return kind == "float" and unpack_float(bytes) or bytes, at + size
   end
-  if code >= 204 and code <= 207 then return unsigned(data, at, 2 ^ (code - 204)) end
-  if code >= 208 and code <= 211 then return signed(data, at, 2 ^ (code - 208)) end
-  local size
-  if code >= 217 and code <= 219 then
-    size, at = unsigned(data, at, 2 ^ (code - 217))
-    return text(data, at, size)
+  local items = {}
+  for key = 1, size do
+    if kind == "map" then
+      key, at = read(data, at)
+      if key == nil or key ~= key then error(INVALID) end
+    end
+    items[key], at = read(data, at)
   end
-  if code >= 220 then
-    size, at = unsigned(data, at, code % 2 == 0 and 2 or 4)
-    return (code < 222 and array or map)(data, at, size, null, special)
-  end
-  if special and (code >= 212 or code >= 199 and code <= 201) then
-    local kind, value
-    if code >= 212 then size = 2 ^ (code - 212) else size, at = unsigned(data, at, 2 ^ (code - 199)) end
-    kind, at = unsigned(data, at, 1)
-    value, at = text(data, at, size)
-    return special(kind, value), at
-  end
-  error("Bad data format in input.")
+  return items, at
 end
 
-local function checked(name, data, limit, offset)
-  if type(data) ~= "string" then error("bad argument #1 to '" .. name .. "' (string expected, got " .. type(data) .. ")") end
-  if offset < 0 or limit < 0 then error("Invalid request to unpack with offset of " .. offset .. " and limit of " .. limit .. ".") end
+-- Reads up to `limit` values, or all if limit and offset are 0. Returns them, their count and the next offset or -1.
+local function read_values(name, data, limit, offset)
+  data = arguments.string(data, 1, name)
+  if offset < 0 or limit < 0 then
+    error("Invalid request to unpack with offset of " .. offset .. " and limit of " .. limit .. ".")
+  end
   if offset > #data then error("Start offset " .. offset .. " greater than input length " .. #data .. ".") end
-end
-
-local function several(name, data, limit, offset)
-  if type(data) == "number" then data = data .. "" end
-  checked(name, data, limit, offset)
   local values, count, at = {}, 0, offset + 1
   while at <= #data and (limit == 0 and offset == 0 or count < limit) do
     count = count + 1
@@ -186,21 +167,23 @@ local function several(name, data, limit, offset)
   return values, count, at > #data and -1 or at - 1
 end
 
-return {
-  pack = pack,
-  unpack = function(data)
-    local values, count = several("unpack", data, 0, 0)
+local cmsgpack = {
+  pack = guard.codec(pack),
+  unpack = guard.codec(function(data)
+    local values, count = read_values("unpack", data, 0, 0)
     return unpack(values, 1, count)
-  end,
-  unpack_limit = function(data, limit, offset)
+  end),
+  unpack_limit = guard.codec(function(data, limit, offset)
     limit, offset = arguments.int(limit, 2, "unpack_limit"), arguments.int(offset, 3, "unpack_limit", 0)
-    local values, count, after = several("unpack_limit", data, limit, offset)
+    local values, count, after = read_values("unpack_limit", data, limit, offset)
     if limit == 0 and offset == 0 then return unpack(values, 1, count) end
     return after, unpack(values, 1, count)
-  end,
-  unpack_one = function(data, offset)
-    local values, count, after = several("unpack_one", data, 1, arguments.int(offset, 2, "unpack_one", 0))
+  end),
+  unpack_one = guard.codec(function(data, offset)
+    local values, count, after = read_values("unpack_one", data, 1, arguments.int(offset, 2, "unpack_one", 0))
     return after, unpack(values, 1, count)
-  end,
-}, {read = read, head = head, integer = integer, size = function(size) return big_endian(size, 4) end,
-   STRING = STRING, ARRAY = ARRAY, MAP = MAP}
+  end),
+}
+
+return cmsgpack, {integer = pack_integer, string_header = string_header, array_header = array_header,
+  map_header = map_header, extension_header = extension_header}

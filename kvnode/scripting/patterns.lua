@@ -1,17 +1,19 @@
--- find, match, gmatch and gsub that can be ended. Lua's own are C, where no hook comes, and some patterns take them years
--- on a page of text. They do what is sure to be quick; the rest is done here, some thirty times as slowly, and correctly.
-local look, arguments = ...
+-- Interruptible versions of find, match, gmatch and gsub. The hook does not run inside Lua's C matcher, which can take
+-- years for some patterns on a short subject. So C is used only when it is certain to be fast. Otherwise a matcher in
+-- Lua gives the same results, about 30 times more slowly.
+local check_time, arguments = ...
 local find, match, gmatch, gsub = string.find, string.match, string.gmatch, string.gsub
-local sub, byte, char, len = string.sub, string.byte, string.char, string.len
+local sub, byte, char = string.sub, string.byte, string.char
 local concat, floor, type, error = table.concat, math.floor, type, error
 local tostring, tonumber, unpack, getmetatable = tostring, tonumber, unpack, getmetatable
 
-local PATTERN_MAX = 1000    -- C's recursion is as deep as the pattern is long
-local STEPS_MAX = 2e7       -- of C at a time: some ten milliseconds
+local PATTERN_BYTES_MAX = 1000    -- The C matcher can recurse once per byte of the pattern.
+local STEPS_MAX = 2e7       -- The most steps in one C call, which take some tens of milliseconds.
 local CAPTURES_MAX = 32
 
--- A pattern as a list of items: {kind, set, repetition, …}; `set` says of each byte whether it belongs.
-local OPEN, CLOSE, PLACE, BALANCE, FRONTIER, SAME, END, SINGLE, MALFORMED = 1, 2, 3, 4, 5, 6, 7, 8, 9
+-- A parsed pattern is a list of items {kind, set, repetition}. `set` maps each byte to whether it matches.
+local OPEN, CLOSE, POSITION_CAPTURE, BALANCE, FRONTIER, BACK_REFERENCE = 1, 2, 3, 4, 5, 6
+local END, SINGLE, MALFORMED = 7, 8, 9
 
 local sets, set_count = {}, 0
 local function set_of(class)
@@ -25,14 +27,14 @@ local function set_of(class)
   return set
 end
 
--- Where the class that begins at `at` ends
+-- Returns the last position of the character class that starts at `at`.
 local function class_end(p, at)
   local letter = sub(p, at, at)
   if letter == "%" then return at + 1 end
   if letter ~= "[" then return at end
   at = at + 1
   if sub(p, at, at) == "^" then at = at + 1 end
-  repeat                                    -- a ] in the first place is one of the set
+  repeat                                    -- A leading ] is a member of the set.
     if sub(p, at, at) == "%" then at = at + 1 end
     at = at + 1
   until at > #p or sub(p, at, at) == "]"
@@ -50,7 +52,8 @@ local function is_literal(p) return not find(before_nul(p), "[%^$*+?.([%%-]") en
 -- As in Lua, a malformed item is an error only when the matcher reaches it.
 local function class_item(kind, p, first, last, repetition)
   if last <= #p then return {kind, set_of(sub(p, first, last)), repetition} end
-  return {MALFORMED, sub(p, first, first) == "%" and "malformed pattern (ends with '%')" or "malformed pattern (missing ']')"}
+  local problem = sub(p, first, first) == "%" and "ends with '%'" or "missing ']'"
+  return {MALFORMED, "malformed pattern (" .. problem .. ")"}
 end
 
 local function parse(p)
@@ -61,16 +64,17 @@ local function parse(p)
   while at <= #p do
     local letter, two = sub(p, at, at), sub(p, at, at + 1)
     local item
-    if two == "()" then item, at = {PLACE}, at + 2
+    if two == "()" then item, at = {POSITION_CAPTURE}, at + 2
     elseif letter == "(" then item, at = {OPEN}, at + 1
     elseif letter == ")" then item, at = {CLOSE}, at + 1
     elseif two == "%b" and at + 3 > #p then item, at = {MALFORMED, "unbalanced pattern"}, #p + 1
-    elseif two == "%f" and sub(p, at + 2, at + 2) ~= "[" then item, at = {MALFORMED, "missing '[' after '%f' in pattern"}, #p + 1
+    elseif two == "%f" and sub(p, at + 2, at + 2) ~= "[" then
+      item, at = {MALFORMED, "missing '[' after '%f' in pattern"}, #p + 1
     elseif two == "%b" then item, at = {BALANCE, byte(p, at + 2), byte(p, at + 3)}, at + 4
     elseif two == "%f" then
       local last = class_end(p, at + 2)
       item, at = class_item(FRONTIER, p, at + 2, last), last + 1
-    elseif find(two, "^%%%d") then item, at = {SAME, tonumber(sub(two, 2))}, at + 2
+    elseif find(two, "^%%%d") then item, at = {BACK_REFERENCE, tonumber(sub(two, 2))}, at + 2
     elseif letter == "$" and at == #p then item, at = {END}, at + 1
     else
       local last = class_end(p, at)
@@ -82,8 +86,9 @@ local function parse(p)
   return items, is_anchored
 end
 
--- How long a text C may have for this pattern. Each repetition that something follows can be tried at each length.
-local function reach_of(p)
+-- Returns the longest subject that C may match against `p`. Each repetition that is followed by another item can
+-- backtrack over the whole subject, which multiplies the steps by the subject's length.
+local function subject_limit(p)
   local items, is_anchored = parse(p)
   local power, pending = is_anchored and 0 or 1, 0
   for i = 1, #items do
@@ -91,33 +96,33 @@ local function reach_of(p)
     if kind ~= CLOSE then
       power, pending = power + pending, 0
       -- Safety: %b and back references can scan the whole subject and then fail, even at the end of a pattern.
-      if kind == BALANCE or kind == SAME then power = power + 1
+      if kind == BALANCE or kind == BACK_REFERENCE then power = power + 1
       elseif items[i][3] then pending = 1 end
     end
   end
   return (STEPS_MAX / (#p + 1)) ^ (1 / (power > 1 and power or 1))
 end
 
-local reaches, reach_count = {}, 0
-local function is_quick(s, p)
+local subject_limits, limit_count = {}, 0
+local function is_fast(s, p)
   if #s < 20 and #p < 12 then return true end
-  local reach = reaches[p]
-  if not reach then
-    if #p > PATTERN_MAX then
+  local limit = subject_limits[p]
+  if not limit then
+    if #p > PATTERN_BYTES_MAX then
       if not is_literal(p) then error("pattern too complex") end
-      look()
+      check_time()
       return #s * #p < STEPS_MAX
     end
-    reach = reach_of(p)
-    if reach_count > 200 then reaches, reach_count = {}, 0 end
-    reaches[p], reach_count = reach, reach_count + 1
+    limit = subject_limit(p)
+    if limit_count > 200 then subject_limits, limit_count = {}, 0 end
+    subject_limits[p], limit_count = limit, limit_count + 1
   end
-  if #s * 16 > reach then look() end
-  return #s <= reach
+  if #s * 16 > limit then check_time() end
+  return #s <= limit
 end
 
--- Lua's lstrlib.c, function by function: the place after the match, or nil. `caught` holds {start, size} for each capture;
--- size is OPENED until it ends.
+-- The matcher follows Lua's lstrlib.c. Its functions return the position after the match, or nil. `captures` holds
+-- {start, size} for each capture, and the size is OPENED until the capture is closed.
 local OPENED, POSITION = -1, -2
 
 local function balanced(s, at, opening, closing)
@@ -132,7 +137,7 @@ local function balanced(s, at, opening, closing)
   end
 end
 
-local function match_at(s, at, items, i, caught)
+local function match_at(s, at, items, i, captures)
   while true do
     local item = items[i]
     if not item then return at end
@@ -144,92 +149,93 @@ local function match_at(s, at, items, i, caught)
         at = at + 1
       elseif repetition == "-" then
         while true do
-          local stop = match_at(s, at, items, i + 1, caught)
+          local stop = match_at(s, at, items, i + 1, captures)
           if stop then return stop end
           code = byte(s, at)
           if not (code and set[code]) then return nil end
           at = at + 1
         end
       else
-        local last, most = at, repetition == "?" and at + 1 or #s + 1
-        while last < most and set[byte(s, last) or -1] do last = last + 1 end
+        local last, limit = at, repetition == "?" and at + 1 or #s + 1
+        while last < limit and set[byte(s, last) or -1] do last = last + 1 end
         for after = last, repetition == "+" and at + 1 or at, -1 do
-          local stop = match_at(s, after, items, i + 1, caught)
+          local stop = match_at(s, after, items, i + 1, captures)
           if stop then return stop end
         end
         return nil
       end
-    elseif kind == OPEN or kind == PLACE then
-      if #caught == CAPTURES_MAX then error("too many captures") end
-      caught[#caught + 1] = {at, kind == OPEN and OPENED or POSITION}
-      local stop = match_at(s, at, items, i + 1, caught)
-      if not stop then caught[#caught] = nil end
+    elseif kind == OPEN or kind == POSITION_CAPTURE then
+      if #captures == CAPTURES_MAX then error("too many captures") end
+      captures[#captures + 1] = {at, kind == OPEN and OPENED or POSITION}
+      local stop = match_at(s, at, items, i + 1, captures)
+      if not stop then captures[#captures] = nil end
       return stop
     elseif kind == CLOSE then
-      local open = #caught
-      while open > 0 and caught[open][2] ~= OPENED do open = open - 1 end
+      local open = #captures
+      while open > 0 and captures[open][2] ~= OPENED do open = open - 1 end
       if open == 0 then error("invalid pattern capture") end
-      caught[open][2] = at - caught[open][1]
-      local stop = match_at(s, at, items, i + 1, caught)
-      if not stop then caught[open][2] = OPENED end
+      captures[open][2] = at - captures[open][1]
+      local stop = match_at(s, at, items, i + 1, captures)
+      if not stop then captures[open][2] = OPENED end
       return stop
     elseif kind == BALANCE then
       at = balanced(s, at, item[2], item[3])
       if not at then return nil end
     elseif kind == FRONTIER then
       if set[byte(s, at - 1) or 0] or not set[byte(s, at) or 0] then return nil end
-    elseif kind == SAME then
-      local earlier = caught[set]
+    elseif kind == BACK_REFERENCE then
+      local earlier = captures[set]
       if not earlier or earlier[2] == OPENED then error("invalid capture index") end
       if earlier[2] == POSITION then return nil end
       local text = sub(s, earlier[1], earlier[1] + earlier[2] - 1)
       if sub(s, at, at + #text - 1) ~= text then return nil end
       at = at + #text
     elseif kind == MALFORMED then error(item[2])
-    elseif at ~= #s + 1 then return nil end   -- END
+    elseif at ~= #s + 1 then return nil end   -- The kind is END.
     i = i + 1
   end
 end
 
--- The first match from `at` on: start, place after it, captures. An unfinished capture is false.
+-- Finds the first match from `at` on. Returns its start, the position after it and its captures. An unfinished capture
+-- is false.
 local function search(s, items, is_anchored, at)
   repeat
-    local caught = {}
-    local stop = match_at(s, at, items, 1, caught)
+    local captures = {}
+    local stop = match_at(s, at, items, 1, captures)
     if stop then
-      for i = 1, #caught do
-        local start, size = caught[i][1], caught[i][2]
-        caught[i] = size ~= OPENED and (size == POSITION and start or sub(s, start, start + size - 1))
+      for i = 1, #captures do
+        local start, size = captures[i][1], captures[i][2]
+        captures[i] = size ~= OPENED and (size == POSITION and start or sub(s, start, start + size - 1))
       end
-      return at, stop, caught
+      return at, stop, captures
     end
     at = at + 1
   until is_anchored or at > #s + 1
 end
 
-local function all_captures(caught)
-  for i = 1, #caught do
-    if not caught[i] then error("unfinished capture") end
+local function all_captures(captures)
+  for i = 1, #captures do
+    if not captures[i] then error("unfinished capture") end
   end
-  return unpack(caught)
+  return unpack(captures)
 end
 
-local function one_capture(whole, caught, index)
-  if index <= #caught then return caught[index] or error("unfinished capture") end
+local function one_capture(whole, captures, index)
+  if index <= #captures then return captures[index] or error("unfinished capture") end
   return index == 1 and whole or error("invalid capture index")
 end
 
-local function first_place(s, init, name)
+local function start_position(s, init, name)
   init = arguments.long(init, 3, name, 1)
   if init < 0 then init = #s + init + 1 end
   return init < 1 and 1 or init > #s + 1 and #s + 1 or init
 end
 
--- Without magic: in pieces, between which the hook comes
-local function find_text(s, text, init)
+-- Searches for plain text in pieces of the subject, and checks the clock between them.
+local function find_plain(s, text, init)
   local size = floor(STEPS_MAX / #text) + 1
   for from = init, #s - #text + 1, size do
-    look()
+    check_time()
     local at = find(sub(s, from, from + size + #text - 2), text, 1, true)
     if at then return from + at - 1, from + at + #text - 2 end
   end
@@ -239,20 +245,20 @@ end
 local slow = {}
 
 function slow.find(s, p, init, is_plain)
-  local place = first_place(s, init, "find")
-  if p ~= "" and (is_plain or is_literal(p)) then return find_text(s, p, place) end
+  local position = start_position(s, init, "find")
+  if p ~= "" and (is_plain or is_literal(p)) then return find_plain(s, p, position) end
   local items, is_anchored = parse(p)
-  local start, stop, caught = search(s, items, is_anchored, place)
+  local start, stop, captures = search(s, items, is_anchored, position)
   if not start then return nil end
-  return start, stop - 1, all_captures(caught)
+  return start, stop - 1, all_captures(captures)
 end
 
 function slow.match(s, p, init)
   local items, is_anchored = parse(p)
-  local start, stop, caught = search(s, items, is_anchored, first_place(s, init, "match"))
+  local start, stop, captures = search(s, items, is_anchored, start_position(s, init, "match"))
   if not start then return nil end
-  if #caught == 0 then return sub(s, start, stop - 1) end
-  return all_captures(caught)
+  if #captures == 0 then return sub(s, start, stop - 1) end
+  return all_captures(captures)
 end
 
 -- In gmatch a leading "^" is not an anchor.
@@ -262,44 +268,46 @@ function slow.gmatch(s, p)
   local items, at = parse(unanchored(p)), 1
   return function()
     if at > #s + 1 then return end
-    local start, stop, caught = search(s, items, false, at)
+    local start, stop, captures = search(s, items, false, at)
     if not start then at = #s + 2 return end
     at = stop > start and stop or stop + 1
-    if #caught == 0 then return sub(s, start, stop - 1) end
-    return all_captures(caught)
+    if #captures == 0 then return sub(s, start, stop - 1) end
+    return all_captures(captures)
   end
 end
 
-local function replacement(whole, caught, by)
+local function replacement(whole, captures, repl)
   local value
-  if type(by) == "table" then value = by[one_capture(whole, caught, 1)]
-  elseif type(by) == "function" then
-    if #caught == 0 then value = by(whole) else value = by(all_captures(caught)) end
+  if type(repl) == "table" then value = repl[one_capture(whole, captures, 1)]
+  elseif type(repl) == "function" then
+    if #captures == 0 then value = repl(whole) else value = repl(all_captures(captures)) end
   else
-    return (gsub(by, "%%(.?)", function(letter)
+    return (gsub(repl, "%%(.?)", function(letter)
       if letter == "" then return "\0" end      -- C reads the terminator after a final "%".
       if letter == "0" then return whole end
       local index = tonumber(letter)
       if not index then return letter end
-      return one_capture(whole, caught, index)
+      return one_capture(whole, captures, index)
     end))
   end
   if not value then return whole end
-  if type(value) ~= "string" and type(value) ~= "number" then error("invalid replacement value (a " .. type(value) .. ")") end
+  if type(value) ~= "string" and type(value) ~= "number" then
+    error("invalid replacement value (a " .. type(value) .. ")")
+  end
   return value
 end
 
-function slow.gsub(s, p, by, most)
+function slow.gsub(s, p, repl, count_max)
   local items, is_anchored = parse(p)
   local parts, at, count = {}, 1, 0
-  most = arguments.int(most, 4, "gsub", #s + 1)
-  gsub("", "x", by)                         -- This raises if `by` has the wrong type.
-  while count < most do
-    local start, stop, caught = search(s, items, is_anchored, at)
+  count_max = arguments.int(count_max, 4, "gsub", #s + 1)
+  gsub("", "x", repl)                       -- This raises if `repl` has the wrong type.
+  while count < count_max do
+    local start, stop, captures = search(s, items, is_anchored, at)
     if not start then break end
     count = count + 1
     parts[#parts + 1] = sub(s, at, start - 1)
-    parts[#parts + 1] = replacement(sub(s, start, stop - 1), caught, by)
+    parts[#parts + 1] = replacement(sub(s, start, stop - 1), captures, repl)
     at = stop
     if stop == start then
       parts[#parts + 1] = sub(s, at, at)
@@ -311,44 +319,44 @@ function slow.gsub(s, p, by, most)
   return concat(parts), count
 end
 
--- Not a tail call, so that an error finds the line of the script.
-local function keep(...) return ... end
+-- Prevents a tail call, so that an error can find the script's line.
+local function identity(...) return ... end
 
--- C does it, and raises what there is to raise, unless both are texts with which it would take long.
-local function choose(quick, slow_one, is_bounded)
+-- Returns a function that calls the C version unless that could be slow. C also reports arguments of the wrong type.
+local function choose(native, interruptible, is_bounded)
   return function(s, p, third, fourth)
     if type(s) == "number" then s = tostring(s) end
     if type(p) == "number" then p = tostring(p) end
     if type(s) ~= "string" or type(p) ~= "string" or is_bounded(s, p, third, fourth) then
-      if fourth ~= nil then return quick(s, p, third, fourth) end
-      if third ~= nil then return quick(s, p, third) end
-      return quick(s, p)
+      if fourth ~= nil then return native(s, p, third, fourth) end
+      if third ~= nil then return native(s, p, third) end
+      return native(s, p)
     end
-    return keep(slow_one(s, p, third, fourth))
+    return identity(interruptible(s, p, third, fourth))
   end
 end
 
-local function is_quick_find(s, p, _, is_plain)
-  if not is_plain then return is_quick(s, p) end
-  if #s * #p * 16 > STEPS_MAX then look() end
+local function is_fast_find(s, p, _, is_plain)
+  if not is_plain then return is_fast(s, p) end
+  if #s * #p * 16 > STEPS_MAX then check_time() end
   return #s * #p < STEPS_MAX
 end
 
-local function is_quick_gmatch(s, p) return is_quick(s, unanchored(p)) end
+local function is_fast_gmatch(s, p) return is_fast(s, unanchored(p)) end
 
 -- Safety: C scans the replacement once per match. With empty captures that takes time without taking memory.
-local function is_quick_gsub(s, p, by)
-  if type(by) == "string" and #s * #by * 16 > STEPS_MAX then
-    look()
-    local _, references = gsub(by, "%%%d", "")
+local function is_fast_gsub(s, p, repl)
+  if type(repl) == "string" and #s * #repl * 16 > STEPS_MAX then
+    check_time()
+    local _, references = gsub(repl, "%%%d", "")
     if #s * references > STEPS_MAX then return false end
   end
-  return is_quick(s, p)
+  return is_fast(s, p)
 end
 
 -- A failing iterator repeats its whole search at every call, so the clock is checked then.
 local function checked_end(...)
-  if not ... then look() end
+  if not ... then check_time() end
   return ...
 end
 local function native_gmatch(s, p)
@@ -358,16 +366,16 @@ local function native_gmatch(s, p)
 end
 
 -- Safety: a callback or an __index metamethod may be a C function. It is called from Lua, where the hook runs.
-local function native_gsub(s, p, by, most)
-  local inner = by
-  if type(by) == "function" then by = function(...) return inner(...) end
-  elseif type(by) == "table" and getmetatable(by) ~= nil then by = function(key) return inner[key] end end
-  return gsub(s, p, by, most)
+local function native_gsub(s, p, repl, count_max)
+  local inner = repl
+  if type(repl) == "function" then repl = function(...) return inner(...) end
+  elseif type(repl) == "table" and getmetatable(repl) ~= nil then repl = function(key) return inner[key] end end
+  return gsub(s, p, repl, count_max)
 end
 
 return {
-  find = choose(find, slow.find, is_quick_find),
-  match = choose(match, slow.match, is_quick),
-  gmatch = choose(native_gmatch, slow.gmatch, is_quick_gmatch),
-  gsub = choose(native_gsub, slow.gsub, is_quick_gsub),
+  find = choose(find, slow.find, is_fast_find),
+  match = choose(match, slow.match, is_fast),
+  gmatch = choose(native_gmatch, slow.gmatch, is_fast_gmatch),
+  gsub = choose(native_gsub, slow.gsub, is_fast_gsub),
 }, slow

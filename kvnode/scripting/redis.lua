@@ -1,113 +1,95 @@
--- redis.*, and replies on their way into a script and out of it.
---
--- A command's reply comes as one string or number, or as nothing, a kind and what belongs to it.
-local python, guard, packing, kinds, check_crossing, sha1hex = ...
-local command, wide_command = python.command, python.wide_command
+-- The `redis` library, and the conversion of a script's result to a reply. values.py describes both formats.
+local python, guard, kinds, writer, copied_bytes_max, sha1hex = ...
+local command, wide_command, check_stack = python.command, python.wide_command, guard.check_stack
 local error, type, select, rawget, next, unpack = error, type, select, rawget, next, unpack
-local floor, format, match = math.floor, string.format, string.match
-local concat, find, sub, char = table.concat, string.find, string.sub, string.char
-local STATUS, ERROR, LIST, PACKED, ENDED = kinds.STATUS, kinds.ERROR, kinds.LIST, kinds.PACKED, kinds.ENDED
-local WORDS_MAX = 30       -- as arguments of one call into Python, whose cost grows with their square
-local ITEMS_MAX = 200
-local FLAT_BYTES_MAX = 16777216   -- a text that is in a reply many times is one in Lua, and as many in Python
+local format, match, find, sub = string.format, string.match, string.find, string.sub
+local modf, concat, tonumber = math.modf, table.concat, tonumber
+local STATUS, ERROR, LIST, PACKED, ABORTED = kinds.STATUS, kinds.ERROR, kinds.LIST, kinds.PACKED, kinds.ABORTED
+
+local ARGUMENTS_MAX = 30          -- The most arguments of one call into Python. lupa's cost grows with their square.
+local ITEMS_MAX = 200             -- The longest array that is returned to Python as separate values.
+local FLAT_BYTES_MAX = 16777216   -- The most bytes in such an array. Python copies a repeated string each time.
 local DEPTH_MAX = 100
-local NO_WORD = "ERR Lua redis lib command arguments must be strings or integers"
+local BAD_ARGUMENT = "ERR Lua redis lib command arguments must be strings or integers"
 local is_resp3 = false
 
-local function special(kind, text)
-  if kind == STATUS then return {ok = text} end
-  if kind == ERROR then return {err = text} end
-  return text
-end
-
-local function answer(value, kind, ...)
-  if value then return value end
-  if not kind then
-    if is_resp3 then return nil end
-    return false
-  end
-  if kind == STATUS then return {ok = (...)} end
-  if kind == LIST then return {...} end
-  if kind == ERROR then return nil, (...) end
-  if kind == ENDED then guard.finish((...)) end
-  local null = nil
-  if not is_resp3 then null = false end
-  return (packing.read((...), 1, null, special))
-end
-
--- More words than a call may have: all in one, and their sizes
-local function wide(...)
-  local words, sizes = {...}, {}
+-- Runs a command that has many arguments. Python receives them as one string and a list of their lengths.
+local function call_wide(...)
+  local arguments, sizes = {...}, {}
   for i = 1, select("#", ...) do
-    local word = words[i]
-    if type(word) == "number" then
-      word = format("%.17g", word)
-      words[i] = word
-    elseif type(word) ~= "string" then
-      return nil, ERROR, NO_WORD
+    local argument = arguments[i]
+    local kind = type(argument)
+    if kind == "number" then
+      argument = format("%.17g", argument)
+      arguments[i] = argument
+    elseif kind ~= "string" then
+      return nil, ERROR, BAD_ARGUMENT
     end
-    sizes[i] = #word
+    sizes[i] = #argument
   end
-  guard.check_stack()
-  return wide_command(concat(words), concat(sizes, " "))
+  check_stack()
+  return wide_command(concat(arguments), concat(sizes, " "))
 end
 
-local function run(...)
-  local count = select("#", ...)
-  if count == 0 then return nil, "ERR Please specify at least one argument for this redis lib call" end
-  if count > WORDS_MAX then return answer(wide(...)) end
-  local size = 0
-  for i = 1, count do
-    local word = select(i, ...)
-    local kind = type(word)
-    if kind == "string" then size = size + #word
-    elseif kind ~= "number" then return nil, NO_WORD end
+-- Returns redis.call or redis.pcall, which differ in what they do with an error reply. This is the hot path.
+local function command_runner(on_error)
+  return function(...)
+    local count, size = select("#", ...), 0
+    local value, kind, detail
+    if count > ARGUMENTS_MAX then value, kind, detail = call_wide(...)
+    elseif count == 0 then kind, detail = ERROR, "ERR Please specify at least one argument for this redis lib call"
+    else
+      for i = 1, count do
+        local argument = select(i, ...)
+        local argument_type = type(argument)
+        if argument_type == "string" then size = size + #argument
+        elseif argument_type ~= "number" then return (on_error({err = BAD_ARGUMENT})) end
+      end
+      if size > copied_bytes_max then guard.abort(kinds.MEMORY) end
+      check_stack()
+      value, kind, detail = command(...)
+    end
+    if not kind then return value end
+    if kind == STATUS then return {ok = detail} end
+    if kind == ABORTED then guard.abort(detail) end
+    return (on_error({err = detail}))
   end
-  check_crossing(size)
-  return answer(command(...))
 end
 
 local redis = {
+  call = command_runner(error),
+  pcall = command_runner(function(reply) return reply end),
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_ALL = 3, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_NONE = 0,
   REDIS_VERSION = "7.0.15", REDIS_VERSION_NUM = 0x0007000f,
   replicate_commands = function() return true end,
-  breakpoint = function() return false end, debug = function() end,   -- as where no debugger is
+  breakpoint = function() return false end, debug = function() end,   -- Redis does the same outside its debugger.
 }
 
-function redis.call(...)
-  local value, failure = run(...)
-  if failure then error({err = failure}, 0) end
-  return value
-end
-
-function redis.pcall(...)
-  local value, failure = run(...)
-  if failure then return {err = failure} end
-  return value
-end
-
-local function refuse(text) error({err = "ERR " .. text}, 0) end
+local function raise(message) error({err = "ERR " .. message}) end
 
 function redis.log(level, ...)
-  if select("#", ...) == 0 then refuse("redis.log() requires two arguments or more.") end
-  if type(level) ~= "number" then refuse("First argument must be a number (log level).") end
-  if level < 0 or level > 3 then refuse("Invalid debug level.") end
+  if select("#", ...) == 0 then raise("redis.log() requires two arguments or more.") end
+  if type(level) ~= "number" then raise("First argument must be a number (log level).") end
+  if level < 0 or level > 3 then raise("Invalid debug level.") end
 end
 
+local function reset_protocol() is_resp3 = false end
+
 function redis.setresp(...)
-  if select("#", ...) ~= 1 then refuse("redis.setresp() requires one argument.") end
-  local version = ...
-  if version ~= 2 and version ~= 3 then refuse("RESP version must be 2 or 3.") end
+  if select("#", ...) ~= 1 then raise("redis.setresp() requires one argument.") end
+  local version = modf(tonumber((...)) or 0)
+  if version ~= 2 and version ~= 3 then raise("RESP version must be 2 or 3.") end
+  guard.reset_later(reset_protocol)
   is_resp3 = version == 3
   python.set_resp3(is_resp3)
 end
 
 function redis.set_repl(...)
-  if select("#", ...) ~= 1 then refuse("redis.set_repl() requires two arguments.") end
+  if select("#", ...) ~= 1 then raise("redis.set_repl() requires two arguments.") end
   local flags = ...
   if type(flags) ~= "number" or flags < 0 or flags > 3 then
-    refuse("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
+    raise("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
   end
 end
 
@@ -130,95 +112,100 @@ end
 
 function redis.sha1hex(...)
   local text = ...
-  if select("#", ...) ~= 1 then refuse("wrong number of arguments") end
+  if select("#", ...) ~= 1 then raise("wrong number of arguments") end
   if type(text) == "number" then text = text .. "" end
-  local digest = sha1hex(type(text) == "string" and text or "")
-  return digest
+  return (sha1hex(type(text) == "string" and text or ""))
 end
 
--- What a script returns, in MessagePack, with statuses and errors as extensions
-local function extension(kind, text)
-  return "\201" .. packing.size(#text) .. char(kind) .. text
-end
-
+-- Each append function adds a reply, as MessagePack, to the `count` strings in `parts`, and returns the new count.
 local append
-local function append_each(values, count, parts, depth)
-  parts[#parts + 1] = packing.head(count, 144, 15, packing.ARRAY)
-  for i = 1, count do append(values[i], parts, depth + 1) end
+
+local function append_extension(parts, count, kind, payload)
+  parts[count + 1], parts[count + 2] = writer.extension_header(kind, #payload), payload
+  return count + 2
 end
 
-local function append_map(map, parts, depth)
-  local at, count = #parts + 1, 0
-  parts[at] = ""
-  for key, item in next, map do
-    count = count + 1
-    append(key, parts, depth + 1)
-    append(item, parts, depth + 1)
+-- Returns the extension type and payload of a table that stands for a scalar reply, such as {ok = "OK"}.
+local function as_scalar(value)
+  local field = rawget(value, "err")
+  if type(field) == "string" then return ERROR, field end
+  field = rawget(value, "ok")
+  if type(field) == "string" then return STATUS, field end
+  field = rawget(value, "double")
+  if type(field) == "number" then return kinds.DOUBLE, format("%.17g", field) end
+  field = rawget(value, "big_number")
+  if type(field) == "string" then return kinds.BIG_NUMBER, field end
+  field = rawget(value, "verbatim_string")
+  if type(field) ~= "table" then return end
+  local text_format, text = rawget(field, "format"), rawget(field, "string")
+  if type(text_format) == "string" and type(text) == "string" then
+    guard.check_time()
+    return kinds.VERBATIM, sub(match(sub(text_format, 1, 3), "^[^%z]*") .. "   ", 1, 3) .. ":" .. text
   end
-  parts[at] = packing.head(count, 128, 15, packing.MAP)
 end
 
-local function append_table(value, parts, depth)
-  if depth > DEPTH_MAX then refuse("reached lua stack limit") end
-  local text = rawget(value, "err")
-  if type(text) == "string" then parts[#parts + 1] = extension(ERROR, text) return end
-  text = rawget(value, "ok")
-  if type(text) == "string" then parts[#parts + 1] = extension(STATUS, text) return end
-  local double = rawget(value, "double")
-  if type(double) == "number" then return append(format("%.17g", double), parts, depth) end
+local function append_table(parts, count, value, depth)
+  if depth > DEPTH_MAX then raise("reached lua stack limit") end
+  local kind, payload = as_scalar(value)
+  if kind then return append_extension(parts, count, kind, payload) end
   local map, set = rawget(value, "map"), rawget(value, "set")
-  if type(map) == "table" then return append_map(map, parts, depth) end
-  if type(set) == "table" then
-    local members = {}
-    for member in next, set do members[#members + 1] = member end
-    return append_each(members, #members, parts, depth)
+  local header, size = count + 1, 0
+  parts[header], count = "", header
+  if type(map) == "table" then
+    for key, item in next, map do
+      count, size = append(parts, append(parts, count, key, depth + 1), item, depth + 1), size + 1
+    end
+    parts[header] = writer.map_header(size)
+  elseif type(set) == "table" then
+    for member in next, set do count, size = append(parts, count, member, depth + 1), size + 1 end
+    parts[header] = writer.map_header(1) .. writer.extension_header(kinds.SET, 0) .. writer.array_header(size)
+  else
+    local item = rawget(value, 1)
+    while item ~= nil do
+      count, size = append(parts, count, item, depth + 1), size + 1
+      item = rawget(value, size + 1)
+    end
+    parts[header] = writer.array_header(size)
   end
-  local number, verbatim = rawget(value, "big_number"), rawget(value, "verbatim_string")
-  if type(number) == "string" then return append(number, parts, depth) end
-  if type(verbatim) == "table" and type(rawget(verbatim, "string")) == "string" then
-    return append(rawget(verbatim, "string"), parts, depth)
-  end
-  local values, count = {}, 0
-  while true do
-    local item = rawget(value, count + 1)
-    if item == nil then break end
-    count = count + 1
-    values[count] = item
-  end
-  append_each(values, count, parts, depth)
+  return count
 end
 
-function append(value, parts, depth)
+function append(parts, count, value, depth)
   local kind = type(value)
   if kind == "string" then
-    parts[#parts + 1] = packing.head(#value, 160, 31, packing.STRING)
-    parts[#parts + 1] = value
-  elseif kind == "number" then
-    if not (value > -2 ^ 63 and value < 2 ^ 63) then value = -2 ^ 63 end
-    parts[#parts + 1] = packing.integer(value < 0 and -floor(-value) or floor(value))
-  elseif kind == "table" then append_table(value, parts, depth)
-  elseif value == true then parts[#parts + 1] = "\1"
-  else parts[#parts + 1] = "\192" end
-end
-
--- A short array of strings and numbers goes as it is, anything else in one piece.
-local function reply(value)
-  local count = #value
-  if count > 0 and count <= ITEMS_MAX and rawget(value, "ok") == nil then
-    local is_flat, size = true, 0
-    for i = 1, count do
-      local kind = type(rawget(value, i))
-      if kind == "string" then size = size + #rawget(value, i) end
-      if kind ~= "string" and kind ~= "number" or size > FLAT_BYTES_MAX then
-        is_flat = false
-        break
-      end
-    end
-    if is_flat and (next(value, count)) == nil then return LIST, unpack(value, 1, count) end
+    parts[count + 1], parts[count + 2] = writer.string_header(#value), value
+    return count + 2
   end
-  local parts = {}
-  append(value, parts, 0)
-  return PACKED, concat(parts)
+  if kind == "table" then return (append_table(parts, count, value, depth)) end
+  if kind == "boolean" and is_resp3 then return append_extension(parts, count, kinds.BOOLEAN, value and "t" or "f") end
+  if kind == "number" then
+    parts[count + 1] = writer.integer(value > -2 ^ 63 and value < 2 ^ 63 and modf(value) or -2 ^ 63)
+  else parts[count + 1] = value == true and "\1" or "\192" end
+  return count + 1
 end
 
-return redis, reply, function() is_resp3 = false end
+local pack_reply = guard.codec(function(value)
+  local parts = {}
+  append(parts, 0, value, 0)
+  return PACKED, concat(parts)
+end)
+
+-- Converts a result that is not a string or a number. A status, an error and a short flat array need no encoding.
+local function convert_result(value)
+  local count, size = 0, 0
+  if type(value) ~= "table" then return pack_reply(value) end
+  for key, item in next, value do
+    local kind = type(item)
+    count = count + 1
+    if kind == "string" then
+      if key == "err" then return ERROR, item end
+      if key == "ok" and rawget(value, "err") == nil then return STATUS, item end
+      size = size + #item
+    elseif kind ~= "number" then return pack_reply(value) end
+    if key ~= count or count > ITEMS_MAX or size > FLAT_BYTES_MAX then return pack_reply(value) end
+  end
+  if count == 0 then return pack_reply(value) end
+  return LIST, unpack(value, 1, count)
+end
+
+return redis, convert_result

@@ -1,4 +1,4 @@
-"""The scripts that a node keeps, by the SHA1 of their texts, and running one."""
+"""A node's cache of scripts, by the SHA1 of their source."""
 
 from __future__ import annotations
 
@@ -9,17 +9,19 @@ from typing import Final
 
 from kvnode.reply import CommandAborted, CommandError, Reply
 from kvnode.scripting.clock import ScriptClock
-from kvnode.scripting.known import Known, recognise
 from kvnode.scripting.machine import Machine
-from kvnode.scripting.texts import Text
+from kvnode.scripting.source import Script
 
-TEXTS_MAX: Final = 1_000
+SCRIPTS_MAX: Final = 1_000
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 
 
 class Scripts:
-    """`clock` gives seconds, and is asked before, within and after each script. What a script holds may be `memory_max`
-    bytes, and for a moment twice that: it is looked at every so many instructions."""
+    """Compiles, caches and runs scripts. The least recently used script is evicted first.
+
+    `clock`, `stopwatch` and `pulse` are described in ScriptClock. A script may keep half of `memory_max` bytes, and may
+    allocate up to twice `memory_max` between two checks.
+    """
 
     def __init__(
         self,
@@ -30,73 +32,67 @@ class Scripts:
         pulse: Callable[[], None] = lambda: None,
     ) -> None:
         self._machine = Machine(time_max_ms, memory_max, ScriptClock(clock, stopwatch, pulse))
-        # Compiled they take some ten times as much, and that is of the memory of whatever runs.
-        self._bytes_max = memory_max // 32
+        self._bytes_max = memory_max // 32  # A compiled script takes about ten times the size of its source.
         self._bytes = 0
-        self._texts: OrderedDict[bytes, Text] = OrderedDict()
-        self._shas: dict[bytes, bytes] = {}  # by source, so that each is hashed once
-        self._known: dict[bytes, Known] = {}
+        self._scripts: OrderedDict[bytes, Script] = OrderedDict()
+        self._shas: dict[bytes, bytes] = {}  # By source, so that each source is hashed only once.
 
-    def load(self, text: bytes) -> bytes:
-        """Keep a script. Returns its SHA1 in hex digits; raises CommandError where it does not compile."""
-        sha = self._shas.get(text)
+    def load(self, source: bytes) -> bytes:
+        """Compile and cache a script, and return its SHA1 in hex. Raises CommandError if it does not compile."""
+        sha = self._shas.get(source)
         if sha is not None:
             return sha
-        sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
-        if len(text) > self._bytes_max // 2:
-            raise CommandAborted(f"ERR script is too long ({len(text)} bytes, the limit is {self._bytes_max // 2})")
-        known = recognise(text)
-        if known is not None:
-            self._known[sha] = known
-            script = Text(sha, text)
-        else:
-            script = Text.checked(sha, text)
-            self._machine.compile(script)
-        self._texts[sha] = script
-        self._shas[text] = sha
-        self._bytes += len(text)
-        while len(self._texts) > TEXTS_MAX or self._bytes > self._bytes_max:
-            self._drop(next(iter(self._texts)))
+        sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+        if len(source) > self._bytes_max // 2:
+            raise CommandAborted(f"ERR script is too long ({len(source)} bytes, the limit is {self._bytes_max // 2})")
+        script = Script(sha, source)
+        self._machine.compile(script)
+        self._scripts[sha] = script
+        self._shas[source] = sha
+        self._bytes += len(source)
+        while len(self._scripts) > SCRIPTS_MAX or self._bytes > self._bytes_max:
+            self._evict(next(iter(self._scripts)))
         return sha
 
     def text_of(self, sha: bytes) -> bytes | None:
-        script = self._texts.get(sha.lower())
-        return None if script is None else script.text
+        """Return the source of a cached script."""
+        script = self._find(sha)
+        return None if script is None else script.source
 
     def flags_of(self, sha: bytes) -> frozenset[bytes]:
-        """Of the script's first line, `#!lua flags=no-writes`: whoever has the commands sees to them."""
-        script = self._texts.get(sha.lower())
+        """Return the flags in a script's shebang, such as `#!lua flags=no-writes`. The caller enforces them."""
+        script = self._find(sha)
         return frozenset() if script is None else script.flags
 
     def flush(self) -> None:
-        for sha in list(self._texts):
-            self._drop(sha)
+        for sha in list(self._scripts):
+            self._evict(sha)
 
     def run(self, sha: bytes, keys: list[bytes], args: list[bytes], call: Callable[[list[bytes]], Reply]) -> Reply:
-        """What the script returns. Raises CommandError for its errors; whatever else `call` raises, also an heir of
-        CommandError, ends the script at once and comes out as it is."""
-        script = self._texts.get(sha)
+        """Run a script and return its reply. Raises CommandError if it fails, and CommandAborted if it exceeds a limit.
+
+        `call` executes a command. The script sees a CommandError that `call` returns or raises. Any other exception,
+        including a subclass of CommandError, aborts the script and is raised unchanged.
+        """
+        script = self._find(sha)
         if script is None:
-            sha = sha.lower()
-            script = self._texts.get(sha)
-            if script is None:
-                raise CommandError(NO_SCRIPT)
-        self._texts.move_to_end(sha)
-        known = self._known.get(sha)
-        if known is not None and known.fits(keys, args):
-            return known.run(script, keys, args, call)
+            raise CommandError(NO_SCRIPT)
+        self._scripts.move_to_end(script.sha)
         return self._machine.run(script, keys, args, call)
 
     def set_time_max(self, ms: float) -> None:
         self._machine.time_max_ms = ms
 
     def check_time(self) -> None:
-        """To be called by a command that takes long. Raises Undone when the script that runs it has had its time."""
+        """Raise CommandAborted if the running script is out of time. Slow commands call this while they work."""
         self._machine.check_time()
 
-    def _drop(self, sha: bytes) -> None:
-        script = self._texts.pop(sha)
-        del self._shas[script.text]
-        self._known.pop(sha, None)
-        self._bytes -= len(script.text)
-        self._machine.forget(sha)
+    def _find(self, sha: bytes) -> Script | None:
+        script = self._scripts.get(sha)
+        return self._scripts.get(sha.lower()) if script is None else script
+
+    def _evict(self, sha: bytes) -> None:
+        script = self._scripts.pop(sha)
+        del self._shas[script.source]
+        self._bytes -= len(script.source)
+        self._machine.evict(sha)

@@ -1,120 +1,211 @@
-"""Replies on their way into a script and out of it.
+"""Converts command replies to Lua values, and a script's result to a reply.
 
-One string, number or nothing crosses as it is. Anything else is nothing, a kind, and what belongs to that kind.
+A command's reply reaches redis.lua as one Lua value, or as `(None, kind, detail)` for STATUS, ERROR and ABORTED.
+
+A script's result is one string, number or None, or a tuple of a kind and its details. Python never reads a script's
+tables, because indexing could run metamethods and shared tables can expand exponentially. Lua encodes them instead,
+under the script's limits. In that MessagePack, an extension's type is the kind of its reply, and a set is a map whose
+only key is a SET extension.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import msgpack
 
-from kvnode.reply import CommandError, Pairs, Reply, Status, Verbatim
+from kvnode.reply import CommandError, Members, NullArray, Pairs, Reply, Resp3Value, Status, Verbatim
+from kvnode.scripting.memory import STRING_OVERHEAD_BYTES
 
 STATUS: Final = 1
 ERROR: Final = 2
-LIST: Final = 3  # its items follow
-PACKED: Final = 4  # MessagePack, with statuses and errors as extensions of these kinds
-ENDED: Final = 5  # the script is to end; the reason follows
-FAILED: Final = 6  # the script raised an error
+LIST: Final = 3  # The array's strings and numbers follow.
+PACKED: Final = 4  # The reply follows as MessagePack.
+ABORTED: Final = 5  # One of the reasons below follows.
+FAILED: Final = 6  # The script raised an error. Its message, line and chunk name follow.
+DOUBLE: Final = 7
+BOOLEAN: Final = 8
+BIG_NUMBER: Final = 9
+VERBATIM: Final = 10
+SET: Final = 11
 
-ITEMS_MAX: Final = 200  # that cross one by one
+# The reasons to abort a script.
+TIME: Final = 1
+MEMORY: Final = 2
+EXCEPTION: Final = 3  # A Python callback raised an exception that is not meant for the script.
+
+KINDS: Final = {
+    b"STATUS": STATUS, b"ERROR": ERROR, b"LIST": LIST, b"PACKED": PACKED, b"ABORTED": ABORTED, b"FAILED": FAILED,
+    b"DOUBLE": DOUBLE, b"BOOLEAN": BOOLEAN, b"BIG_NUMBER": BIG_NUMBER, b"VERBATIM": VERBATIM, b"SET": SET,
+    b"TIME": TIME, b"MEMORY": MEMORY,
+}  # fmt: skip
+"""The constants that the Lua side uses."""
+
 ESCAPED_BYTES_MAX: Final = 256  # Escaping invalid UTF-8 is too slow for longer messages.
-EXACT_MAX: Final = 2**53
 INT64_MIN: Final = -(2**63)
-INT64_MAX: Final = 2**63 - 1
+CHECK_BYTES: Final = 16 * 1024  # Bytes of a reply that are converted between two checks of the limits.
+ARRAY_SLOT_BYTES: Final = 32  # Lua doubles a full array, so an item can take two slots.
+HASH_SLOT_BYTES: Final = 120  # Lua keeps a hash table's old slots while it fills twice as many new ones.
+TABLE_BYTES: Final = 200
 
-_FLAT: Final = frozenset({bytes, type(None)})
-
-Crossing = bytes | int | float | None | tuple[Any, ...]
-
-
-def into_lua(reply: Any, is_resp3: bool) -> Crossing:
-    kind = type(reply)
-    if kind is bytes or reply is None:
-        return reply  # type: ignore[no-any-return]
-    if kind is int:
-        return reply if -EXACT_MAX <= reply <= EXACT_MAX else float(reply)
-    if isinstance(reply, Status):
-        return None, STATUS, _line(reply.text)
-    if isinstance(reply, CommandError):
-        return None, ERROR, _line(reply.text)
-    if kind is list and len(reply) <= ITEMS_MAX and not is_resp3 and _FLAT.issuperset(map(type, reply)):
-        return None, LIST, *[False if item is None else item for item in reply]
-    plain = _plain(reply, is_resp3)
-    return plain if type(plain) is bytes else (None, PACKED, msgpack.packb(plain, use_bin_type=False))
+_SET_MARKER: Final = Members([])
 
 
-def size_of(crossing: Crossing) -> int:
-    """About how many bytes Lua takes for it."""
-    if type(crossing) is tuple:
-        return sum([len(item) + 60 for item in crossing if type(item) is bytes])
-    return len(crossing) if type(crossing) is bytes else 0
+class TableBuilder:
+    """Converts one reply to Lua tables.
+
+    `check(size)` must raise if the script is out of time or Lua cannot allocate `size` more bytes. It is called every
+    few items, because creating a string can take as long as comparing it with all existing ones.
+    """
+
+    def __init__(self, table_from: Callable[[Any], Any], check: Callable[[int], None], is_resp3: bool) -> None:
+        self._table_from = table_from
+        self._check = check
+        self._is_resp3 = is_resp3
+        self._unchecked = 0  # Bytes that may still be allocated before the next check.
+        self._slots = 0  # Bytes by which the unfinished tables may grow.
+
+    def convert(self, reply: Reply) -> Any:
+        if isinstance(reply, bytes):
+            self._reserve(len(reply) + STRING_OVERHEAD_BYTES)
+            return reply
+        if isinstance(reply, int):
+            return float(reply)
+        if isinstance(reply, list):
+            return self._array(reply)
+        if reply is None or isinstance(reply, NullArray):
+            return None if self._is_resp3 else False
+        if isinstance(reply, Status):
+            return self._table([(b"ok", reply.text)])
+        if isinstance(reply, CommandError):
+            return self._table([(b"err", reply.text)])
+        if isinstance(reply, str):
+            return self.convert(to_bytes(reply))
+        return self._convert_resp3(reply) if self._is_resp3 else self.convert(_as_resp2(reply))
+
+    def _convert_resp3(self, reply: Any) -> Any:
+        if isinstance(reply, Resp3Value):
+            return self._convert_scalar(reply)
+        if isinstance(reply, Verbatim):
+            return self._verbatim(b"txt", reply.text)
+        if isinstance(reply, Members):
+            return self._wrap(b"set", self._table([(member, True) for member in reply.items]))
+        if isinstance(reply, dict):
+            return self._wrap(b"map", self._table(list(reply.items())))
+        pairs = list(zip(reply.flat[::2], reply.flat[1::2], strict=True))
+        return self._wrap(b"map", self._table(pairs)) if reply.is_map else self._array([list(pair) for pair in pairs])
+
+    def _convert_scalar(self, reply: Resp3Value) -> Any:
+        marker = reply.data[:1]
+        if marker == b"#":
+            return bool(reply.fallback)
+        if marker == b",":
+            return self._wrap(b"double", float(reply.fallback))
+        if marker == b"(":
+            return self._table([(b"big_number", reply.fallback)])
+        return self._verbatim(reply.data.partition(b"\n")[2][:3], reply.fallback)
+
+    def _verbatim(self, text_format: bytes, text: Reply) -> Any:
+        return self._wrap(b"verbatim_string", self._table([(b"format", text_format), (b"string", text)]))
+
+    def _array(self, items: list[Reply]) -> Any:
+        slots = self._reserve_slots(ARRAY_SLOT_BYTES * len(items))
+        table = self._table_from(self._each(items))
+        self._slots -= slots
+        return table
+
+    def _each(self, items: list[Reply]) -> Iterator[Any]:
+        """Yield the items one by one, so that each is in Lua's memory before space for the next is checked."""
+        for item in items:
+            yield self.convert(item)
+
+    def _table(self, pairs: list[tuple[Any, Any]]) -> Any:
+        slots = self._reserve_slots(HASH_SLOT_BYTES * len(pairs))
+        table = self._table_from(())
+        for key, value in pairs:
+            lua_key = self.convert(key)
+            pending = self._reserve_slots(len(lua_key)) if isinstance(lua_key, bytes) else 0
+            table[lua_key] = True if value is True else self.convert(value)
+            self._slots -= pending
+        self._slots -= slots
+        return table
+
+    def _wrap(self, name: bytes, value: Any) -> Any:
+        self._reserve(TABLE_BYTES)
+        return self._table_from({name: value})
+
+    def _reserve_slots(self, size: int) -> int:
+        self._reserve(size + TABLE_BYTES)
+        self._slots += size
+        return size
+
+    def _reserve(self, size: int) -> None:
+        self._unchecked -= size
+        if self._unchecked < 0:
+            self._check(size + self._slots + CHECK_BYTES)
+            self._unchecked = CHECK_BYTES
 
 
-def _plain(reply: Any, is_resp3: bool) -> Any:
-    """What msgpack can write."""
-    if isinstance(reply, Pairs):
-        pairs = zip(reply.flat[::2], reply.flat[1::2], strict=True)
-        reply = reply.flat if not is_resp3 else dict(pairs) if reply.is_map else [list(pair) for pair in pairs]
-    if isinstance(reply, list):
-        return [_plain(item, is_resp3) for item in reply]
-    if isinstance(reply, dict):
-        if is_resp3:
-            return {"map": {_plain(key, True): _plain(value, True) for key, value in reply.items()}}
-        return [_plain(part, False) for pair in reply.items() for part in pair]
-    if isinstance(reply, float):
-        return {"double": reply} if is_resp3 else b"%.17g" % reply
-    if isinstance(reply, Status):
-        return _Extension(STATUS, _line(reply.text))
-    if isinstance(reply, CommandError):
-        return _Extension(ERROR, _line(reply.text))
+def _as_resp2(reply: Any) -> Reply:
+    if isinstance(reply, Resp3Value):
+        return reply.fallback
     if isinstance(reply, Verbatim):
-        reply = reply.text
-    return reply.encode("utf-8", "surrogateescape") if isinstance(reply, str) else reply
+        return reply.text
+    if isinstance(reply, Members):
+        return reply.items
+    if isinstance(reply, dict):
+        return [part for pair in reply.items() for part in pair]
+    flat: list[Reply] = reply.flat
+    return flat
 
 
-def _line(text: str) -> bytes:
+def to_bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-_Extension = msgpack.ExtType
+def to_argument(number: Any) -> bytes:
+    """Format a Lua number as a command argument, as Redis does."""
+    return b"%.17g" % number
 
 
-def out_of_lua(result: Any) -> Reply:
-    """What a script returned, where that is a string, a number or nothing."""
-    kind = type(result)
-    if kind is bytes or result is None:
-        return result  # type: ignore[no-any-return]
-    if kind is bool:
-        return int(result)
-    if not INT64_MIN <= result <= INT64_MAX:  # nor is NaN between them
-        return INT64_MIN
-    return int(result)
-
-
-def unpacked(data: bytes) -> Reply:
-    """What a script returned, where that is a table."""
-    reply: Reply = msgpack.unpackb(data, raw=True, strict_map_key=False, ext_hook=_special, object_pairs_hook=_map)
+def scalar_to_reply(result: Any) -> Reply:
+    """Convert a string, a number or None that a script returned. lupa passes whole 64-bit numbers as int."""
+    if isinstance(result, float):
+        return int(result) if abs(result) < 2.0**63 else INT64_MIN  # As in C on x86-64, also for NaN.
+    reply: Reply = result
     return reply
 
 
-def _map(pairs: Iterable[tuple[Reply, Reply]]) -> Reply:
+def unpack_reply(data: bytes) -> Reply:
+    reply: Reply = msgpack.unpackb(data, raw=True, strict_map_key=False, ext_hook=_extension, object_pairs_hook=_map)
+    return reply
+
+
+def _map(pairs: Iterable[tuple[Any, Any]]) -> Reply:
     """A dict would not do: keys may be arrays, and different Lua keys may convert to the same reply."""
-    return Pairs([part for pair in pairs for part in pair], is_map=True)
+    flat = [part for pair in pairs for part in pair]
+    return Members(flat[1]) if flat and flat[0] is _SET_MARKER else Pairs(flat, is_map=True)
 
 
-def _special(kind: int, text: bytes) -> Reply:
-    return Status(one_line(text)) if kind == STATUS else CommandError(one_line(text))
+def _extension(kind: int, payload: bytes) -> Reply:
+    if kind == STATUS:
+        return Status(to_line(payload))
+    if kind == ERROR:
+        return CommandError(to_line(payload))
+    if kind == DOUBLE:
+        return Resp3Value(b",%b\r\n" % payload, payload)
+    if kind == BOOLEAN:
+        return Resp3Value(b"#%b\r\n" % payload, int(payload == b"t"))
+    if kind == BIG_NUMBER:
+        digits = payload.replace(b"\r", b" ").replace(b"\n", b" ")
+        return Resp3Value(b"(%b\r\n" % digits, digits)
+    if kind == VERBATIM:
+        return Resp3Value(b"=%d\r\n%b\r\n" % (len(payload), payload), payload[len(b"txt:") :])
+    return _SET_MARKER
 
 
-def one_line(text: bytes) -> str:
-    """A status or an error as text; the bytes that are none stay visible."""
+def to_line(text: bytes) -> str:
+    """Convert a status or error message to one line of text. Invalid UTF-8 stays visible."""
     errors = "backslashreplace" if len(text) <= ESCAPED_BYTES_MAX else "replace"
     return text.decode("utf-8", errors).replace("\r", " ").replace("\n", " ")
-
-
-def word(number: float) -> bytes:
-    """A number as an argument of a command."""
-    return b"%.17g" % number

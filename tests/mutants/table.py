@@ -564,4 +564,15 @@ TABLE = {
         _in("unit/node/test_node_fold_limits", "test_a_large_record_that_changes_between_its_two_reads_is_detected"),
         unseen=TESTS_ONLY,
     ),
+    "M223": Row(
+        _in("unit/scripting/test_scripting_limits", "test_the_clock_is_checked_more_often_again_after_a_codec"),
+        unseen=TESTS_ONLY,
+    ),
+    "M224": Row(
+        _in("unit/scripting/test_scripting_limits", "test_converting_a_large_reply_obeys_the_limits"), unseen=TESTS_ONLY
+    ),
+    "M225": Row(
+        _in("unit/scripting/test_scripting_sandbox", "test_cjson_options_and_the_protocol_last_for_one_script"),
+        unseen=TESTS_ONLY,
+    ),
 }

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, suppress
 from typing import Final
 
-from kvnode.reply import OK, CommandAborted, CommandError, Encoded, NullArray, Pairs, Reply
+from kvnode.reply import OK, CommandAborted, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value
 from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import WRITE, Reading, command
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
@@ -164,6 +164,10 @@ def size_of(reply: Reply) -> int:
         return size
     if isinstance(reply, Pairs):
         return size_of(reply.flat)
+    if isinstance(reply, Members):
+        return size_of(reply.items)
+    if isinstance(reply, Resp3Value):
+        return len(reply.data)
     if isinstance(reply, dict):
         return sum([size_of(key) + size_of(value) for key, value in reply.items()])
     return 8

@@ -42,7 +42,8 @@ def transaction(client, *commands):
 
 def evict_caches(cluster):
     for member in "ABC":
-        pipeline(cluster.client(member), *[eval_(b"return %d --%b" % (n, b"x" * 200_000)) for n in range(3)])
+        for n in range(11):
+            pipeline(cluster.client(member), eval_(b"return %d --%b" % (n, b"x" * 200_000)))
 
 
 def forwarded_bytes(cluster, client, *commands):
@@ -227,7 +228,7 @@ def test_script_exists_sees_the_earlier_commands_of_its_transaction(at):
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        (eval_(CREDIT + b" --" + b"x" * 300_000), "script is too long"),
+        (eval_(CREDIT + b" --" + b"x" * 1_200_000), "script is too long"),
         (eval_(b"local function f(a, b, c, d, ...) end"), "more than 3 named parameters"),
         (load(CREDIT), "too many loaded scripts"),
     ],

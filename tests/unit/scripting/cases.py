@@ -445,4 +445,59 @@ return {redis.pcall('incr', 'k')}
 return #redis.call('mget', unpack({'a','b','c','d','e','f','g','h','i','j','k','l','m','n','o','p','q','r','s','t','u','v','w','x','y','z','1','2','3','4','5','6'}))
 local t = {} for i = 1, 300 do t[i] = 'key' .. i % 3 end redis.call('mset', unpack(t)) return redis.call('get', 'key1')
 return {redis.call('set', 'i', 12345678901234567), redis.call('get', 'i'), redis.call('incrby', 'i', 1)}
+return cjson.decode('"a\tb\n\1"')
+return cjson.decode('\t[\t1\t,\t2\t]\t')
+return cjson.encode(cjson.decode('["\255\254\128","\\u0000\127"]'))
+local t = cjson.decode('[Infinity, -Infinity, inf, NaN, nan, 0x1F, -0x1p2, +1, 01, 1.]') for i = 1, #t do t[i] = tostring(t[i]) end return t
+local t = {} for _, s in ipairs({'.5', '-', '+x', '1e', '0x', 'nul', 'tru', 'infinit', '[1,]', '{"a":1,}', '{"a":1 "b"}', '[1 "\\x"]', '[1 null]', '[1:', '{"a"}', '{"a"', '{"a":', '"\\ud83d"', '"a\0"', '[]\0x', ' \0'}) do t[#t + 1] = tostring(select(2, pcall(cjson.decode, s))):gsub('0x%x+', '') end return t
+return #cjson.encode(cjson.decode(('['):rep(1000) .. '1' .. (']'):rep(1000)))
+return {pcall(cjson.decode, ('['):rep(1001))}
+local t = {} t[1] = t return {pcall(cjson.encode, t)}
+local t = {} for i = 1, 300 do t[i] = i % 97 == 0 and i / 7 or i * 1000 end t[40], t[70], t[130], t[230] = tonumber('-0'), 2^31, 1e15, 'x' return cjson.encode(t)
+local t = {} for i = 1, 64 do t[i] = i end t[9] = 1/0 return {pcall(cjson.encode, t)}
+local t = {} for i = 1, 64 do t[i] = i * 1234 end cjson.encode_number_precision(2) return cjson.encode(t)
+local t = {} for i = 0, 255 do t[i + 1] = string.char(i) end return {cjson.encode(t), cjson.encode(table.concat(t):rep(40))}
+return cjson.encode(setmetatable({1, nil, 3}, {__index = function() return 2 end}))
+return {cjson._NAME, cjson._VERSION, cjson.new().null == cjson.null}
+return {cjson.encode_sparse_array()}
+return {cjson.encode_max_depth(), cjson.decode_max_depth(), cjson.encode_number_precision(), cjson.encode_keep_buffer(), cjson.encode_invalid_numbers(), cjson.decode_invalid_numbers()}
+cjson.encode_sparse_array(true) return cjson.encode({[20] = 1})
+cjson.encode_sparse_array('off', 0) return cjson.encode({[20] = 1})
+return {cjson.encode_sparse_array(nil, 1, '2'), pcall(cjson.encode, {[3] = 1})}
+cjson.encode_sparse_array(true, -1)
+cjson.encode_sparse_array(true, 1, 2, 3)
+cjson.encode_max_depth(2) return {cjson.encode({{1}}), pcall(cjson.encode, {{{1}}})}
+cjson.decode_max_depth(2) return {cjson.decode('[[1]]'), pcall(cjson.decode, '[{"a": [1]}]')}
+cjson.decode_max_depth(0)
+cjson.decode_max_depth('x')
+cjson.encode_number_precision(3) return cjson.encode({math.pi, {[1234.5] = 12345}})
+cjson.encode_number_precision(15)
+return {cjson.encode_keep_buffer(false), cjson.encode({1}), cjson.encode_keep_buffer('on')}
+cjson.encode_keep_buffer('maybe')
+cjson.encode_invalid_numbers(true) return cjson.encode({1/0, -1/0, 0/0})
+return {cjson.encode_invalid_numbers('null'), cjson.encode({1/0, 0/0})}
+cjson.decode_invalid_numbers(false) local t = {} for _, s in ipairs({'Infinity', '-inf', 'nan', '0x1', '+1', '01', '-0.5'}) do t[#t + 1] = tostring(select(2, pcall(cjson.decode, s))) end return t
+local json = cjson.new() json.encode_number_precision(2) return {json.encode(1.234), cjson.encode(1.234), json.new().encode(1.234)}
+return {bit.band('0xff', 15), bit.bor('1e2', ' 3 '), bit.tohex('0x10', '2')}
+local t = {} for i = 1, 7500 do t[i] = i end return {select('#', unpack(t)), math.max(unpack(t)), #{unpack(t)}}
+local t = {} for i = 1, 7500 do t[i] = i end return {redis.call('rpush', 'l', unpack(t)), redis.call('del', unpack(t))}
+local t = {} for i = 1, 7500 do t[i] = i end return {select('#', cmsgpack.unpack(('\1'):rep(7500))), select('#', pcall(unpack, t))}
+local t = {} for i = 1, 8001 do t[i] = i end local x = unpack(t)
+redis.setresp(3) return {redis.call('hgetall', 'h').map.f, redis.call('zscore', 'z', 'a').double * 2}
+redis.setresp(3) redis.call('sadd', 's', 'a') return {redis.call('smembers', 's').set.a, redis.call('smembers', 's')}
+redis.setresp(3) return {redis.call('zscore', 'z', 'a'), redis.call('zrange', 'z', 0, -1, 'withscores'), redis.call('hrandfield', 'h', 1, 'withvalues')}
+redis.setresp(3) local t = redis.call('mget', 'k', 'none', 'n') return {t[1], type(t[2]), t[3]}
+redis.setresp(3) return redis.call('lolwut', 'version', 1).verbatim_string.format
+redis.setresp(3) return redis.call('lolwut', 'version', 1)
+redis.setresp(3) redis.setresp(2) return {redis.call('hgetall', 'h'), redis.call('zscore', 'z', 'a'), redis.call('get', 'none')}
+redis.setresp(3) return true
+redis.setresp(3) return false
+redis.setresp('3') return {true, false, {map = {[true] = false}}}
+redis.setresp(3) return nil
+return {{double = 1/0}, {double = -1/0}, {double = 0.1}, {double = 3}, {double = '1'}}
+return {{big_number = '1\r\n2'}, {big_number = 1}, {big_number = '1', map = {}}}
+return {{verbatim_string = {format = 'markdown', string = 'a\0\255'}}, {verbatim_string = {format = 'm', string = ''}}, {verbatim_string = {string = 'x'}}}
+return {{set = {}}, {map = {}}, {set = {[{1}] = true}}, {map = {a = {set = {b = 1}}}}}
+return {ok = 'x', err = 5}
+return coroutine.wrap(function() return redis.call('scan', 0, 'match', 'k') end)()
 """

@@ -13,11 +13,11 @@ MIB = 1024 * 1024
 class Commands:
     def __init__(self) -> None:
         self.data: dict[bytes, bytes] = {b"k": b"v"}
-        self.asked: list[list[bytes]] = []
+        self.received: list[list[bytes]] = []
 
-    def __call__(self, words: list[bytes]) -> Reply:
-        self.asked.append(words)
-        name, *rest = words
+    def __call__(self, command: list[bytes]) -> Reply:
+        self.received.append(command)
+        name, *rest = command
         match name.upper():
             case b"GET":
                 return self.data.get(rest[0])
@@ -40,14 +40,14 @@ class Commands:
             case b"MAP":
                 return {b"f": 1, b"g": [None, OK, CommandError("ERR inner")]}
             case b"BUG":
-                raise ZeroDivisionError("a bug of the node")
+                raise ZeroDivisionError("a bug in the node")
             case b"STOP":
                 raise Stop("STOP the leader is gone")
         return CommandError("ERR Unknown Redis command called from script")
 
 
 class Stop(CommandError):
-    """Of the node, not for the script."""
+    """A subclass of CommandError, which scripts must not be able to catch."""
 
 
 class TickingClock:
@@ -62,6 +62,6 @@ class TickingClock:
         return self.now
 
 
-def run(text: str, *keys: bytes, scripts: Scripts | None = None, call: Commands | None = None) -> Reply:
+def run(source: str, *keys: bytes, scripts: Scripts | None = None, call: Commands | None = None) -> Reply:
     scripts = scripts or Scripts(10_000, 64 * MIB, time.process_time)
-    return scripts.run(scripts.load(text.encode("latin-1")), list(keys), [], call or Commands())
+    return scripts.run(scripts.load(source.encode("latin-1")), list(keys), [], call or Commands())

@@ -8,12 +8,10 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-import hiredis
-
-from kvnode.reply import CommandError, Reply, Status
+from kvnode.reply import CommandError, Members, Pairs, Reply, Resp3Value, Status
 
 PROGRAM = shutil.which("redis-server")
 
@@ -22,23 +20,24 @@ class RealRedis:
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
 
-    def ask(self, *words: bytes) -> bytes:
-        """The reply as it came."""
-        self._connection.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in words))
-        data, reader = b"", hiredis.Reader()
+    def ask(self, *command: bytes) -> bytes:
+        """Send a command and return the raw reply."""
+        arguments = b"".join(b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in command)
+        self._connection.sendall(b"*%d\r\n" % len(command) + arguments)
+        data = b""
         while True:
             part = self._connection.recv(1 << 20)
-            assert part, "redis-server has gone"
+            assert part, "redis-server closed the connection"
             data += part
-            reader.feed(part)
-            if reader.gets() is not False:
-                return data
+            with suppress(ValueError):
+                if _parse(data, 0)[1] == len(data):
+                    return data
 
-    def call(self, words: list[bytes]) -> Reply:
-        """What scripts need, with the errors that Redis has for them."""
-        if words[0].lower() in (b"eval", b"multi", b"subscribe"):
+    def call(self, command: list[bytes]) -> Reply:
+        """Run a command for a script, and return errors in the wording that Redis uses inside scripts."""
+        if command[0].lower() in (b"eval", b"multi", b"subscribe"):
             return CommandError("ERR This Redis command is not allowed from script")
-        reply = _parse(self.ask(*words), 0)[0]
+        reply = _parse(self.ask(*command), 0)[0]
         if isinstance(reply, CommandError):
             if reply.text.startswith("ERR unknown command"):
                 return CommandError("ERR Unknown Redis command called from script")
@@ -47,26 +46,27 @@ class RealRedis:
         return reply
 
 
-def _parse(data: bytes, at: int) -> tuple[Reply, int]:
-    end = data.index(b"\r\n", at)
-    kind, line = data[at : at + 1], data[at + 1 : end]
+def _parse(data: bytes, start: int) -> tuple[Reply, int]:
+    """Return the reply at `start` and its end. If it is incomplete, raise ValueError or return an end past `data`."""
+    end = data.index(b"\r\n", start)
+    kind, line = data[start : start + 1], data[start + 1 : end]
     at = end + 2
     if kind == b":":
         return int(line), at
-    if kind == b"+":
-        return Status(line.decode()), at
-    if kind == b"-":
-        return CommandError(line.decode()), at
-    size = int(line)
-    if size < 0:
+    if kind in b"+-":
+        return (Status if kind == b"+" else CommandError)(line.decode("utf-8", "replace")), at
+    if kind in b",(#":
+        return Resp3Value(data[start:at], int(line == b"t") if kind == b"#" else line), at
+    if kind == b"_" or (size := int(line)) < 0:
         return None, at
-    if kind == b"$":
-        return data[at : at + size], at + size + 2
+    if kind in b"$=":
+        text, end = data[at : at + size], at + size + 2
+        return text if kind == b"$" else Resp3Value(data[start:end], text[4:]), end
     items: list[Reply] = []
-    for _ in range(size):
+    for _ in range(2 * size if kind == b"%" else size):
         item, at = _parse(data, at)
         items.append(item)
-    return items, at
+    return Pairs(items, is_map=True) if kind == b"%" else Members(items) if kind == b"~" else items, at
 
 
 @contextmanager
@@ -82,7 +82,7 @@ def running(directory: Path) -> Iterator[RealRedis]:
             deadline = time.monotonic() + 30
             while connection.connect_ex(str(path)) != 0:
                 assert process.poll() is None, "redis-server did not start"
-                assert time.monotonic() < deadline, "redis-server does not listen"
+                assert time.monotonic() < deadline, "redis-server is not listening"
                 time.sleep(0.01)
             yield RealRedis(connection)
         finally:

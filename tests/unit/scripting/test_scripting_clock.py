@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.reply import CommandAborted
+from kvnode.scripting.clock import READING_AGE_MAX_S, ScriptClock
 from kvnode.scripting.scripts import Scripts
 from tests.unit.scripting.commands import MIB, TickingClock, run
 
@@ -17,6 +18,11 @@ def test_a_script_that_gets_no_cpu_time_is_aborted_at_the_cap_on_elapsed_time(li
         run("while true do end", scripts=scripts)
     assert cap_s < stopwatch() < cap_s + 0.2
     assert run("for i = 1, 10000 do end return 1", scripts=scripts) == 1
+
+
+def test_the_cpu_time_is_read_again_only_when_the_last_reading_is_old() -> None:
+    clock = ScriptClock(TickingClock(step_s=1.0), TickingClock(step_s=READING_AGE_MAX_S * 0.4))
+    assert [clock.now() for _ in range(7)] == [1, 1, 1, 2, 2, 2, 3]
 
 
 @pytest.mark.parametrize("source", ["while true do end", "while true do redis.call('SET', 'a', 'b') end"])

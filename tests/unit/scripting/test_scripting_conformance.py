@@ -2,74 +2,128 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterator
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
 
-from kvnode.net.replies import RESP2, encode
+from kvnode.config import Config
+from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.reply import CommandError
 from kvnode.scripting.scripts import Scripts
+from kvnode.store.limits import DEFAULT_LIMITS, MIB
 from tests.unit.scripting import fuzzing, real_redis
 from tests.unit.scripting.cases import SAME
 from tests.unit.scripting.real_redis import RealRedis
 
 DATA = ["FLUSHALL", "MSET k v n 10", "HSET h f 1", "RPUSH l a b", "ZADD z 1.5 a"]
 DIFFERENT = {
-    "return redis.call('set','f',-0.0) and redis.call('get','f')": "0 where Redis has -0",
-    "return ('x'):rep()": "which argument is wrong is counted as in a call without the colon",
-    "return {pcall(string.rep)}": "the function is named where Redis has a question mark",
-    "return os.clock() < 100": "Redis 7.0 as Debian builds it has no os",
-    "return os and 1 or 0": "Redis 7.0 as Debian builds it has no os",
-    "return redis.acl_check_cmd('get','k')": "there are no rights yet",
+    "return redis.call('set','f',-0.0) and redis.call('get','f')": "kvnode passes 0 where Redis passes -0",
+    "return ('x'):rep()": "the error counts `self` as an argument",
+    "return {pcall(string.rep)}": "the error names the function where Redis prints a question mark",
+    "return os.clock() < 100": "Debian's Redis 7.0 has no os library",
+    "return os and 1 or 0": "Debian's Redis 7.0 has no os library",
+    "return redis.acl_check_cmd('get','k')": "kvnode has no ACLs",
     r"return cmsgpack.unpack('\207\128\0\0\0\0\0\0\0') > 0": "Redis reads a uint64 as a signed integer",
-    "return getmetatable('')": "nobody's to change",
-    "#!lua flags=no-writes¶return redis.call('set','k',1)": "whoever has the commands sees to it: Scripts.flags_of",
+    "return getmetatable('')": "the string metatable is hidden, so that scripts cannot change it",
+    "#!lua flags=no-writes¶return redis.call('set','k',1)": "the store enforces flags, and this test does not use it",
 }
-"""Script -> why."""
+"""Scripts whose replies differ from Redis's, each with the reason."""
 
 
 @pytest.fixture(scope="module")
 def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealRedis]:
     if real_redis.PROGRAM is None:
-        pytest.skip("there is no redis-server to compare with")
+        pytest.skip("redis-server is not installed")
     directory: Path = tmp_path_factory.mktemp("redis")
     with real_redis.running(directory) as server:
         if b"redis_version:7.0." not in server.ask(b"INFO", b"server"):
-            pytest.skip("the texts are those of Redis 7.0, and this redis-server is another")
+            pytest.skip("the expected error messages are those of Redis 7.0")
         yield server
 
 
 @pytest.fixture(scope="module")
 def scripts() -> Scripts:
-    return Scripts(10_000, 64 * 1024 * 1024, time.process_time)
+    (memory_max,) = [field.default for field in fields(Config) if field.name == "script_memory_bytes_max"]
+    return Scripts(60_000, memory_max, time.process_time)
 
 
-def both(redis: RealRedis, scripts: Scripts, case: str) -> tuple[bytes, bytes]:
-    """What Redis answers, and what we do, with the same Redis for the commands."""
-    text = case.replace("¶", "\n").encode()
-    for line in DATA:
-        redis.ask(*line.encode().split())
-    theirs = redis.ask(b"EVAL", text, b"1", b"key", b"arg", b"2")
-    for line in DATA:
-        redis.ask(*line.encode().split())
+def run_on_both(
+    redis: RealRedis, scripts: Scripts, case: str, protocol: int = RESP2, argument: bytes = b"arg"
+) -> tuple[bytes, bytes]:
+    """Return the replies of Redis and of kvnode's Lua, which uses the same Redis to execute commands."""
+    source = case.replace("¶", "\n").encode()
+    reset(redis, protocol)
+    theirs = redis.ask(b"EVAL", source, b"1", b"key", argument, b"2")
+    reset(redis, RESP3 if "setresp(3)" in case else RESP2)
     try:
-        reply = scripts.run(scripts.load(text), [b"key"], [b"arg", b"2"], redis.call)
+        reply = scripts.run(scripts.load(source), [b"key"], [argument, b"2"], redis.call)
     except CommandError as error:
         reply = error
-    return theirs, encode(reply, RESP2)
+    redis.ask(b"HELLO", b"2")
+    return theirs, encode(reply, protocol)
 
 
+def reset(redis: RealRedis, protocol: int) -> None:
+    """SCRIPT FLUSH resets cjson's options, which Redis keeps from one script to the next."""
+    for line in (f"HELLO {protocol}", "SCRIPT FLUSH SYNC", *DATA):
+        redis.ask(*line.encode().split())
+
+
+@pytest.mark.parametrize("protocol", [RESP2, RESP3])
 @pytest.mark.parametrize("case", SAME.strip().splitlines())
-def test_replies_are_those_of_redis(redis: RealRedis, scripts: Scripts, case: str) -> None:
-    theirs, ours = both(redis, scripts, case)
+def test_replies_match_redis(redis: RealRedis, scripts: Scripts, case: str, protocol: int) -> None:
+    theirs, ours = run_on_both(redis, scripts, case, protocol)
     assert ours == theirs
 
 
+@pytest.mark.parametrize("size", [9 * MIB, DEFAULT_LIMITS.value_bytes_max])
+@pytest.mark.parametrize(
+    "case",
+    [
+        "return ARGV[1]",
+        "return {ARGV[1], {redis.sha1hex(ARGV[1])}}",
+        "redis.call('set', 'k', ARGV[1]) return redis.call('mget', 'k')",
+        "redis.call('set', 'k', ARGV[1] .. '!') local v = redis.call('get', 'k') for i = 1, 1000 do end return #v",
+    ],
+)
+def test_large_arguments_match_redis(redis: RealRedis, scripts: Scripts, case: str, size: int) -> None:
+    theirs, ours = run_on_both(redis, scripts, case, argument=b"x" * size)
+    assert (ours[:200], hash(ours)) == (theirs[:200], hash(theirs))
+
+
+LARGE_DOCUMENTS = {
+    "objects": b'{"id":1234,"name":"user","ok":true,"tags":["a","b"]}',
+    "tiny_objects": b'{"a":1}',
+    "long_strings": b'"%b"' % (b"lorem ipsum " * 1_000),
+    "escapes": rb'"a\"b\/\n\u00e9"',
+    "numbers": b"1,-20,3.25,4e20,123456",
+    "digits": b"1",
+    "not_utf8": b'"%b"' % bytes(range(128, 256)),
+}
+
+
+@pytest.mark.parametrize("shape", LARGE_DOCUMENTS)
+@pytest.mark.parametrize("convert", ["", "t = cmsgpack.pack(t) t = cmsgpack.unpack(t)"], ids=["json", "msgpack"])
+def test_a_megabyte_of_json_fits_the_default_memory_limit(
+    redis: RealRedis, scripts: Scripts, shape: str, convert: str
+) -> None:
+    item = LARGE_DOCUMENTS[shape]
+    document = b"[%b]" % b",".join([item] * (MIB // (len(item) + 1)))
+    case = f"local t = cjson.decode(ARGV[1]) {convert} return cjson.encode(t)"
+    theirs, ours = run_on_both(redis, scripts, case, argument=document)
+    assert ours.startswith(b"$")
+    assert json.loads(ours.split(b"\r\n")[1].decode("latin-1")) == json.loads(
+        theirs.split(b"\r\n")[1].decode("latin-1")
+    )
+
+
 @pytest.mark.parametrize("case", DIFFERENT)
-def test_the_list_of_differences_is_true(redis: RealRedis, scripts: Scripts, case: str) -> None:
-    theirs, ours = both(redis, scripts, case)
+def test_the_known_differences_still_exist(redis: RealRedis, scripts: Scripts, case: str) -> None:
+    theirs, ours = run_on_both(redis, scripts, case)
     assert ours != theirs
 
 

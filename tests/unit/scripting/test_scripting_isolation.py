@@ -10,7 +10,7 @@ from kvnode.reply import CommandError
 from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.machine import Machine
 from kvnode.scripting.scripts import Scripts
-from kvnode.scripting.texts import Text
+from kvnode.scripting.source import Script
 from tests.unit.scripting.commands import MIB, Commands, run
 
 # It holds 6.5 of the 8 MiB that a script may keep under a limit of 16 MiB.
@@ -47,8 +47,8 @@ def test_the_next_script_gets_all_its_memory(source: str) -> None:
 
 def test_compiled_scripts_take_no_memory_from_the_running_one() -> None:
     machine = Machine(40, 16 * MIB, ScriptClock(lambda: 0.0))
-    texts = [Text.checked(b"%d" % n, b"return %d, {%b}" % (n, b"function() end," * 10_000)) for n in range(20)]
-    for text in texts:
-        machine.compile(text)
-        assert machine.run(Text.checked(b"large", NEEDS_MEMORY.encode()), [], [], Commands()) == 65
-    assert machine.run(texts[0], [], [], Commands()) == 0
+    scripts = [Script(b"%d" % n, b"return %d, {%b}" % (n, b"function() end," * 10_000)) for n in range(20)]
+    for script in scripts:
+        machine.compile(script)
+        assert machine.run(Script(b"large", NEEDS_MEMORY.encode()), [], [], Commands()) == 65
+    assert machine.run(scripts[0], [], [], Commands()) == 0

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from kvnode.reply import CommandError
+from kvnode.reply import CommandError, Pairs, Reply
 from kvnode.scripting.scripts import Scripts
 from tests.unit.scripting.commands import MIB, Commands, TickingClock, run
 
@@ -36,9 +36,14 @@ for _ in string.gmatch(string.rep('a', 1e5), 'a*b') do end
 return string.find(string.rep('a', 1e7), string.rep('a', 5e6) .. 'b', 1, true)
 return load(function() return ' ' end)
 return cjson.decode('[' .. string.rep('1,', 1e6) .. '1]')
+return cjson.encode(string.rep('\1', 1e6))
+return cmsgpack.unpack('\221\0\15\66\64' .. string.rep('\1', 1e6))
+local t = {} for i = 1, 100 do t = {t, t} end return cjson.encode(t)
+local t = {} for i = 1, 10 do t[i] = t end return cmsgpack.pack(t)
+local t = {} for i = 1, 90 do t = {t, t} end return t
 """.strip().splitlines()
 
-GREEDY = r"""
+MEMORY_HOGS = r"""
 local s = 'x' while true do s = s .. s end
 local s = 'x' while true do pcall(function() s = s .. s end) end
 local t = {} while true do t[#t + 1] = string.rep('x', 1e5) .. #t end
@@ -49,6 +54,11 @@ local t = {} for i = 1, 1e8 do t[i] = coroutine.create(function() end) end
 local t = {} for i = 1, 1e8 do t[i] = redis.call('GET', 'big') .. i end
 return string.gsub(string.rep('a', 1e5), 'a', string.rep('b', 1000))
 local s = string.rep('x', 8e6) return s .. s .. s .. s
+return cjson.decode('[' .. string.rep('[],', 1e6) .. '[]]')
+return cmsgpack.unpack('\221\0\15\66\64' .. string.rep('\144', 1e6))
+local t = {} for i = 1, 100 do t = {t, t} end return cjson.encode(t)
+local t = {string.rep('x', 1e6)} for i = 1, 10 do t = {t, t} end return cmsgpack.pack(t)
+cjson.encode_sparse_array(false, 0) return cjson.encode({[2^31 - 1] = 1})
 """.strip().splitlines()
 
 DEEP = r"""
@@ -57,41 +67,43 @@ local function f() return pcall(f) end return f()
 local function f() local ok = pcall(f) return ok end while true do f() end
 local function f() return coroutine.wrap(f)() end return f()
 local t = setmetatable({}, {__index = function(t, k) return t[k + 1] end}) return t[1]
+cjson.decode_max_depth(1e9) return cjson.decode(string.rep('[', 1e6))
+cjson.encode_max_depth(1e9) local t = {} t.a = t return cjson.encode({1, t})
 return xpcall(function() local function f() return 1 + f() end return f() end, function() while true do end end)
 """.strip().splitlines()
 
 
-def is_served(scripts: Scripts) -> bool:
+def next_script_works(scripts: Scripts) -> bool:
     return run("return redis.call('GET', KEYS[1]) .. tostring(#ARGV)", b"k", scripts=scripts) == b"v0"
 
 
 @pytest.mark.parametrize("text", ENDLESS)
-def test_a_script_ends_after_its_time(text: str) -> None:
+def test_a_script_is_aborted_at_the_time_limit(text: str) -> None:
     scripts = Scripts(40, 64 * MIB, TickingClock())
     with pytest.raises(CommandError) as caught:
         run(text, scripts=scripts)
     assert caught.value.text == "ERR script aborted: it ran for more than 40 ms (script_time_max_ms)"
-    assert is_served(scripts)
+    assert next_script_works(scripts)
 
 
-@pytest.mark.parametrize("text", GREEDY)
-def test_a_script_ends_that_takes_too_much_memory(text: str) -> None:
+@pytest.mark.parametrize("text", MEMORY_HOGS)
+def test_a_script_is_aborted_at_the_memory_limit(text: str) -> None:
     scripts = Scripts(40, 16 * MIB, lambda: 0.0)
     call = Commands()
     call.data[b"big"] = bytes(MIB)
     with pytest.raises(CommandError) as caught:
         run(text, scripts=scripts, call=call)
     assert re.match(r"ERR script aborted: it needed more than 16777216 bytes of memory", caught.value.text)
-    assert is_served(scripts)
+    assert next_script_works(scripts)
 
 
 @pytest.mark.parametrize("text", DEEP)
-def test_an_overflow_of_the_stack_ends_a_script(text: str) -> None:
-    """Also where pcall would catch it: with a full stack there is no room for the hook that ends scripts."""
+def test_a_stack_overflow_aborts_the_script(text: str) -> None:
+    """pcall must not catch it, because the hook that enforces the limits cannot run on a full stack."""
     scripts = Scripts(40, 64 * MIB, lambda: 0.0)
     with pytest.raises(CommandError, match="stack overflow"):
         run(text, scripts=scripts)
-    assert is_served(scripts)
+    assert next_script_works(scripts)
 
 
 def test_the_clock_is_checked_more_often_as_soon_as_a_string_is_large() -> None:
@@ -107,16 +119,49 @@ def test_the_clock_is_checked_more_often_with_large_arguments() -> None:
         scripts.run(scripts.load(b"for i = 1, 2000 do end"), [], [bytes(8 * MIB)], Commands())
 
 
+@pytest.mark.parametrize("item", ["1", "type"], ids=["success", "error"])
+def test_the_clock_is_checked_more_often_again_after_a_codec(item: str) -> None:
+    """The final loop is shorter than a codec's interval between hooks."""
+    clock = TickingClock(step_s=1.0)
+    scripts = Scripts(10**9, 64 * MIB, clock)
+    source = (
+        f"pcall(cjson.encode, {{'a', 'b', {item}}}) local t = os.clock() for i = 1, 500 do end return os.clock() - t"
+    )
+    readings = scripts.run(scripts.load(source.encode()), [], [bytes(16 * MIB)], Commands())
+    assert isinstance(readings, int)
+    assert readings > 30
+
+
+@pytest.mark.parametrize("shape", ["strings", "integers", "arrays", "map"])
+def test_converting_a_large_reply_obeys_the_limits(shape: str) -> None:
+    strings: list[Reply] = [b"%d" % number for number in range(400_000)]
+    replies: dict[str, Reply] = {
+        "strings": strings,
+        "integers": [1] * 1_000_000,
+        "arrays": [[] for _ in strings],
+        "map": Pairs(strings, is_map=True),
+    }
+    source = b"redis.setresp(3) coroutine.wrap(function() redis.call('X') end)()"
+    scripts = Scripts(40, 4 * MIB, lambda: 0.0)
+    with pytest.raises(CommandError, match="bytes of memory"):
+        scripts.run(scripts.load(source), [], [], lambda _command: replies[shape])
+    assert next_script_works(scripts)
+    scripts = Scripts(40, 256 * MIB, TickingClock())
+    with pytest.raises(CommandError, match="ran for more than"):
+        scripts.run(scripts.load(source), [], [], lambda _command: replies["strings" if shape == "integers" else shape])
+    assert next_script_works(scripts)
+
+
 def test_short_coroutines_check_the_clock() -> None:
     source = "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(6)"
     with pytest.raises(CommandError, match="ran for more than"):
         run(source, scripts=Scripts(20, 16 * MIB, TickingClock()))
 
 
-def test_the_time_of_commands_counts() -> None:
+def test_time_spent_in_commands_counts_toward_the_limit() -> None:
     now = 0.0
 
-    def call(_words: list[bytes]) -> int:
+    def call(_command: list[bytes]) -> int:
         nonlocal now
         now += 1.0
         return 1
@@ -136,7 +181,7 @@ def test_the_time_of_commands_counts() -> None:
         ("return unpack({}, -2147483647, 2147483647)", "too many results to unpack"),
         ("return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))", "pattern too complex"),
         ("return cjson.decode(string.rep('[', 1e5))", "too many nested data structures"),
-        ("local t = {} t[1] = t return cjson.encode(t)", "excessive depth"),
+        ("local t = {} t[1] = t return cjson.encode(t)", "excessive nesting"),
         ("local t = {} t[1] = t return t", "reached lua stack limit"),
         ("return struct.pack(string.rep('b', 1e6))", "format too long"),
         ("local f = function(a, b, --[[ ( ]] c, d, ...) end", "more than 3 named parameters before '...'"),
@@ -147,14 +192,14 @@ def test_the_time_of_commands_counts() -> None:
         ("\x1bLua", "loading bytecode is not allowed"),
     ],
 )
-def test_what_would_break_lua_is_refused(text: str, error: str) -> None:
+def test_input_that_would_crash_lua_is_refused(text: str, error: str) -> None:
     with pytest.raises(CommandError, match=re.escape(error)):
         run(text)
 
 
 @pytest.mark.parametrize("megabytes", [1, 3, 6, 9, 12, 15])
-def test_replies_and_arguments_find_room_or_end_the_script(megabytes: int) -> None:
-    """Where Lua has no memory for what is handed over, it ends the process: that must not come to pass."""
+def test_replies_and_arguments_either_fit_or_abort_the_script(megabytes: int) -> None:
+    """Lua would exit the process if it ran out of memory while Python passes it a value."""
     scripts = Scripts(40, 16 * MIB, lambda: 0.0)
     call = Commands()
     call.data[b"big"] = bytes(megabytes * MIB)
@@ -168,25 +213,25 @@ def test_replies_and_arguments_find_room_or_end_the_script(megabytes: int) -> No
                 outcomes.add("whole")
             except CommandError as error:
                 outcomes.add(error.text[:19])
-            assert is_served(scripts)
+            assert next_script_works(scripts)
     assert outcomes <= {"whole", "ERR script aborted:"}
     assert "whole" in outcomes
     with pytest.raises(CommandError, match="bytes of memory"):
         scripts.run(scripts.load(b"return 1"), [bytes(40 * MIB)], [], call)
-    assert is_served(scripts)
+    assert next_script_works(scripts)
 
 
-def test_ordinary_use_of_what_is_limited_is_not_refused() -> None:
+def test_ordinary_use_of_limited_functions_works() -> None:
     text = """
         local function log(level, text, ...) return select('#', ...) end
         local function all(...) return string.format('%s %s %s %s', 'a', 'b', 'c', ...) end
         local long = string.rep('ab ', 50000)
-        local words = 0
-        for _ in string.gmatch(long, '%w+') do words = words + 1 end
+        local strings = 0
+        for _ in string.gmatch(long, '%w+') do strings = strings + 1 end
         local sorted = {}
         for i = 1, 1000 do sorted[i] = (i * 7) % 1000 end
         table.sort(sorted)
-        return {log(1, 'x', 2, 3), all('d'), words, #long:upper(), sorted[1], sorted[1000], #long:gsub('%s+', '')}
+        return {log(1, 'x', 2, 3), all('d'), strings, #long:upper(), sorted[1], sorted[1000], #long:gsub('%s+', '')}
     """
     assert run(text) == [2, b"a b c d", 50_000, 150_000, 0, 999, 100_000]
 
@@ -195,12 +240,18 @@ def test_the_most_arguments_that_a_request_may_have_reach_the_script() -> None:
     """The clock advances at each reading, so this fails if passing the arguments reads it for every few of them."""
     scripts = Scripts(250, 16 * MIB, TickingClock(step_s=0.00001))
     sha = scripts.load(b"return {#KEYS, KEYS[#KEYS], #ARGV, ARGV[1], ARGV[#ARGV]}")
-    words = [b"%d" % number for number in range(262_000)]
-    assert scripts.run(sha, words[:1_500], words[1_500:], Commands()) == [1_500, b"1499", 260_500, b"1500", b"261999"]
+    strings = [b"%d" % number for number in range(262_000)]
+    assert scripts.run(sha, strings[:1_500], strings[1_500:], Commands()) == [
+        1_500,
+        b"1499",
+        260_500,
+        b"1500",
+        b"261999",
+    ]
 
 
 def test_passing_arguments_has_its_own_time_limit() -> None:
     scripts = Scripts(40, 16 * MIB, TickingClock())
     with pytest.raises(CommandError, match="passing its 262000 keys and arguments took more than 400 ms"):
         scripts.run(scripts.load(b"return 1"), [], [b"%d" % number for number in range(262_000)], Commands())
-    assert is_served(scripts)
+    assert next_script_works(scripts)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 
 import pytest
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.scripting.scripts import Scripts
-from tests.unit.scripting.commands import MIB, Commands, Stop, run
+from tests.unit.scripting.commands import MIB, Commands, Stop, TickingClock, run
 
-LEFT_BEHIND = r"""
+MODIFICATIONS = r"""
 tostring = nil
 string = 5
 KEYS = 5
@@ -29,8 +30,8 @@ getmetatable(redis).__index = nil
 """.strip().splitlines()
 
 
-@pytest.mark.parametrize("text", LEFT_BEHIND)
-def test_nothing_can_be_left_behind(text: str) -> None:
+@pytest.mark.parametrize("text", MODIFICATIONS)
+def test_globals_and_libraries_are_read_only(text: str) -> None:
     scripts = Scripts(10_000, 16 * MIB, time.process_time)
     with pytest.raises(CommandError):
         run(text, scripts=scripts)
@@ -38,7 +39,7 @@ def test_nothing_can_be_left_behind(text: str) -> None:
     assert run(after, scripts=scripts) == [b"0", b"xx", b"v", b"nil", 0]
 
 
-def test_seeds_do_not_outlast_a_script() -> None:
+def test_a_random_seed_lasts_for_one_script() -> None:
     def numbers(first: str) -> Reply:
         scripts = Scripts(10_000, 16 * MIB, time.process_time)
         run(first, scripts=scripts)
@@ -47,18 +48,27 @@ def test_seeds_do_not_outlast_a_script() -> None:
     assert numbers("math.randomseed(7) math.random()") == numbers("return 1")
 
 
-def test_scripts_see_nothing_of_python_nor_of_the_machine() -> None:
+@pytest.mark.parametrize("ending", ["", "error('x')", "while true do end"])
+def test_cjson_options_and_the_protocol_last_for_one_script(ending: str) -> None:
+    scripts = Scripts(40, 16 * MIB, TickingClock())
+    probe = "return {cjson.encode(1.25), cjson.decode_max_depth(), redis.call('GET', 'none'), true}"
+    with suppress(CommandError):
+        run(f"cjson.encode_number_precision(1) cjson.decode_max_depth(1) redis.setresp(3) {ending}", scripts=scripts)
+    assert run(probe, scripts=scripts) == [b"1.25", 1000, None, 1]
+
+
+def test_scripts_cannot_reach_python_or_the_operating_system() -> None:
     text = """
         local found = {}
-        local function look(value, path, depth)
+        local function visit(value, path, depth)
           if type(value) == 'userdata' and value ~= cjson.null then found[#found + 1] = path end
           if depth > 4 or type(value) ~= 'table' then return end
-          for key, item in pairs(value) do look(item, path .. '.' .. tostring(key), depth + 1) end
-          look(getmetatable(value), path .. '!', depth + 1)
+          for key, item in pairs(value) do visit(item, path .. '.' .. tostring(key), depth + 1) end
+          visit(getmetatable(value), path .. '!', depth + 1)
         end
-        look(_G, '_G', 0)
-        look(getmetatable(''), 'string', 0)
-        look(getmetatable(cjson.null), 'null', 0)
+        visit(_G, '_G', 0)
+        visit(getmetatable(''), 'string', 0)
+        visit(getmetatable(cjson.null), 'null', 0)
         for _, name in ipairs({'python', 'debug', 'io', 'package', 'require', 'dofile', 'loadfile', 'print', 'module',
             'newproxy', 'getfenv', 'setfenv'}) do
           if pcall(function() return _G[name] end) or pcall(loadstring('return ' .. name)) then
@@ -80,26 +90,28 @@ def test_scripts_see_nothing_of_python_nor_of_the_machine() -> None:
         "return xpcall(function() redis.call('{}') end, function() return 1 end)",
         "return coroutine.resume(coroutine.create(function() redis.call('{}') end))",
         "return tostring(setmetatable({{}}, {{__tostring = function() return redis.call('{}') end}}))",
-        "local words = {{}} for i = 1, 100 do words[i] = i end return redis.call('{}', unpack(words))",
+        "local arguments = {{}} for i = 1, 100 do arguments[i] = i end return redis.call('{}', unpack(arguments))",
     ],
 )
 @pytest.mark.parametrize(("command", "kind"), [("BUG", ZeroDivisionError), ("STOP", Stop)])
-def test_what_is_not_for_the_script_comes_out_as_it_was_raised(text: str, command: str, kind: type[Exception]) -> None:
+def test_an_internal_exception_aborts_the_script_and_is_raised_unchanged(
+    text: str, command: str, kind: type[Exception]
+) -> None:
     scripts = Scripts(10_000, 16 * MIB, time.process_time)
     call = Commands()
     with pytest.raises(kind):
         run(text.format(command), scripts=scripts, call=call)
-    assert len(call.asked) == 1
+    assert len(call.received) == 1
     assert run("return 1", scripts=scripts) == 1
 
 
-def test_an_exception_of_the_clock_comes_out_too() -> None:
-    looks = 0
+def test_an_exception_from_the_clock_is_raised_unchanged() -> None:
+    readings = 0
 
     def clock() -> float:
-        nonlocal looks
-        looks += 1
-        if looks > 3:
+        nonlocal readings
+        readings += 1
+        if readings > 3:
             raise KeyboardInterrupt
         return 0.0
 
@@ -107,12 +119,12 @@ def test_an_exception_of_the_clock_comes_out_too() -> None:
         run("while true do pcall(function() while true do end end) end", scripts=Scripts(40, 16 * MIB, clock))
 
 
-def test_a_script_runs_no_script() -> None:
+def test_a_script_cannot_run_another_script() -> None:
     scripts = Scripts(10_000, 16 * MIB, time.process_time)
     inner = scripts.load(b"return 1")
     with pytest.raises(CommandError, match="This Redis command is not allowed from script"):
         scripts.run(
-            scripts.load(b"return redis.call('X')"), [], [], lambda _words: scripts.run(inner, [], [], Commands())
+            scripts.load(b"return redis.call('X')"), [], [], lambda _command: scripts.run(inner, [], [], Commands())
         )
 
 
@@ -125,18 +137,18 @@ def test_a_script_runs_no_script() -> None:
         ("return redis.call('MAP')[4][2].ok .. redis.call('MAP')[4][3].err", b"OKERR inner"),
         ("return redis.call('MAP')[4][1] == false", 1),
         ("redis.setresp(3) return redis.call('MAP').map.f", 1),
-        ("redis.setresp(3) return redis.call('GET', 'none') == nil", 1),
+        ("redis.setresp(3) return type(redis.call('GET', 'none'))", b"nil"),
         ("return 0/0", -(2**63)),
         ("return {0/0, 2^63, -2^63, -1.5}", [-(2**63), -(2**63), -(2**63), -1]),
         ("return {1, false, 'x'}", [1, None, b"x"]),
         ("return os.clock() >= 0", 1),
     ],
 )
-def test_replies_on_both_ways(text: str, reply: Reply) -> None:
+def test_replies_are_converted_in_both_directions(text: str, reply: Reply) -> None:
     assert run(text) == reply
 
 
-def test_statuses_and_errors_are_of_one_line() -> None:
+def test_line_breaks_in_statuses_and_errors_become_spaces() -> None:
     status = run("return {ok = 'a\\r\\nb'}")
     assert isinstance(status, Status)
     assert status.text == "a  b"
@@ -145,12 +157,12 @@ def test_statuses_and_errors_are_of_one_line() -> None:
     assert caught.value.text == "A b c"
 
 
-def test_words_arrive_as_they_were_sent() -> None:
+def test_command_arguments_arrive_unchanged() -> None:
     call = Commands()
-    words = [b"%d" % number * (number % 7) for number in range(3_000)]
+    arguments = [b"%d" % number * (number % 7) for number in range(3_000)]
     scripts = Scripts(10_000, 64 * MIB, time.process_time)
     text = scripts.load(
         b"redis.pcall('X', unpack(ARGV)) redis.pcall('Y', 1, 2.5, 1e20, '\\0\\255') return {#KEYS, #ARGV}"
     )
-    assert scripts.run(text, words[:5], words, call) == [5, 3_000]
-    assert call.asked == [[b"X", *words], [b"Y", b"1", b"2.5", b"1e+20", b"\0\xff"]]
+    assert scripts.run(text, arguments[:5], arguments, call) == [5, 3_000]
+    assert call.received == [[b"X", *arguments], [b"Y", b"1", b"2.5", b"1e+20", b"\0\xff"]]

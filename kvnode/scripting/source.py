@@ -1,0 +1,89 @@
+"""Checks a script's source before Lua compiles it, and formats errors that refer to it."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from kvnode.reply import CommandAborted, CommandError
+
+FLAGS: Final = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"})
+CODE_BYTES_MAX: Final = 1024 * 1024  # Lua compiles this many bytes in about 100 ms.
+NAMED_PARAMETERS_MAX: Final = 3
+"""The most named parameters before `...`. For each one that a call omits, Lua 5.1 writes one slot past the end of its
+stack, which has only this many spare slots (CVE-2014-5461)."""
+
+_COMPILE_ERROR: Final = "ERR Error compiling script (new function): "
+
+# Safety: these patterns take linear time. Once one has matched an opening token, it succeeds and consumes everything
+# that it scans, so that an unclosed construct is not scanned again from a later position.
+_COMMENT_OR_STRING: Final = re.compile(
+    rb"(?:--)?\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\r\n]*|\"[^\"\\]*(?:\\.[^\"\\]*)*\"?|'[^'\\]*(?:\\.[^'\\]*)*'?", re.DOTALL
+)
+_FUNCTION: Final = re.compile(rb"\bfunction\b([\s\w.:]*)\(?([\w\s,]*)(\.\.\.)?")
+_RETURN: Final = re.compile(rb"\breturn\b[^\n;(]*(\([^\n]*)?")
+
+
+class Script:
+    """A checked script. The constructor raises CommandError for problems that Lua does not detect."""
+
+    def __init__(self, sha: bytes, source: bytes) -> None:
+        self.sha = sha
+        self.source = source
+        self.code, self.flags = _split_shebang(source)
+        if self.code.startswith(b"\x1b"):
+            raise compile_error("loading bytecode is not allowed")
+        if problem := find_unsafe_code(self.code):
+            raise compile_aborted(problem)
+
+    def error_at(self, message: str, line: int | None, chunk_name: str) -> CommandError:
+        """Return a runtime error in the format of Redis 7.0, which names the script and the line."""
+        position = f", on {chunk_name}:{line}" if line is not None else ""
+        return CommandError(f"{message} script: {self.sha.decode()}{position}.")
+
+    def tail_call_line(self) -> int | None:
+        """Return the line of the script's `return f(…)` if it has exactly one. Lua records no line for a tail call."""
+        calls = [match.start() for match in _RETURN.finditer(self.source) if match[1]]
+        return self.source.count(b"\n", 0, calls[0]) + 1 if len(calls) == 1 else None
+
+
+def compile_error(message: str) -> CommandError:
+    return CommandError(_COMPILE_ERROR + message)
+
+
+def compile_aborted(message: str) -> CommandAborted:
+    """Return the error for a limit that Redis does not have. It rolls back the enclosing transaction."""
+    return CommandAborted(_COMPILE_ERROR + message)
+
+
+def find_unsafe_code(code: bytes) -> str | None:
+    """Return an error message if Lua 5.1 would compile `code` but could not do so, or run it, safely."""
+    if len(code) > CODE_BYTES_MAX:
+        return f"user_script: too long ({len(code)} bytes, the limit is {CODE_BYTES_MAX})"
+    if b"..." not in code:
+        return None
+    for name, parameters, dots in _FUNCTION.findall(_COMMENT_OR_STRING.sub(b" ", code)):
+        if dots and parameters.count(b",") + name.count(b":") > NAMED_PARAMETERS_MAX:  # A method also has `self`.
+            return f"user_script: more than {NAMED_PARAMETERS_MAX} named parameters before '...' are not supported"
+    return None
+
+
+def _split_shebang(source: bytes) -> tuple[bytes, frozenset[bytes]]:
+    """Return the code and the flags of a `#!lua` line. That line becomes empty, so that line numbers do not change."""
+    if not source.startswith(b"#!"):
+        return source, frozenset()
+    line, end, code = source.partition(b"\n")
+    if not end:
+        raise CommandError("ERR Invalid script shebang")
+    engine, *options = line.split()
+    found: set[bytes] = set()
+    if engine != b"#!lua":
+        raise CommandError(f"ERR Unexpected engine in script shebang: {engine.decode('utf-8', 'replace')}")
+    for option in options:
+        name, _, flags = option.partition(b"=")
+        if name != b"flags":
+            raise CommandError(f"ERR Unknown lua shebang option: {option.decode('utf-8', 'replace')}")
+        found |= set(flags.split(b",")) - {b""}
+    if unknown := found - FLAGS:
+        raise CommandError(f"ERR Unexpected flag in script shebang: {min(unknown).decode('utf-8', 'replace')}")
+    return end + code, frozenset(found)
