@@ -23,15 +23,15 @@ COMPILED = {
     "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops forwarded_scripts links "
     "node peers record_validation storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "changes fold renames runs",
-    "kvnode/node/service": "batches follower leader reads scheduler transactions waits",
+    "kvnode/node/service": "batches executor follower leader reads scheduler transactions waits",
     "kvnode/node/sessions": "clients session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop",
     "kvnode/scripting": "clock machine memory scripts source values",
-    "kvnode/store": "before committed contents deadlines evaluation keyspace limits partitions scan_order "
-    "script_sources slices snapshot values watches",
+    "kvnode/store": "contents database effects evaluation expiries journal keyspace limits scan_order "
+    "script_sources slices table view watches",
     "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",
-    "kvnode/store/types": "hashes interface strings table",
+    "kvnode/store/types": "hashes interface registry strings tables",
 }
 """The modules on the hot path, and those that subclass their classes. Compiling more would only slow down the build.
 

@@ -16,7 +16,6 @@ import pytest
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands.table import resolve
-from kvnode.store.committed import Committed
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
@@ -46,8 +45,7 @@ class Leader:
             if command.whole:
                 self.commit()
             bookmark = len(evaluation.effects)
-            view = Committed(self.keyspace, evaluation.layers) if command.whole else evaluation
-            reply = command.evaluate(view, words)
+            reply = command.evaluate(evaluation, words)
         except CommandError as error:
             assert len(evaluation.effects) == bookmark, "refused after it had taken effect"
             return plain_reply(error)
@@ -67,7 +65,7 @@ class Leader:
         entries = self.log()
         for seq, record in self.records:
             self.follower.apply(msgpack.unpackb(record, use_list=False))
-            self.evaluation.committed(seq)
+            self.keyspace.journal.commit(seq)
             assert committed_content(self.evaluation) == content(self.follower)
         self.records.clear()
         return entries
@@ -76,7 +74,7 @@ class Leader:
         """What is not committed has not happened."""
         self.evaluation.roll_back(logged=True)
         while self.evaluation.is_rolling_back:
-            self.evaluation.go_back_some(1_000)
+            self.evaluation.undo_some(1_000)
         self.records.clear()
         assert self.content() == content(self.follower)
 

@@ -5,49 +5,47 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.journal import STEP
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.types.hashes import Hash
-from kvnode.store.values import LongString
+from kvnode.store.table import Table
+from kvnode.store.types.hashes import HASH
 
 Content = dict[bytes, tuple[Any, int]]
-"""key -> (bytes, or a dict of fields; deadline)"""
-
-
-def plain(value: Any, before: dict[Any, Any] | None = None) -> Any:
-    """`before`: what elements were that have changed since."""
-    if type(value) is LongString:
-        return value.earlier(before) if before else value.joined()
-    if type(value) is Hash:
-        fields = {field: each for dict_ in value.dicts() for field, each in dict_.items()} | (before or {})
-        return {field: each for field, each in sorted(fields.items()) if each is not None}
-    return value
+"""Maps each key to its value (bytes, or a dict of fields) and its expiry time."""
 
 
 def content(keyspace: KeySpace) -> Content:
-    return _content(keyspace.values, keyspace.deadlines)
+    return _content(keyspace.db, {})
 
 
 def committed_content(evaluation: Evaluation) -> Content:
-    """Without what a leader has evaluated and nobody has committed yet."""
-    found = content(evaluation.keyspace)
-    changed: dict[bytes, dict[Any, Any]] = {}
-    whole: dict[bytes, Any] = {}
-    for layer in [*reversed(evaluation.layers)]:
-        if layer.aside is not None:
-            found, whole, changed = _content(*layer.aside[:2]), {}, {}
-            continue
-        for key, value in layer.values.items():
-            if value is None:
-                found.pop(key, None)
-                whole.pop(key, None)
-                continue
-            if whole.get(key) is not value and key in whole:
-                changed.pop(key, None)
-            whole[key] = value
-            changed[key] = changed.get(key, {}) | layer.elements.get(key, {})
-            found[key] = plain(value, changed[key]), layer.deadlines.get(key, 0)
-    return found
+    """Return the content without uncommitted changes, by applying the journal to copies of the changed objects."""
+    db, copies = evaluation.keyspace.db, {}
+    steps = [step for batch in evaluation.journal.batches for step in batch.steps]
+    for at in range(len(steps) - STEP, -1, -STEP):
+        target, where, old = steps[at : at + STEP]
+        if target is evaluation.keyspace:
+            db = old if where == "db" else db
+        elif isinstance(target, Table):
+            if id(target) not in copies:
+                copies[id(target)] = _items(target, {})
+            copies[id(target)][where] = old
+        else:
+            copies.setdefault(id(target), target.copy())[where[0] : where[0] + where[1]] = old
+    return _content(db, copies)
 
 
-def _content(values: Any, deadlines: Any) -> Content:
-    return {key: (plain(value), deadlines.get(key)) for dict_ in values.dicts() for key, value in dict_.items()}
+def plain(value: Any, copies: dict[int, Any] | None = None) -> Any:
+    if type(value) in (bytes, bytearray):
+        return bytes((copies or {}).get(id(value), value))
+    return None if value is None else dict(sorted(_items(HASH.read(value), copies or {}).items()))
+
+
+def _items(table: Table, copies: dict[int, Any]) -> dict[bytes, Any]:
+    dicts = [copies[id(table)]] if id(table) in copies else table.dicts
+    return {name: value for dict_ in dicts for name, value in dict_.items() if value is not None}
+
+
+def _content(db: Any, copies: dict[int, Any]) -> Content:
+    expiries = _items(db.expiries, copies)
+    return {key: (plain(value, copies), expiries.get(key, 0)) for key, value in _items(db, copies).items()}

@@ -15,13 +15,14 @@ from kvnode.raft import Raft
 from kvnode.store.commands.running import evaluation_of
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.script_sources import LoadedScripts
 
 ENTRIES_PER_TURN = 20_000
 """About 10 ms of work."""
 WIDE_RECORD_BYTES: Final = 4 * 1024
 """Records below this size (a few hundred effects at most) and records of many short entries are applied in one step."""
 WIDE_ENTRY_SHIFT: Final = 9
+GROWTH_COST_SHIFT: Final = 10
+"""Each KiB of new data costs as much as an entry, because a short SETRANGE entry can allocate megabytes."""
 
 
 def is_checkpoint(record: Record) -> bool:
@@ -53,10 +54,10 @@ class Applier:
 
     @property
     def is_halfway(self) -> bool:
-        """Whether a record is partly applied or a rollback is in progress.
+        """Whether a record is partly applied, a command is partly evaluated, or a rollback is in progress.
 
         Safety: nothing may read the keyspace while this is true, or it would see an inconsistent state."""
-        return len(self._rest) > 0 or self.evaluation.is_rolling_back
+        return len(self._rest) > 0 or self.evaluation.is_partial or self.evaluation.is_rolling_back
 
     def append(self, record: Record) -> None:
         self._records.append(record)
@@ -65,7 +66,7 @@ class Applier:
         """Reset the state to load the checkpoint at `seq`. Return the function that applies its entries."""
         self.applied_seq = seq
         self.keyspace.apply((("FLUSHALL",), ("LEVEL", versions.CHECKPOINTS)))
-        self.keyspace.scripts = LoadedScripts()
+        self.keyspace.flush_scripts()
         return self.keyspace.apply
 
     def recover(self, record: Record) -> None:
@@ -85,17 +86,17 @@ class Applier:
             self._records.pop()
 
     def follow(self, commit_seq: int) -> None:
-        """Roll back all evaluated but uncommitted changes after losing leadership."""
+        """Roll back all evaluated but uncommitted changes, and apply all later records like a follower."""
         records = self._records
         while records and records[0].term == self.led_term and records[0].last_seq <= commit_seq:
             self._has_applied(records.popleft())
-        self.evaluation.committed(self.applied_seq)
+        self.keyspace.journal.commit(self.applied_seq)
         self.evaluation.roll_back(logged=True)
         self.led_term = 0
 
     def apply(self, commit_seq: int) -> bool:
         """Apply committed records until the budget is spent. Return whether work remains for the next turn."""
-        if self.evaluation.is_rolling_back and self.evaluation.go_back_some(ENTRIES_PER_TURN):
+        if self.evaluation.is_rolling_back and self.evaluation.undo_some(ENTRIES_PER_TURN):
             return True
         records, keyspace = self._records, self.keyspace
         while records and records[0].last_seq <= commit_seq:
@@ -110,12 +111,13 @@ class Applier:
             entries = record.entries
             if record.size >= WIDE_RECORD_BYTES and len(entries) < record.size >> WIDE_ENTRY_SHIFT:
                 entries = self._next_effects(record)
+            memory = keyspace.db.size
             keyspace.apply(entries)
-            self.budget -= len(entries)
+            self.budget -= len(entries) + (max(0, keyspace.db.size - memory) >> GROWTH_COST_SHIFT)
             if not self._rest:
                 self._has_applied(records.popleft())
         if self.led_term:
-            self.evaluation.committed(self.applied_seq)
+            keyspace.journal.commit(self.applied_seq)
         return False
 
     def _has_applied(self, record: Record) -> None:

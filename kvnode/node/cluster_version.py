@@ -42,7 +42,7 @@ class ClusterVersion:
         self._reported = self._keyspace.level
         self._target = 0  # the version that all members have advertised since `_target_since_ms`
         self._target_since_ms = turn.now_ms
-        applier.evaluation.why_not_new = self.why_not_version_1
+        applier.evaluation.why_not_version_1 = self.why_not_version_1
         self._warn_if_not_held()
 
     def _warn_if_not_held(self) -> None:

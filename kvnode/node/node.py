@@ -147,7 +147,7 @@ class Node:
         )
         self.late_applier = DeferredApplier(turn, raft, applier)
         self.batches = Batches(self.sessions, self.time)
-        self.reads = Reads(self.sessions, self.late_applier, self.slow_log, self.time)
+        self.reads = Reads(self.sessions, self.batches, self.late_applier, self.slow_log, self.time)
         commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status)
         around = self.reads, self.waits, commands, Transactions(self.sessions, commands, first_request)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
@@ -349,6 +349,7 @@ class Node:
             self.batches.on_commit()
         if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
             self.late_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
+        self.leader_service.maybe_resume()
         if self.applier.keyspace.free_some():
             self.present.outputs.wants_turn = True
         self.waits.check()
@@ -382,6 +383,7 @@ class Node:
     def _check_disk(self) -> None:
         if self.disk.check():
             self.leader_service.roll_back()
+        self.leader_service.rewind()
 
     # Peer events
 

@@ -26,6 +26,7 @@ from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.voter_admission import VoterAdmission
+from kvnode.store.commands.scripts import source_bytes
 
 ALIVE_WITHIN_HEARTBEATS: Final = 5
 UNREACHABLE_AFTER_TIMEOUTS: Final = 2
@@ -98,8 +99,8 @@ class NodeStatus:
     def _memory(self) -> Fields:
         scripts = self._applier.keyspace.scripts
         yield from info.memory()
-        yield "loaded_scripts", len(scripts.sources)
-        yield "loaded_scripts_bytes", scripts.size
+        yield "loaded_scripts", scripts.count
+        yield "loaded_scripts_bytes", source_bytes(scripts)
 
     def _persistence(self) -> Fields:
         has_disk_space, scrubbing = self._raft.has_disk_space, self._scrubbing
@@ -196,7 +197,7 @@ class NodeStatus:
     def _keyspace(self) -> Fields:
         keyspace = self._applier.keyspace
         if len(keyspace):
-            yield "db0", f"keys={len(keyspace)},expires={keyspace.deadlines.count},avg_ttl=0"
+            yield "db0", f"keys={len(keyspace)},expires={keyspace.db.expiries.count},avg_ttl=0"
 
     def replication_info(self) -> ReplicationInfo:
         """Return the node's role in Redis's terms.

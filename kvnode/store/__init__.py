@@ -1,11 +1,12 @@
-"""Keys and values, the command table and the evaluation of commands: deterministic, without clock, disk or network.
+"""Keys, values and the commands on them. This package is deterministic: it has no clock, disk or network.
 
-effects     what an entry of the log says
-contents    keys, values and deadlines; an ordered index that is kept lazily
-keyspace    what each effect does to them
-before      what keys were at a moment: to go back there (evaluation), or to go on reading it (snapshot)
-evaluation  how a leader runs commands: it changes the key space at once, and can take it back
-committed   the key space without what may still be taken back
-types/      strings and hashes: their effects, and how a value is dumped and loaded
-commands/   every command: arity, kind, keys, evaluation, documentation
+table       the mapping that holds keys, expiry times and the elements of collections
+database    all keys, with their expiry times and a sorted index
+contents    the primitives that change a database
+journal     the leader's undo journal
+keyspace    applies log entries, using those primitives
+view        what reads see; snapshots for reads that take several turns
+evaluation  how the leader executes writes
+types/      one module per value type: its log entries, dump and digest
+commands/   one module per command group
 """

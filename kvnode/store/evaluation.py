@@ -1,17 +1,8 @@
-"""How a leader evaluates: it changes the key space at once, and can take it back.
+"""How the leader executes writes: it changes the key space immediately and keeps a journal to roll the changes back.
 
-    open layer      what keys were before the commands of the batch in the making
-    logged layers   the same for each record that is logged and not committed, each with the record's last seq
+Each command therefore sees the effects of all earlier ones, although those are not committed yet.
 
-So a command sees what all before it have done, though none of that is committed yet: the increments that many clients
-pipeline come out as if each had waited for the one before. Is a record committed, its layer is dropped. Is it lost, the
-key space goes back, the newest layer first.
-
-Safety: What is answered from the key space is true only when all is committed that it held then. `seen` says how far
-that is for the keys that were looked at: the last seq of the newest layer that has one of them, OPEN for the open one,
-0 where none of them has changed since. The caller resets it.
-
-Safety: While the key space goes back, nobody reads or changes it (`is_rolling_back`).
+Safety: nothing reads or changes the key space while a rollback is in progress (`is_rolling_back`).
 """
 
 from __future__ import annotations
@@ -20,301 +11,171 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from kvnode import versions
-from kvnode.reply import CommandAborted, CommandError, Reply
-from kvnode.store.before import Before
-from kvnode.store.contents import Aside
+from kvnode.reply import CommandAborted
 from kvnode.store.effects import Entry
+from kvnode.store.journal import OPEN, STEP, Batch
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.script_sources import LoadedScripts, RecentScripts
-from kvnode.store.values import string_of
-from kvnode.store.watches import Watches
+from kvnode.store.script_sources import RecentScripts
+from kvnode.store.view import View
 
-OPEN: Final = 2**62 - 1  # above every seq; compiled code compares no larger number without a call
-BACK_AT_ONCE_MAX: Final = 1_000  # keys
-EFFECT_BYTES: Final = 24  # what the log takes for one beside its key and values, at most
+UNDO_SLICE: Final = 2_000  # steps
+EFFECT_BYTES: Final = 24  # the most that the log needs for an effect, besides its key and values
 
-
-class Layer(Before):
-    """`aside`: all that there was before a FLUSHALL, with which this layer begins."""
-
-    def __init__(self, aside: Aside | None = None) -> None:
-        super().__init__()
-        self.last_seq = OPEN
-        self.aside = aside
-        self.scripts: LoadedScripts | None = None  # before this layer, if it changed them
-
-
-Part = tuple[Layer, int, int]
-"""Its first layer, and the effects and bytes before it. Not the layer's number: older ones are committed meanwhile."""
+Savepoint = tuple[int, int, int]
+"""A position in the open batch: the length of its journal, its number of effects and their size."""
 
 
 class TakesLong(CommandAborted):
-    """The command is to be evaluated anew, in slices."""
+    """The command was rolled back and must run again in slices."""
 
 
 class NotYet(CommandAborted):
-    """It may be possible in a moment: then all of it, also what a transaction or a script did before."""
+    """The command may be possible in a moment. An enclosing transaction or script is rolled back and retried too."""
 
 
-def _run_nothing(command: list[bytes], **_: bool) -> Reply:
-    return CommandError("ERR nested commands are not supported here")
-
-
-class Evaluation:
-    """`effects` are the entries of the open batch, in order. Their number before a command is evaluated is the bookmark
-    for `finish` after it; `mark_logged` ends the batch. `bytes`: what they have together, about."""
+class Evaluation(View):
+    """`effects` holds the log entries of the open batch, and `bytes` is their approximate size."""
 
     effects: list[Entry]
 
     def __init__(self, keyspace: KeySpace) -> None:
-        self.keyspace = keyspace
-        self.limits = keyspace.limits
-        self.seen = 0
+        super().__init__(keyspace)
+        self.journal = keyspace.journal
+        self.watches = keyspace.watches
         self.effects = []
         self.bytes = 0
         self.expired_keys = 0
-        self.why_not_new: Callable[[], str] = str
-        """Empty, or which members may not know new effects."""
-        self.run: Callable[..., Any] = _run_nothing
-        """Evaluates a command within another one (running.py)."""
+        self.is_partial = False
+        """Whether a command that runs in slices has started and not finished."""
+        self.why_not_version_1: Callable[[], str] = str
         self.stopwatch: Callable[[], float] = float
-        """Seconds, by which a transaction pauses."""
+        """Returns seconds, and decides when a transaction yields."""
         self.pulse: Callable[[], None] = lambda: None
-        """Keeps the node's heartbeats going. Work that cannot yield calls it every few milliseconds."""
+        """Keeps heartbeats going during work that cannot yield."""
+        self.run: Any = None
+        """Runs a command inside a transaction or script (commands/running.py)."""
         self.scripts: Any = None
-        """Who keeps and runs them."""
+        """Compiles and runs scripts (scripting/scripts.py)."""
         self.caller_scripts = RecentScripts()
-        """The scripts of the connection whose command is being evaluated."""
-        self.watches = Watches()
-        self.layers: list[Layer] = []  # the oldest first
-        self._leaving: list[Layer] = []  # those that the key space goes back by, the newest first
+        """The scripts of the connection whose command is running."""
+        self._undoing: list[Batch] = []  # oldest first
 
     def __repr__(self) -> str:
-        logged = [layer.last_seq for layer in self.layers if layer.last_seq != OPEN]
-        return f"Evaluation open={len(self.effects)} logged={logged} of {self.keyspace!r}"
+        return f"Evaluation open={len(self.effects)} of {self.keyspace!r}"
 
-    # Looking
+    # Effects
 
-    @property
-    def now_ms(self) -> int:
-        return self.keyspace.now_ms
-
-    def get(self, key: bytes) -> bytes | None:
-        """The value of a string."""
-        if self.layers or self.keyspace.deadlines.count:
-            value = self.lookup(key)
-        else:
-            value = self.keyspace.values.of(key).get(key)
-        return value if value is None or type(value) is bytes else string_of(value)
-
-    def lookup(self, key: bytes) -> Any:
-        """As the key space has it; raises `seen`."""
-        layers = self.layers
-        for i in range(len(layers) - 1, -1, -1):
-            layer = layers[i]
-            if key in layer.values or layer.aside is not None:
-                if layer.last_seq > self.seen:
-                    self.seen = layer.last_seq
-                break
-        return self.keyspace.lookup(key)
-
-    def see_all(self) -> None:
-        """Raise `seen` to what holds for whoever looks at all keys: the newest layer that has any."""
-        for layer in reversed(self.layers):
-            if layer.values or layer.aside is not None:
-                self.seen = max(self.seen, layer.last_seq)
-                return
-
-    def deadline(self, key: bytes) -> int:
-        """When a key that is there goes, in log time; 0: it stays."""
-        return self.keyspace.deadlines.get(key)
-
-    def loaded_scripts(self) -> LoadedScripts:
-        """Return the replicated scripts, and raise `seen` to their last change."""
-        for layer in self.layers:
-            if layer.scripts is not None:
-                self.seen = max(self.seen, layer.last_seq)
-        return self.keyspace.scripts
-
-    # Changing: each call is one effect
-
-    def allow_new(self) -> None:
-        """To be called before the first effect of a command, where one may be of a kind that members of version 0.1.0
-        do not know. Raises NotYet as long as not all have said that they do."""
-        if not self.keyspace.level and (reason := self.why_not_new()):
+    def require_version_1(self) -> None:
+        """Raise NotYet while a member may not know hashes and expiry. Call this before a command's first effect."""
+        if not self.keyspace.level and (reason := self.why_not_version_1()):
             raise NotYet(f"CLUSTERDOWN {reason}; the command was not applied")
 
     def do(self, *effect: Any) -> None:
         self.take(effect)
 
-    def take(self, effect: Entry) -> None:
-        if self.keyspace.undo is None:
-            self._open(Layer())
-        if self.watches.of:
-            self.watches.changed(effect[1])
-        self.keyspace.take(effect)
+    def take(self, effect: Entry) -> Any:
+        """Apply an effect, add it to the open batch and return its result."""
+        self.journal.begin()
+        result = self.keyspace.take(effect)
         self.effects.append(effect)
-        self.bytes += EFFECT_BYTES
-        for word in effect[1:]:
-            if type(word) is bytes:
-                self.bytes += len(word)
+        size = EFFECT_BYTES
+        for field in effect:
+            if isinstance(field, bytes):
+                size += len(field)
+        self.bytes += size
+        return result
 
-    def set(self, key: bytes, value: bytes, deadline_ms: int = 0) -> None:
-        """The most common one; with a deadline it is two, before which `allow_new` is to be called."""
-        keyspace = self.keyspace
-        if keyspace.undo is None:
-            self._open(Layer())
-        if self.watches.of:
-            self.watches.changed(key)
-        keyspace.put(key, value, deadline_ms)
+    def set(self, key: bytes, value: bytes, expires_ms: int = 0) -> None:
+        """The hot path of SET, followed by EXPIREAT if there is an expiry time. That needs `require_version_1`."""
+        self.journal.begin()
+        self.keyspace.put(key, value, expires_ms)
         self.effects.append(("SET", key, value))
-        size = len(key) + EFFECT_BYTES
-        self.bytes += size + len(value)
-        if deadline_ms:
-            keyspace.raise_level(versions.HASHES_AND_EXPIRY)
-            self.bytes += size
-            self.effects.append(("EXPIREAT", key, deadline_ms))
+        self.bytes += EFFECT_BYTES + len(key) + len(value)
+        if expires_ms:
+            self.keyspace.raise_level(versions.HASHES_AND_EXPIRY)
+            self.effects.append(("EXPIREAT", key, expires_ms))
+            self.bytes += EFFECT_BYTES + len(key)
 
     def upd(self, key: bytes, value: bytes) -> None:
-        """Replace the value of an existing key and keep its TTL. This is a faster `do("UPD", key, value)`."""
-        if self.keyspace.undo is None:
-            self._open(Layer())
-        if self.watches.of:
-            self.watches.changed(key)
+        """The hot path of UPD, which replaces the value of an existing key and keeps its TTL."""
+        self.journal.begin()
         self.keyspace.put(key, value)
         self.effects.append(("UPD", key, value))
         self.bytes += EFFECT_BYTES + len(key) + len(value)
 
     def update(self, key: bytes, value: bytes) -> None:
-        """Another value for a key that exists. Its deadline stays."""
-        if self.keyspace.deadlines.get(key):
+        """Replace the value of an existing key and keep its TTL. Without a TTL, this is logged as SET."""
+        if self.keyspace.expires_ms(key):
             self.upd(key, value)
         else:
             self.set(key, value)
 
-    def flush(self) -> None:
-        """Remove every key."""
-        for key in list(self.watches.of):
-            if key in self.keyspace.values:
-                self.watches.changed(key)
-        self._open(Layer(self.keyspace.put_aside()))
-        self.effects.append(("FLUSHALL",))
-
-    def change_scripts(self, effect: Entry) -> None:
-        keyspace = self.keyspace
-        if keyspace.undo is None:
-            self._open(Layer())
-        if self.layers[-1].scripts is None:
-            self.layers[-1].scripts, keyspace.scripts = keyspace.scripts, keyspace.scripts.copy()
-        keyspace.take(effect)
-        self.effects.append(effect)
-        self.bytes += EFFECT_BYTES + len(effect[-1])
-
     def expire(self, keys: Iterable[bytes]) -> None:
-        """Safety: Before anybody looks at a key whose time is up, it goes by an entry of its own."""
-        keyspace = self.keyspace
+        """Safety: an expired key is deleted by a logged effect before any command accesses it."""
         for key in keys:
-            if 0 < keyspace.deadlines.get(key) <= keyspace.now_ms:
-                self.do("DEL", key)
+            if self.keyspace.is_expired(key):
+                self.take(("DEL", key))
                 self.expired_keys += 1
 
-    def _open(self, layer: Layer) -> None:
-        self.layers.append(layer)
-        self.keyspace.undo = layer
-
-    # The brackets around one command
-
-    def finish(self, bookmark: int) -> bool:
-        """The command is evaluated. True: what it changed is now one entry, the last of `effects`. False: a read."""
+    def finish(self, first: int) -> bool:
+        """Combine a command's effects, from number `first` on, into one entry. Return whether there were any."""
         effects = self.effects
-        count = len(effects) - bookmark
+        count = len(effects) - first
         if count > 1:
-            effects[bookmark:] = [("TX", effects[bookmark:])]
+            effects[first:] = [("TX", effects[first:])]
         return count > 0
 
-    # A part of a batch that may be taken back alone: it has layers of its own
+    # Savepoints
 
-    def begin_part(self) -> Part:
-        """Where it begins, for one of the next two."""
-        layer = Layer()
-        self._open(layer)
-        return layer, len(self.effects), self.bytes
+    def savepoint(self) -> Savepoint:
+        batch = self.journal.open
+        return 0 if batch is None else len(batch.steps), len(self.effects), self.bytes
 
-    def end_part(self, part: Part) -> None:
-        """It stays. Where it is small it joins the layer before: each one costs every look at a key."""
-        layers, first = self.layers, part[0]
-        is_small = layers[-1] is first and len(first.values) <= BACK_AT_ONCE_MAX
-        if is_small and len(layers) > 1 and layers[-2].last_seq == OPEN:
-            layers[-2].scripts = layers[-2].scripts or first.scripts
-            layers[-2].absorb(layers.pop())
-            self.keyspace.undo = layers[-1]
+    def roll_back_to(self, savepoint: Savepoint) -> None:
+        """Undo everything since a savepoint of the open batch, without yielding."""
+        position, effects, self.bytes = savepoint
+        batch = self.journal.open
+        while batch is not None and len(batch.steps) > position:
+            self.keyspace.undo(batch.steps, max(position, len(batch.steps) - STEP * UNDO_SLICE))
+            self.pulse()
+        del self.effects[effects:]
+        if not effects:
+            self.journal.take(logged=False)
+            if self.seen == OPEN:  # No record will follow that the reply could wait for.
+                self.seen = self.journal.last_seq
 
-    def take_part_back(self, part: Part) -> None:
-        first, bookmark, self.bytes = part
-        layers = self.layers
-        self.keyspace.undo = None
-        for _ in range(len(layers) - layers.index(first)):
-            self._go_back(layers.pop(), OPEN)
-        del self.effects[bookmark:]
-        if layers and layers[-1].last_seq == OPEN:
-            self.keyspace.undo = layers[-1]
-        if not bookmark and self.seen == OPEN:  # no record will come that a reply could wait for
-            self.seen = 0
-            self.see_all()
-
-    # The life of a layer
+    # Batches
 
     def mark_logged(self, last_seq: int) -> list[Entry]:
-        """End the batch: its entries are logged as the record that ends at `last_seq`. Returns them."""
-        for layer in reversed(self.layers):
-            if layer.last_seq != OPEN:
-                break
-            layer.last_seq = last_seq
+        """End the open batch, which becomes the record that ends at `last_seq`. Return its entries."""
+        self.journal.close(last_seq)
         entries, self.effects = self.effects, []
         self.bytes = 0
-        self.keyspace.undo = None
-        self.keyspace.limit_touched(len(entries))
+        self.keyspace.db.limit_unmerged()
         return entries
 
-    def committed(self, seq: int) -> None:
-        """Nobody goes back behind `seq`."""
-        layers = self.layers
-        while layers and layers[0].last_seq <= seq:
-            layer = layers.pop(0)
-            self.keyspace.forget(layer)
-            if layer.aside is not None:
-                self.keyspace.throw_away(layer.aside)
-
     def roll_back(self, *, logged: bool = False) -> None:
-        """What is not logged has not happened. `logged`: nor has what is logged and not committed, as far as is known
-        here. Where that is much, `go_back_some` is to follow until it is done."""
-        layers = self.layers
-        while layers and (logged or layers[-1].last_seq == OPEN):
-            self._leaving.append(layers.pop())
+        """Undo the open batch, and the uncommitted records if `logged` is set. `undo_some` finishes a long rollback."""
+        self._undoing[:0] = self.journal.take(logged=logged)
         self.effects = []
         self.bytes = 0
-        self.keyspace.undo = None
+        self.is_partial = False
         if logged:
             self.watches.clear()
-        if self._leaving:
-            self.go_back_some(BACK_AT_ONCE_MAX)
+        self.undo_some(UNDO_SLICE)
 
     @property
     def is_rolling_back(self) -> bool:
-        return bool(self._leaving)
+        return bool(self._undoing)
 
-    def go_back_some(self, count: int) -> bool:
-        """By up to `count` keys. True: there is more to do, call again."""
-        while self._leaving:
-            if self._go_back(self._leaving[0], count):
+    def undo_some(self, count: int) -> bool:
+        """Undo up to `count` steps of a rollback, and return whether more remain."""
+        while self._undoing:
+            steps = self._undoing[-1].steps
+            position = max(0, len(steps) - STEP * count)
+            count -= len(steps) // STEP
+            self.keyspace.undo(steps, position)
+            if steps:
                 return True
-            del self._leaving[0]
-        return False
-
-    def _go_back(self, layer: Layer, count: int) -> bool:
-        if layer.scripts is not None:
-            self.keyspace.scripts = layer.scripts
-        if layer.aside is None:
-            return self.keyspace.go_back(layer, count)
-        self.keyspace.bring_back(layer.aside)
+            self._undoing.pop()
         return False

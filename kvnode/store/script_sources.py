@@ -1,4 +1,4 @@
-"""Collections of script sources, indexed by SHA1."""
+"""The script sources that a connection has used, indexed by SHA1."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ import hashlib
 from collections import OrderedDict
 from typing import Final
 
-LOADED_SCRIPTS_MAX: Final = 10_000
-LOADED_BYTES_MAX: Final = 16 * 1024 * 1024
 RECENT_BYTES_MAX = 8 * 1024 * 1024
 OVERHEAD_BYTES: Final = 200
 """The memory that a script takes in addition to its source."""
@@ -15,26 +13,6 @@ OVERHEAD_BYTES: Final = 200
 
 def sha_of(source: bytes) -> bytes:
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
-
-
-class LoadedScripts:
-    """The scripts added by SCRIPT LOAD. They are replicated and never evicted; the leader enforces the limits."""
-
-    def __init__(self) -> None:
-        self.sources: dict[bytes, bytes] = {}
-        self.size = 0
-
-    def has_space_for(self, source: bytes) -> bool:
-        return len(self.sources) < LOADED_SCRIPTS_MAX and self.size + len(source) <= LOADED_BYTES_MAX
-
-    def add(self, source: bytes) -> None:
-        self.sources[sha_of(source)] = source
-        self.size += len(source)
-
-    def copy(self) -> LoadedScripts:
-        copy = LoadedScripts()
-        copy.sources, copy.size = self.sources.copy(), self.size
-        return copy
 
 
 class RecentScripts:

@@ -279,8 +279,8 @@ class Conversation:
         """Run it here, as the node should have done just now."""
         replies = [self._reply(command, asked) for command in asked.runs]
         self._evaluation.mark_logged(0)
-        self._evaluation.committed(0)
-        if self.keyspace.deadlines.count:  # when it goes is for the node to say
+        self.keyspace.journal.commit(0)
+        if self.keyspace.db.expiries.count:  # Only the node knows when the key expires.
             self._leave_open(asked)
             self.keyspace.apply([("FLUSHALL",)])
             replies = [ANYTHING if asked.is_exec else ANY_VALUE for _ in replies]
@@ -297,7 +297,7 @@ class Conversation:
             return command[1] if row.name in ("ECHO", "PING") and len(command) == 2 else ANYTHING
         if not self._knows_values or not self._is_known(command):
             return ANYTHING
-        reply = self._evaluation.run(command)
+        reply = self._evaluation.run(self._evaluation, command, False, True)
         reply = finish(reply) if isinstance(reply, Generator) else reply
         is_error = isinstance(reply, CommandError)
         keys = row.keys_of(command)

@@ -73,9 +73,9 @@ def test_as_the_product(asked: list[tuple[str, Any, Any]]) -> None:
         if is_logged:
             assert witness.changes_of(evaluation.effects[0], state.get) == changes
             evaluation.mark_logged(0)
-            evaluation.committed(0)
+            keyspace.journal.commit(0)
         state = {key: value for key, value in (state | changes).items() if value is not None}
-        assert {key: keyspace.get(key) for key in state} == state
+        assert {key: keyspace.lookup(key) for key in state} == state
         assert len(keyspace) == len(state)
 
 

@@ -24,7 +24,7 @@ import msgpack
 from kvnode.invariant import InvariantError
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KEY_EFFECTS, MARKERS, SCRIPT_EFFECTS, KeySpace
-from kvnode.store.types.table import effects_of
+from kvnode.store.types.registry import effects_of
 
 Run = Iterable[tuple[bytes, Any]]
 """Pairs of key and change, sorted by key."""
@@ -255,7 +255,7 @@ class _Scratch:
         """Yield the entries that recreate `key`, and remove it."""
         keyspace = self.keyspace
         if keyspace.lookup(key) is not None:
-            yield from effects_of(key, keyspace.lookup(key), keyspace.deadline(key))
+            yield from effects_of(key, keyspace.lookup(key), keyspace.expires_ms(key))
             keyspace.apply([("DEL", key)])
         self._free()
 

@@ -18,7 +18,7 @@ from kvnode.node.sessions.session import CommitWaiters, PendingReply, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.turn import Turn
 from kvnode.store.effects import Entry
-from kvnode.store.evaluation import OPEN
+from kvnode.store.journal import OPEN
 
 RECORDS_IN_FLIGHT_MAX = 1
 """Maximum uncommitted records in flight. A higher limit makes batches smaller, and every record costs a write, a send
@@ -99,7 +99,6 @@ class Batches:
     def add(self, pending: PendingReply, seen: int) -> None:
         """Make `pending` wait until seq `seen` is committed. `OPEN` stands for the open batch."""
         if seen == OPEN:
-            pending.is_logged = True
             self.open.add(pending)
         elif seen > self._raft.commit_seq:
             next(waiters for waiters in self._logged if waiters.last_seq >= seen).add(pending)

@@ -48,7 +48,7 @@ class FollowerService:
         self,
         sessions: Sessions,
         peers: Peers,
-        free: Callable[[Session, RequestBatch, CommandSpec], bool],
+        free: Callable[[Session, RequestBatch], bool],
         first_request_id: int,
         reads: Reads,
         waits: Waits,
@@ -143,8 +143,11 @@ class FollowerService:
         refusal = self._sessions.disk.refusal
         if refusal is None or spec.kind is Kind.READ:  # a read here is waiting for an expired key to be deleted
             return False
-        if spec.kind is Kind.WRITE and self._free(session, batch, spec):
-            return True
+        if spec.frees and not spec.is_wide(batch.commands[batch.position]):
+            if self._free(session, batch):
+                return True
+            if self._sessions.disk.uncommitted_ms < self._sessions.config.heartbeat_ms:
+                return False  # The records before it may still commit.
         pending = self._sessions.start(session, batch)
         if spec.kind is Kind.WRITE:
             self._sessions.answer(pending, CommandError(refusal))

@@ -10,15 +10,13 @@ a client could see a write that is later rolled back, or stale data from a depos
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import Any, Final
+from typing import Final
 
-from kvnode.invariant import InvariantError, invariant
-from kvnode.net.refused import Refused
-from kvnode.net.replies import encode, encode_in_slices
+from kvnode.invariant import InvariantError
+from kvnode.net.replies import encode_in_slices
 from kvnode.node.cluster_time import ClusterTime
-from kvnode.node.command_stats import Calls
 from kvnode.node.service.batches import Batches
+from kvnode.node.service.executor import Executor
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
@@ -35,18 +33,13 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.commands.running import run_in_slices
-from kvnode.store.commands.spec import CommandSpec, Kind, Reading
-from kvnode.store.commands.strings import set_
-from kvnode.store.commands.table import GET, SET, resolve
+from kvnode.store.commands.spec import READ, WRITE, Reading
+from kvnode.store.commands.table import resolve
 from kvnode.store.commands.transactions import remember_scripts
-from kvnode.store.evaluation import OPEN, NotYet, TakesLong
+from kvnode.store.journal import OPEN
 
 EXPIRED_KEYS_MAX: Final = 100
 """Maximum keys to expire in one turn, small enough not to delay clients."""
-
-READ: Final = Kind.READ
-SESSION: Final = Kind.SESSION
-WRITE: Final = Kind.WRITE
 
 
 class LeaderService:
@@ -73,19 +66,13 @@ class LeaderService:
         self._session_commands = session_commands
         self._transactions = transactions
         self._slow_log = slow_log
-        # Cache the last data command only. Name and length do not identify others (CLIENT ID vs. CLIENT BOGUS).
-        self._last_spec: CommandSpec | None = None
-        self._last_name = b""
-        self._last_count = 0  # arguments, including the name
-        self._last_calls = Calls()
-        self._batch_bytes_max = sessions.config.batch_bytes_max
+        self._executor = Executor(sessions, batches)
         self._reply_bytes_max = REPLY_BYTES_MAX
         self._wide: list[PendingReply] = []
         self._wide_ended_in = 0  # the turn in which the last large write finished
         self._has_freed = False
-        self._takes_long = False  # whether the next command was started and must be rerun in slices
         self.large_write: Reading | None = None
-        """The large write in progress, if any. Safety: Until it ends, nothing else is evaluated and nothing is logged,
+        """The large write in progress, if any. Safety: Until it ends, nothing else is evaluated, read or logged,
         because that would expose a partial write."""
 
     # Running commands
@@ -103,20 +90,19 @@ class LeaderService:
             leader is not None
             and leader.has_committed
             and self._sessions.applier.applied_seq >= leader.noop_seq
+            and self._sessions.applier.led_term != 0
             and not leader.is_transferring
             and self._time.is_confirmed
             and self.large_write is None
             and not self.evaluation.is_rolling_back
         )
 
-    def free(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
-        """Run a command that frees space although the disk is full. Return False if it is not one or cannot run now.
+    def free(self, session: Session, batch: RequestBatch) -> bool:
+        """Run a command that frees space although the disk is full. Return False if it must wait.
 
         Its record is small enough for the reserved disk space (see runtime/log_writer.py)."""
-        if not spec.frees or spec.is_wide(batch.commands[batch.position]) or not self._can_evaluate():
+        if not self._can_evaluate() or not self._run_data_commands(session, batch, 1):
             return False
-        if not self._run_data_commands(session, batch, 1):
-            return False  # too much of the log is uncommitted
         self._has_freed = True
         return True
 
@@ -153,145 +139,35 @@ class LeaderService:
         """Run the next consecutive reads and writes that need no slicing. They share one pending reply.
 
         Return False if the next command must wait, because too much of the log is uncommitted or it raised `NotYet`."""
-        evaluation, keyspace, batches = self.evaluation, self.evaluation.keyspace, self._batches
-        commands = batch.commands
-        start = position = uncounted = batch.position
-        pending = PendingReply(session, commands, batch.deadline_ms)
-        replies = pending.replies
-        protocol = session.protocol
-        is_plain = session.is_plain
-        below_limit = batches.below_uncommitted_limit
-        measures = not below_limit or batch.size + batches.open_bytes > self._batch_bytes_max
-        is_full = is_stuck = reads = wrote = self._takes_long = False
-        reply_bytes = misses = 0
-        effects = evaluation.effects  # this list is replaced only when a batch is proposed
-        evaluation.seen = 0
-        evaluation.caller_scripts = session.scripts
-        skips_reply = session.skips_reply  # CLIENT REPLY SKIP: the next command is run alone
-        end = start + 1 if skips_reply else min(len(commands), start + min(self._turn.budget, count_max))
-        spec, name, count = self._last_spec, self._last_name, self._last_count
-        reads_through = not session.reads_locally
-        reply_bytes_max = self._reply_bytes_max
-        for i in range(position, end):
-            command = commands[i]
-            reply: Reply
-            try:
-                # Hot path: reuse the previous command's spec if possible, and call GET and SET directly rather than
-                # through their specs. Together these save about 15% of the time of a pipelined GET.
-                if spec is None or command[0] != name or len(command) != count:
-                    self._last_calls.calls += i - uncounted
-                    uncounted = i
-                    spec = resolve(command)
-                    if spec.kind is SESSION or spec.whole or spec.is_wide(command):
-                        break
-                    name, count = command[0], len(command)
-                    self._last_spec, self._last_name, self._last_count = spec, name, count
-                    self._last_calls = self._stats.of(spec.name)
-                if spec is not GET and spec is not SET and not self._turn.has_time():
-                    break
-                if keyspace.deadlines.count:
-                    evaluation.expire(spec.keys_of(command))
-                if spec is GET and reads_through:
-                    reads = True
-                    reply = evaluation.get(command[1])
-                    if reply is None:
-                        misses += 1
-                elif spec.kind is WRITE:
-                    if measures:
-                        is_stuck = not below_limit
-                        if is_stuck:
-                            break
-                        size = sum(map(len, command))
-                        is_full = batches.open_bytes + size > self._batch_bytes_max and bool(effects)
-                        if is_full:
-                            break
-                        batches.open_bytes += size
-                    reads = True  # a write that changes nothing is confirmed like a read
-                    bookmark = len(effects)
-                    try:
-                        reply = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore
-                    except CommandError:
-                        invariant(len(effects) == bookmark, "a command was refused after it had taken effect")
-                        raise
-                    if len(effects) != bookmark:
-                        wrote = evaluation.finish(bookmark)
-                        if evaluation.bytes > self._batch_bytes_max:
-                            is_full = True
-                            reply_bytes_max = -1  # end the loop after this command
-                elif spec.kind is READ and reads_through:
-                    reads = True  # even an error reveals what the key holds
-                    answer: Any = spec.evaluate(evaluation, command)  # type: ignore[misc]
-                    is_string = type(answer) is bytes
-                    if not is_string and isinstance(answer, Generator):  # slow check, so strings skip it
-                        self._takes_long = True
-                        break
-                    reply = answer
-                    if spec.name == "MGET":
-                        self._stats.looked_up(answer)
-                else:
-                    break
-            except TakesLong:
-                self._takes_long = True
-                break
-            except CommandError as error:
-                patience_ms = self._sessions.config.request_timeout_ms / 2
-                if isinstance(error, NotYet) and batch.deadline_ms > self._turn.now_ms + patience_ms:
-                    is_stuck = True
-                    break
-                reply = CommandError(command.text) if isinstance(command, Refused) else error
-                uncounted += self._stats.refused(command)
-            position += 1
-            encoded = encode(reply, protocol) if is_plain else session.encode(reply, self._seq_of_reply(session, wrote))
-            replies.append(encoded)
-            reply_bytes += len(encoded)
-            if reply_bytes > reply_bytes_max:
-                break
-        if replies:
-            self._last_calls.calls += position - uncounted
-            if misses:
-                self._stats.misses += misses
-            self._sessions.take(session, batch, position - start)
-            if position - start != len(commands):
-                pending.commands = commands[start:position]
-            if not measures:
-                batches.open_bytes += batch.size
-            if wrote:
-                session.last_write_seq = self.raft.index.last_seq + len(evaluation.effects)
-            pending.reply_bytes = reply_bytes
-            self._turn.budget -= reply_bytes >> COPY_COST_SHIFT
-            session.pending_bytes += reply_bytes
-            self._await_conditions(pending, wrote, reads)
-            pending.skips_reply = skips_reply
-            pending.is_blocker = skips_reply
+        executor, skips_reply = self._executor, session.skips_reply  # After CLIENT REPLY SKIP, a command runs alone.
+        start, count = batch.position, 1 if skips_reply else min(self._turn.budget, count_max)
+        pending = PendingReply(session, batch.commands, batch.deadline_ms)
+        executor.run(pending, batch, min(len(batch.commands), start + count))
+        if pending.replies:
+            count = len(pending.replies)
+            self._sessions.take(session, batch, count)
+            if count != len(batch.commands):
+                pending.commands = batch.commands[start : start + count]
+            pending.skips_reply = pending.is_blocker = skips_reply
+            self._turn.budget -= pending.reply_bytes >> COPY_COST_SHIFT
+            session.pending_bytes += pending.reply_bytes
             session.pending_replies.append(pending)
+            self._await_conditions(pending, executor.wrote, executor.has_read)
             if pending.conditions == 0:
                 self._sessions.release(session)
-        if is_full:
-            batches.propose()
-        return not is_stuck
-
-    def _seq_of_reply(self, session: Session, wrote: bool) -> int:
-        """Return a seq at which the reply just evaluated is valid. It is never below the session's earlier replies.
-
-        A seq in the open batch is returned only if the reply waits for that batch to commit."""
-        evaluation = self.evaluation
-        last_seq = self.raft.index.last_seq + len(evaluation.effects)
-        if wrote or evaluation.seen == OPEN:
-            session.reported_seq = last_seq
-        elif session.reported_seq > self.raft.index.last_seq:
-            evaluation.seen = OPEN
-            session.reported_seq = last_seq
-        else:
-            # Safety: The reported seq could still be lost, so wait for its commit as if the read had seen it.
-            evaluation.seen = max(evaluation.seen, session.reported_seq)
-            session.reported_seq = max(evaluation.seen, self.raft.commit_seq)
-        return session.reported_seq
+        if executor.is_full:
+            self._batches.propose()
+        return not executor.is_stuck
 
     def _await_conditions(self, pending: PendingReply, wrote: bool, reads: bool) -> None:
         """Safety: Hold the reply until the data that it depends on is committed and leadership is confirmed."""
+        if wrote:
+            pending.session.last_write_seq = self.raft.index.last_seq + len(self.evaluation.effects)
         seen = OPEN if wrote else self.evaluation.seen
         self._batches.add(pending, seen)
-        if reads and seen != OPEN:
+        if seen == OPEN:
+            pending.is_logged = True
+        elif reads:
             self._reads.add(pending, self._ticket())
 
     def _ticket(self) -> int:
@@ -309,7 +185,7 @@ class LeaderService:
             spec = resolve(command)
         except CommandError:
             return True  # `_run_data_commands` reports the error
-        is_long = self._takes_long or spec.is_wide(command)
+        is_long = self._executor.takes_long or spec.is_wide(command)
         if not is_long and (spec.kind is WRITE or (spec.kind is READ and not spec.whole and not session.reads_locally)):
             return True
         if spec.sets_mode and session.pending_replies:
@@ -326,27 +202,26 @@ class LeaderService:
             self._wide.append(pending)
         elif session.reads_locally:
             self._reads.read_locally(pending)
-        elif spec.is_wide(command) and any(map(self.evaluation.keyspace.is_past, spec.keys_of(command))):
+        elif spec.is_wide(command) and any(map(self.evaluation.keyspace.is_expired, spec.keys_of(command))):
             self._wide.append(pending)  # the expired keys must be deleted first, which is a write
         else:
-            # This read uses the committed state, so it waits until all writes evaluated so far are applied.
-            self._reads.add(pending, self._ticket(), self.raft.index.last_seq + len(self.evaluation.effects))
+            self._reads.add(pending, self._ticket())
         return True
 
     def expire_keys(self) -> None:
         """Actively delete some expired keys. If the disk is full, keep at most one such record in flight."""
         keyspace, raft = self.evaluation.keyspace, self.raft
-        if not keyspace.deadlines.count or not self._batches.below_uncommitted_limit or not self._can_evaluate():
+        if not keyspace.db.expiries.count or not self._batches.below_uncommitted_limit or not self._can_evaluate():
             return
         is_full = not self.can_serve()
         if is_full and (self._sessions.disk.refusal is None or raft.commit_seq < raft.index.last_seq):
             return
         left = EXPIRED_KEYS_MAX
-        while left > 0 and (past := keyspace.deadlines.past(keyspace.now_ms, left)):
-            self.evaluation.expire(past)
+        while left > 0 and (expired := keyspace.db.expiries.expired(keyspace.now_ms, left)):
+            self.evaluation.expire(expired)
             self._has_freed |= is_full
-            left -= len(past)
-        if left <= 0 or not keyspace.deadlines.is_indexed(keyspace.now_ms):
+            left -= len(expired)
+        if left <= 0 or not keyspace.db.expiries.is_indexed(keyspace.now_ms):
             self._turn.outputs.wants_turn = True
 
     # Large writes and long transactions
@@ -365,6 +240,7 @@ class LeaderService:
                 if evaluation.effects:
                     self._batches.propose()
                 evaluation.seen = 0
+                evaluation.is_partial = True
                 evaluation.caller_scripts = pending.session.scripts
                 self.large_write = self._slow_log.timed(pending.session, pending.commands[0], self._slices_of(pending))
             if not turn.has_time():
@@ -389,12 +265,11 @@ class LeaderService:
         self._wide_ended_in = self._turn.number
         self.large_write = None
         session, evaluation = pending.session, self.evaluation
+        evaluation.is_partial = False
         wrote = evaluation.finish(0)
         pending.skips_reply = session.skips_reply
-        pending.replies = [session.encode(reply, self._seq_of_reply(session, wrote))]
+        pending.replies = [session.encode(reply, self._executor.seq_of_reply(session, wrote))]
         pending.conditions = 0
-        if wrote:
-            session.last_write_seq = self.raft.index.last_seq + len(evaluation.effects)
         self._await_conditions(pending, wrote, reads=True)
         if wrote and self.can_serve():  # otherwise it is rolled back, or logged if the leadership transfer fails
             self._batches.propose()
@@ -423,7 +298,23 @@ class LeaderService:
 
         Safety: A command that was never logged cannot take effect, so the retry cannot apply it twice."""
         self._requeue_wide()
+        self._reads.restart()
         self._batches.roll_back()
+
+    def rewind(self) -> None:
+        """On a leader that cannot log, roll back to the commit seq, so that no read waits for a record that is stuck.
+
+        The leader then applies its own records like a follower, once they commit."""
+        if self._sessions.disk.refusal is not None and self.evaluation.journal.batches:
+            self.roll_back()
+            self._sessions.applier.follow(self.raft.commit_seq)
+
+    def maybe_resume(self) -> None:
+        """Safety: After `rewind`, commands are evaluated again only once the whole log is applied."""
+        applier = self._sessions.applier
+        if self.raft.leading is not None and not applier.led_term and applier.applied_seq == self.raft.index.last_seq:
+            applier.led_term = self.raft.term
+            self._sessions.retry_waiting()
 
     def lose_leadership(self) -> None:
         self._requeue_wide()

@@ -18,6 +18,7 @@ from kvnode.scripting.scripts import Scripts
 from kvnode.store.commands.arguments import syntax_error
 from kvnode.store.commands.spec import CommandSpec, Reading
 from kvnode.store.digest import digest
+from kvnode.store.view import View
 
 COSTS: Final = {"CLIENT|KILL": 250, "CLIENT|LIST": 250, "COMMAND|INFO": 250, "CONFIG|GET": 1_000, "INFO": 25}
 """Worst-case costs, charged to the turn's budget (see sessions/session.py). They limit the long replies per turn."""
@@ -111,7 +112,7 @@ class NodeCommands(SessionCommands):
         "BGSAVE": _bgsave,
         "CONFIG|RESETSTAT": _reset_statistics,
         "CONFIG|SET": _config_set,
-        "DEBUG|DIGEST": lambda self, session, args: digest(self._reads.committed),
+        "DEBUG|DIGEST": lambda self, session, args: digest(View(self._sessions.applier.keyspace)),
         "LASTSAVE": lambda self, session, args: int(self._status.checkpoints.folded_wall_ms / 1000),
         "LATENCY|DOCTOR": lambda self, session, args: self._slow_log.doctor(),
         "LATENCY|HISTOGRAM": lambda self, session, args: {},

@@ -3,6 +3,9 @@
 The leader evaluates ordinary reads on arrival, and they wait here only for a ReadIndex round. Other reads, such as
 those on a follower or of the whole keyspace, are deferred. They are evaluated once Raft has confirmed their ticket and
 the seq that it returned has been applied.
+
+Safety: Deferred reads see the live key space, which on the leader includes uncommitted writes. Their replies wait until
+those are committed, even after READONLY. After a rollback, the reads run again.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import Any, Final
 from kvnode.net.replies import encode_in_slices
 from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster_time import ClusterTime
+from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.session import (
     COPY_COST_SHIFT,
     REPLY_BYTES_MAX,
@@ -27,13 +31,15 @@ from kvnode.node.sessions.session import (
 )
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.slow_log import SlowLog
-from kvnode.reply import CommandError
-from kvnode.store.commands.scans import read_wide
-from kvnode.store.commands.spec import CommandSpec, Reading
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.spec import CommandSpec, Reading, is_scalar
 from kvnode.store.commands.table import GET, resolve
-from kvnode.store.committed import Committed
+from kvnode.store.journal import OPEN
+from kvnode.store.view import DETACHED, Snapshot, View
 
 EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
+EXPIRES_SOON_MS: Final = 500
+"""This exceeds the difference between the members' cluster times."""
 BLOCKED: Final = "blocked"
 """Yielded by a long read that cannot continue in this turn."""
 
@@ -47,12 +53,15 @@ class Ticket:
 
 
 class Reads:
-    """Queues waiting reads and evaluates the deferred ones against `committed`, a view of the committed state."""
+    """Queues waiting reads and evaluates the deferred ones."""
 
-    def __init__(self, sessions: Sessions, late_applier: DeferredApplier, slow_log: SlowLog, time: ClusterTime) -> None:
-        applier = late_applier.applier
-        self.committed = Committed(applier.keyspace, applier.evaluation.layers)
-        self._local = Committed(applier.keyspace, applier.evaluation.layers, hides_past=True)
+    def __init__(
+        self, sessions: Sessions, batches: Batches, late_applier: DeferredApplier, slow_log: SlowLog, time: ClusterTime
+    ) -> None:
+        self._keyspace = sessions.applier.keyspace
+        self._view = View(self._keyspace)
+        self._local_view = View(self._keyspace, hides_expired=True)
+        self._batches = batches
         self._sessions = sessions
         self._turn = sessions.turn
         self._stats = sessions.stats
@@ -67,11 +76,12 @@ class Reads:
 
     # Confirming
 
-    def add(self, pending: PendingReply, ticket: int, seq: int = 0) -> None:
-        """Make `pending` wait for `ticket`. A deferred read also waits until at least `seq` is applied."""
+    def add(self, pending: PendingReply, ticket: int) -> None:
+        """Make `pending` wait for `ticket`."""
         if pending.replies:
             pending.conditions += 1  # evaluated on arrival
-        pending.read_seq = seq
+        else:
+            pending.is_deferred = True
         # Most reads share the previous read's ticket. Checking the last one is cheaper than a dict lookup.
         if not self._tickets or self._tickets[-1].number != ticket:
             self._tickets.append(Ticket(ticket))
@@ -89,10 +99,10 @@ class Reads:
                     pending.conditions -= 1
                     if pending.conditions == 0:
                         self._sessions.release(pending.session)
-                elif seq <= applied_seq >= pending.read_seq and self._may_evaluate():
+                elif seq <= applied_seq and self._may_evaluate():
                     self._evaluate(pending)
                 else:
-                    heappush(self._applying, (max(seq, pending.read_seq), next(self._order), pending))
+                    heappush(self._applying, (seq, next(self._order), pending))
 
     def void(self) -> None:
         """Cancel all tickets and retry the deferred reads that were waiting for them.
@@ -104,22 +114,27 @@ class Reads:
                 if pending.conditions and not pending.replies:
                     self._sessions.run_again(pending)
 
+    def restart(self) -> None:
+        """Retry all deferred reads, because writes that they have seen, or that precede them, are being rolled back."""
+        for session in self._sessions.all():
+            if session.is_blocked and (last := session.pending_replies[-1]).is_deferred and last.conditions:
+                self._sessions.run_again(last)
+
     # Evaluating
 
     def is_for_leader(self, session: Session, spec: CommandSpec, command: Command) -> bool:
         """Whether this read must be evaluated by the leader because one of its keys may have expired.
 
         Safety: Only the leader expires keys, so that all nodes agree on whether a key exists. A follower forwards reads
-        of keys that have expired or are about to. A leader that cannot evaluate commands, and so reads the committed
-        state, waits until the expired key has been deleted."""
-        keyspace = self._applier.keyspace
-        if spec.whole or session.reads_locally:
+        of keys that have expired or are about to. A leader that cannot evaluate commands waits until
+        the expired key has been deleted."""
+        keyspace = self._keyspace
+        if spec.whole or session.reads_locally or not keyspace.db.expiries.count:
             return False
         if not self._time.is_confirmed:
-            return any(map(self.committed.deadline, spec.keys_of(command)))
-        if self._sessions.raft.leading:
-            return self.committed.has_overdue(spec.keys_of(command))
-        return keyspace.deadlines.count > 0 and any(map(keyspace.expects, spec.keys_of(command)))
+            return any(map(keyspace.expires_ms, spec.keys_of(command)))
+        ahead_ms = 0 if self._sessions.raft.leading else EXPIRES_SOON_MS
+        return any(keyspace.is_expired(key, ahead_ms) for key in spec.keys_of(command))
 
     @property
     def waits_for_applying(self) -> bool:
@@ -136,11 +151,12 @@ class Reads:
     def _may_evaluate(self) -> bool:
         """Whether the turn has budget left to evaluate a read, and the state is safe to read.
 
-        Safety: Reads wait while a record is partly applied, because they would see a partial write."""
+        Safety: Reads wait while a write is partly applied, evaluated or rolled back."""
         return self._turn.budget > 0 and not self._applier.is_halfway
 
     def read_locally(self, pending: PendingReply) -> None:
-        """Serve READONLY reads from this node's committed state, without confirmation from the leader."""
+        """Serve READONLY reads from this node's data, without confirmation from the leader."""
+        pending.is_deferred = True
         self._late_applier.apply()
         if self._may_evaluate():
             self._evaluate(pending)
@@ -148,131 +164,164 @@ class Reads:
             heappush(self._applying, (self._applier.applied_seq, next(self._order), pending))
 
     def start_long(self, pending: PendingReply, reading: Reading, *, sees_keys: bool = True) -> None:
-        """Queue a command that runs in slices. If `sees_keys` is False, it does not wait for the key index."""
-        command = pending.commands[len(pending.replies)]
-        answering = self._answer_in_slices(pending, reading, sees_keys, resolve(command))
+        """Queue the last command of `pending`, which runs in slices."""
+        command = pending.commands[-1]
+        pending.is_deferred, pending.is_detached = sees_keys, not sees_keys
+        answering = self._answer_in_slices(pending, reading, resolve(command))
         pending.reading = self._slow_log.timed(pending.session, command, answering)
         self._long.append(pending)
         self._turn.outputs.wants_turn = True
 
     def _answer_in_slices(
-        self, pending: PendingReply, reading: Reading, sees_keys: bool, spec: CommandSpec
+        self, pending: PendingReply, reading: Reading, spec: CommandSpec
     ) -> Generator[Any, None, bytes]:
         """Run a long read and encode its reply, both in slices. Return the encoded reply."""
         session = pending.session
         if spec.lists_keys and not session.reads_locally:
             yield from self._wait_for_expiry(pending)
-        if sees_keys:
-            yield from self.committed.wait()
-        seq = self._applier.applied_seq  # with nothing left to merge, the snapshot is taken at once
         reply = yield from reading
+        pending.is_detached = True
+        seq = pending.read_seq if pending.is_deferred else self._sessions.known_seq
         if spec.name == "MGET" and isinstance(reply, list):
             self._stats.looked_up(reply)
         if session.is_silent or session.skips_reply:
-            return session.encode(reply, seq)
+            return self._encode(pending, reply, seq)
         data = yield from encode_in_slices(reply, session.protocol)
         return b"*2\r\n:%d\r\n%b" % (seq, data) if session.tells_seq else data
 
+    def _encode(self, pending: PendingReply, reply: Reply, seq: int) -> bytes:
+        pending.skips_reply = pending.session.skips_reply  # A retry must skip the reply too.
+        return pending.session.encode(reply, seq)
+
     def _wait_for_expiry(self, pending: PendingReply) -> Generator[Any, None, None]:
         """Wait until the keys that had expired when the request arrived are deleted. Later ones could starve it."""
-        keyspace, turn = self._applier.keyspace, self._turn
+        keyspace, turn = self._keyspace, self._turn
         arrived_ms = min(turn.now_ms, pending.deadline_ms - self._sessions.config.request_timeout_ms)
-        while keyspace.deadlines.count and self._sessions.raft.leading is not None and not self._time.is_confirmed:
+        while keyspace.db.expiries.count and self._sessions.raft.leading is not None and not self._time.is_confirmed:
             yield BLOCKED
         while True:
             time_ms = keyspace.now_ms - int(turn.now_ms - arrived_ms)  # Cluster time may be corrected meanwhile.
-            if not self.committed.may_have_expired(time_ms):
+            if not keyspace.db.expiries.may_have_expired(time_ms):
                 pending.timeout_error = ""
                 return
             pending.timeout_error = EXPIRY_PENDING
-            yield BLOCKED if keyspace.deadlines.is_indexed(time_ms) else True
+            yield BLOCKED if keyspace.db.expiries.is_indexed(time_ms) else None
+
+    def _seq_of(self, seen: int) -> int:
+        """Convert a value of `View.seen` to the seq of the state that was read."""
+        if seen == OPEN:
+            return self._sessions.raft.index.last_seq + len(self._applier.evaluation.effects)
+        return max(seen, self._applier.applied_seq)
 
     def _evaluate(self, pending: PendingReply) -> None:
-        """Evaluate the commands that have no reply yet, stopping at the first long read."""
-        session, applied_seq = pending.session, self._applier.applied_seq
+        """Evaluate a deferred run of reads, up to the first long one. The session runs any others later."""
+        session = pending.session
         if pending.conditions == 0 or session.is_gone:
             return
-        stats = self._stats
-        if stats.is_due():
-            stats.sample(self._evaluate, pending)
+        if self._stats.is_due():
+            self._stats.sample(self._evaluate, pending)
             return
-        committed = self._local if session.reads_locally else self.committed
-        reply_bytes = gets = misses = 0
-        reply: Any
-        for command in pending.commands[len(pending.replies) :]:
-            try:
-                spec = resolve(command)
-                is_enough = reply_bytes > REPLY_BYTES_MAX or (spec is not GET and not self._turn.has_time())
-                # Check expiry again, because entries applied since the read arrived may have added an expiring key.
-                if (is_enough and pending.replies) or self.is_for_leader(session, spec, command):
-                    rest = RequestBatch(pending.commands[len(pending.replies) :], pending.deadline_ms, 0)
-                    session.batches.insert(0, rest)
-                    pending.commands = pending.commands[: len(pending.replies)]
-                    break
-                if spec is GET:
-                    reply = committed.get(command[1])
-                    gets += 1
-                    misses += reply is None
-                elif spec.is_wide(command):
-                    reply = read_wide(committed, spec, command)
-                else:
-                    reply = spec.evaluate(committed, command)  # type: ignore[misc]
-                    if not isinstance(reply, Generator):
-                        stats.of(spec.name).calls += 1
-                        if spec.name == "MGET":
-                            stats.looked_up(reply)
-            except CommandError as error:
-                reply = error
-                if not stats.refused(command):
-                    stats.of(resolve(command).name).calls += 1
-            if isinstance(reply, Generator):
-                self.start_long(pending, reply)
+        view = self._local_view if session.reads_locally else self._view
+        view.seen = 0
+        if session.tells_seq:
+            view.see_all()
+        seq = self._seq_of(view.seen)
+        reply: Any = None
+        reply_bytes = count = 0
+        for command in pending.commands:
+            spec = resolve(command)
+            is_enough = reply_bytes > REPLY_BYTES_MAX or (spec is not GET and not self._turn.has_time())
+            # Check expiry again, because entries applied since the read arrived may have added an expiring key.
+            if (is_enough and count > 0) or self.is_for_leader(session, spec, command):
                 break
-            pending.replies.append(session.encode(reply, applied_seq))
+            count += 1
+            reply = self._read(view, spec, command)
+            if not is_scalar(reply) and isinstance(reply, Generator):
+                break
+            pending.replies.append(self._encode(pending, reply, seq))
             reply_bytes += len(pending.replies[-1])
-        if gets:
-            stats.of("GET").calls += gets
-            stats.misses += misses
-        if pending.reading is not None:
-            return
-        self._turn.budget -= len(pending.commands) + (reply_bytes >> COPY_COST_SHIFT)
+        if count < len(pending.commands):
+            session.batches.insert(0, RequestBatch(pending.commands[count:], pending.deadline_ms, 0))
+            pending.commands = pending.commands[:count]
+        self._turn.budget -= count + (reply_bytes >> COPY_COST_SHIFT)
+        pending.read_seq = self._seq_of(view.seen)
+        if count > len(pending.replies):
+            self.start_long(pending, reply)
+        else:
+            self._finish(pending)
+
+    def _read(self, view: View, spec: CommandSpec, command: Command) -> Any:
+        """Return the reply to a read, which may be an error, or a Reading if it takes long."""
+        stats = self._stats
+        try:
+            if spec is GET:
+                reply: Any = view.get(command[1])
+                stats.misses += reply is None
+            elif spec.is_wide(command):
+                return _read_wide(view, spec, command)
+            else:
+                if spec.whole:
+                    view.see_all()
+                reply = spec.evaluate(view, command)  # type: ignore[misc]
+                if not is_scalar(reply) and isinstance(reply, Generator):
+                    return reply
+                if spec.name == "MGET":
+                    stats.looked_up(reply)
+        except CommandError as error:
+            reply = error
+            if stats.refused(command):
+                return reply
+        stats.of(spec.name).calls += 1
+        return reply
+
+    def _finish(self, pending: PendingReply) -> None:
+        """Release the replies, or hold them until everything that they may reveal is committed."""
+        pending.reading = None
         pending.conditions = 0
-        self._sessions.release(session)
+        self._batches.add(pending, OPEN if pending.read_seq > self._sessions.raft.index.last_seq else pending.read_seq)
+        self._sessions.release(pending.session)
 
     def run_long(self) -> None:
         """Run slices of the long reads in round-robin order, at least one slice even if the budget is spent.
 
-        A read that is blocked, for example on a commit, does not request another turn."""
+        A read that is blocked, for example until expired keys are deleted, does not request another turn."""
         turn = self._turn
-        waiting: list[PendingReply] = []
-        while self._long and not self._applier.is_halfway:
+        blocked: list[PendingReply] = []
+        while self._long:
             pending = self._long.popleft()
             if pending.reading is None or pending.conditions == 0 or pending.session.is_gone:
                 if pending.reading is not None:
                     pending.reading.close()
                     pending.reading = None
-                continue
-            try:
-                pause = next(pending.reading)
-                if pause == BLOCKED or (pause and not self.committed.is_clear):
-                    waiting.append(pending)
-                    continue
-                self._long.append(pending)
-            except StopIteration as stop:
-                self._end_long(pending, stop.value)
-            except CommandError as error:
-                self._end_long(pending, pending.session.encode(error, self._sessions.known_seq))
-            turn.budget -= SLICE_COST
-            if turn.budget <= 0:
-                break
+            elif not self._run_slice(pending, pending.reading):
+                blocked.append(pending)
+            else:
+                turn.budget -= SLICE_COST
+                if turn.budget <= 0:
+                    break
         if self._long:
             turn.outputs.wants_turn = True
-        self._long += waiting
+        self._long += blocked
 
-    def _end_long(self, pending: PendingReply, encoded: bytes) -> None:
-        pending.reading = None
-        pending.replies.append(encoded)
-        self._evaluate(pending)
+    def _run_slice(self, pending: PendingReply, reading: Generator[Any, None, bytes]) -> bool:
+        """Run the next slice of a long read. Return False if it is blocked."""
+        if not pending.is_detached:
+            if self._applier.is_halfway:
+                return False
+            pending.read_seq = self._seq_of(self._keyspace.journal.last_seq)
+        try:
+            pause = next(reading)
+        except StopIteration as stop:
+            pending.replies.append(stop.value)
+        except CommandError as error:
+            pending.replies.append(self._encode(pending, error, max(pending.read_seq, self._applier.applied_seq)))
+        else:
+            pending.is_detached |= pause == DETACHED
+            if pause != BLOCKED:
+                self._long.append(pending)
+            return bool(pause != BLOCKED)
+        self._finish(pending)
+        return True
 
     def expire(self) -> None:
         """Refuse the reads that have timed out. A read has no effect, so its outcome is never unknown."""
@@ -282,3 +331,10 @@ class Reads:
         for pending in waiting:
             if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
                 self._sessions.answer_refused(pending, pending.timeout_error or NO_LEADER)
+
+
+def _read_wide(view: View, spec: CommandSpec, command: Command) -> Reading:
+    """Read very many keys or fields, all as of one moment."""
+    with Snapshot(view) as snapshot:
+        yield DETACHED
+        return (yield from spec.in_slices(snapshot, command))

@@ -197,7 +197,7 @@ class Transactions:
     def _lacks_script(self, session: Session, command: Command) -> bool:
         remember_scripts(self._store, session.scripts, command)
         sha = sha_in(command)
-        is_needed = sha != b"" and sha not in self._store.keyspace.scripts.sources
+        is_needed = sha != b"" and self._store.keyspace.scripts.get(sha) is None
         return is_needed and find_source(self._store, session.scripts, sha) is None
 
     def _with_source(self, session: Session, command: Command) -> Command:

@@ -90,8 +90,12 @@ class PendingReply:
     """The long read in progress, if any. It yields between slices and returns the encoded reply."""
     timeout_error = ""
     """The error to return on a timeout if the cause is not a missing leader."""
+    is_deferred = False
+    """Whether the commands are reads that `Reads` evaluates, rather than the leader on arrival."""
+    is_detached = False
+    """Whether the long read in progress no longer accesses the live key space."""
     read_seq = 0
-    """The minimum seq that must be applied before a deferred read is evaluated."""
+    """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed."""
 
     def __init__(self, session: Session, commands: list[Command], deadline_ms: float) -> None:
         self.session = session
@@ -142,7 +146,7 @@ class Session:
 
     @property
     def reads_locally(self) -> bool:
-        """Whether reads use this node's committed state without confirmation (READONLY).
+        """Whether reads use this node's data without confirmation (READONLY).
 
         Safety: Local reads are disabled during a WATCH. A local read could return a value from before the WATCH, and
         EXEC would not detect the change."""

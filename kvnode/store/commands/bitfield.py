@@ -8,8 +8,9 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
 from kvnode.store.commands.bits import OFFSET_MAX, offset_of
 from kvnode.store.commands.ranges import allow, read, size_of, string_at, write
-from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, View, command
+from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, command
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.view import View
 
 _OPERANDS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
 

@@ -1,7 +1,6 @@
-"""Evaluation of the commands on the bits of strings. https://redis.io/docs/latest/commands/?group=bitmap
+"""Bitmap commands. https://redis.io/docs/latest/commands/?group=bitmap
 
-Bit 0 is the highest one of the first byte. What goes through a value does so piece by piece, each as one integer: that
-costs one or two milliseconds for a MiB.
+Bit 0 is the highest bit of the first byte. Long values are processed in pieces, each as one integer.
 """
 
 from __future__ import annotations
@@ -12,33 +11,28 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
 from kvnode.store.commands.ranges import is_backward, positions, read, size_of, string_at, write
-from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, View, command
+from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.limits import MIB
-from kvnode.store.values import PIECE_BYTES
+from kvnode.store.view import View
 
+PIECE_BYTES: Final = 32 * 1024
 OFFSET_MAX: Final = 8 * 512 * MIB - 1  # as in Redis
 BITOP_BYTES_MAX: Final = 64 * MIB
-"""Of all values that are read, together; these take a tenth of a second."""
+"""The limit on the total size of the sources, which takes 100 ms."""
 
 _UNITS: Final = (b"BYTE", b"BIT")
 _ONLY: Final = (bytes(PIECE_BYTES), b"\xff" * PIECE_BYTES)
-"""A piece without a bit that is 1, and one without any that is 0."""
+"""A piece of only zeros, and one of only ones."""
 _INVERTED: Final = bytes(range(255, -1, -1))
 
 
 def offset_of(data: bytes) -> int:
-    offset = _number(data, "bit offset is not an integer or out of range")
+    error = "ERR bit offset is not an integer or out of range"
+    offset = parse_int64(data, error)
     if not 0 <= offset <= OFFSET_MAX:
-        raise CommandError("ERR bit offset is not an integer or out of range")
+        raise CommandError(error)
     return offset
-
-
-def _number(data: bytes, text: str) -> int:
-    try:
-        return parse_int64(data)
-    except CommandError as error:
-        raise CommandError(f"ERR {text}") from error
 
 
 @command("GETBIT key offset:int", READ, "Return one bit of a string, or 0 if the offset is past its end")
@@ -66,17 +60,14 @@ def setbit(store: Evaluation, args: list[bytes]) -> Reply:
     return int(found[0] & mask != 0)
 
 
-# Through a part of a value
-
-
 def _pieces(value: Any, start: int, end: int) -> Iterator[tuple[int, bytes]]:
-    """The bytes in [start, end), each piece after the number of its first one."""
+    """Yield the offset and the bytes of each piece of [start, end)."""
     for at in range(start, end, PIECE_BYTES):
         yield at, read(value, at, min(at + PIECE_BYTES, end))
 
 
 def _bits_of(size: int, start: int, end: int, unit: list[bytes]) -> tuple[int, int]:
-    """The first bit of a part, and the first one after it. `unit`: of `start` and `end`; BYTE where it is empty."""
+    """Convert a client's range to a half-open range of bits. `unit` is BYTE or BIT, and empty for BYTE."""
     if unit and unit[0].upper() == b"BIT":
         return positions(8 * size, start, end)
     first, after = positions(size, start, end)
@@ -95,7 +86,6 @@ def _check_unit(unit: list[bytes]) -> None:
     complexity="O(N) for N bytes in the range",
 )
 def bitcount(view: View, args: list[bytes]) -> Reply:
-    """BITCOUNT key [start end [BYTE | BIT]]"""
     value = string_at(view, args[1])
     if value is None:
         return 0
@@ -123,7 +113,6 @@ def bitcount(view: View, args: list[bytes]) -> Reply:
     complexity="O(N) for N bytes in the range",
 )
 def bitpos(view: View, args: list[bytes]) -> Reply:
-    """BITPOS key bit [start [end [BYTE | BIT]]]: the first bit that is 0, or 1; -1 where there is none."""
     wanted = parse_int64(args[2])
     if wanted not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
@@ -148,7 +137,7 @@ def bitpos(view: View, args: list[bytes]) -> Reply:
         behind = max(piece_after - after, 0)
         if bits >> behind:
             return piece_after - bits.bit_length()
-    return 8 * size if not wanted and len(args) < 5 else -1  # without an end, zeros follow the value
+    return 8 * size if not wanted and len(args) < 5 else -1  # Without an end, the value counts as padded with zeros.
 
 
 @command(
@@ -159,7 +148,7 @@ def bitpos(view: View, args: list[bytes]) -> Reply:
     complexity="O(N) for N bytes in the values",
 )
 def bitop(store: Evaluation, args: list[bytes]) -> Reply:
-    """BITOP AND|OR|XOR|NOT destination key [key ...]. Shorter values have zeros behind them."""
+    """Shorter sources count as padded with zeros."""
     operation = args[1].upper()
     if operation not in (b"AND", b"OR", b"XOR", b"NOT"):
         raise syntax_error()
@@ -188,12 +177,12 @@ def bitop(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 def _numbers(value: Any) -> list[int]:
-    """One for each piece; little-endian, so that what is missing at the end is 0."""
+    """Convert each piece to an integer. Little-endian order pads a short last piece with zeros."""
     return [int.from_bytes(piece, "little") for _, piece in _pieces(value, 0, size_of(value))]
 
 
 def _combined(operation: bytes, one: list[int], other: list[int]) -> list[int]:
-    """Where one of the two has ended, AND makes zeros, and the others leave what there is: that costs nothing."""
+    """Past the end of the shorter operand, AND gives zeros, and OR and XOR give the longer operand."""
     if operation == b"AND":
         return [a & b for a, b in zip(one, other, strict=False)]
     rest = one[len(other) :] or other[len(one) :]

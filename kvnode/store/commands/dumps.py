@@ -1,31 +1,53 @@
-"""DUMP and RESTORE: a value as bytes, to be kept elsewhere or given to another cluster.
+"""DUMP and RESTORE. A payload holds the type's name and its dump:
 
-    "KVN" | version (1 byte) | msgpack: [type, bytes, …] | CRC-32C of all before (4 bytes, big-endian)
-
-After its type stands a string, or each field of a hash and its value, in the order of the fields.
+"KVN" | version (1 byte) | msgpack array [type, item, ...] | CRC-32C of the preceding bytes (4 bytes, big-endian)
 """
 
 from __future__ import annotations
 
-from typing import Final
+from itertools import chain
+from typing import Any, Final
 
 import google_crc32c
 import msgpack
 
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
-from kvnode.store.commands.expiry import deadline_ms
-from kvnode.store.commands.spec import READ, WRITE, View, command
-from kvnode.store.commands.whole_values import FIELDS_MAX, check_size, replace
+from kvnode.store.commands.expiry import parse_expiry
+from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.effects import Entry
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.limits import Limits
-from kvnode.store.types.table import TYPES, type_of
+from kvnode.store.types.registry import TYPES, type_of
+from kvnode.store.view import View
 
 HEAD: Final = b"KVN\x01"
 CRC_BYTES: Final = 4
 OPTIONS: Final = frozenset((b"REPLACE", b"ABSTTL", b"IDLETIME", b"FREQ"))
-RESTORE_WORDS_MAX: Final = 16  # every option twice, and more
+RESTORE_OPTIONS_MAX: Final = 16
+ELEMENTS_MAX: Final = 100_000
+"""The limit for commands that copy a whole value. They block the node for about a microsecond per element."""
+
+
+def check_size(limits: Limits, value: Any) -> None:
+    """Raise CommandError if the value is too large to copy in one command."""
+    count, size = type_of(value).extent(value)
+    if count > ELEMENTS_MAX:
+        raise CommandError(f"ERR value has too many fields ({count}, the limit for this command is {ELEMENTS_MAX})")
+    limits.check_value_bytes(size)
+
+
+def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int) -> None:
+    """Replace whatever `key` holds with the value that `effects` create."""
+    is_string = effects[0][0] == "SET"
+    if expires_ms or not is_string:
+        store.require_version_1()
+    if not is_string and store.lookup(key) is not None:
+        store.do("DEL", key)
+    for effect in effects:
+        store.take(effect)
+    if expires_ms:
+        store.do("EXPIREAT", key, expires_ms)
 
 
 @command(
@@ -40,7 +62,7 @@ def dump(view: View, args: list[bytes]) -> Reply:
         return None
     check_size(view.limits, value)
     type_ = type_of(value)
-    data: bytes = HEAD + msgpack.packb([type_.name, *type_.dump(value)])
+    data: bytes = HEAD + msgpack.packb([type_.name, *chain.from_iterable(type_.dump(value))])
     return data + _crc(data)
 
 
@@ -57,36 +79,33 @@ def _crc(data: bytes) -> bytes:
     complexity="O(N) for N bytes in the value",
 )
 def restore(store: Evaluation, args: list[bytes]) -> Reply:
-    """RESTORE key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]. Nothing here goes by the last two.
-
-    https://redis.io/docs/latest/commands/restore/"""
     _, key, ttl, data, *options = args
     is_replaced, is_absolute = _parse(options)
-    is_there = store.lookup(key) is not None
-    if is_there and not is_replaced:
+    exists = store.lookup(key) is not None
+    if exists and not is_replaced:
         raise CommandError("BUSYKEY Target key name already exists.")
     left_ms = parse_int64(ttl)
     if left_ms < 0:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
-    deadline = deadline_ms(store.now_ms, b"PXAT" if is_absolute else b"PX", ttl, "restore") if left_ms else 0
+    expires_ms = parse_expiry(store.now_ms, b"PXAT" if is_absolute else b"PX", ttl, "restore") if left_ms else 0
     effects = _load(store.limits, key, data)
     store.limits.check(key, b"")
-    if 0 < deadline <= store.now_ms:
-        if is_there:
+    if 0 < expires_ms <= store.now_ms:
+        if exists:
             store.do("DEL", key)
     else:
-        replace(store, key, effects, deadline)
+        replace(store, key, effects, expires_ms)
     return OK
 
 
 def _parse(options: list[bytes]) -> tuple[bool, bool]:
-    """REPLACE, ABSTTL."""
-    if len(options) > RESTORE_WORDS_MAX:
+    """Return whether REPLACE and ABSTTL are given. IDLETIME and FREQ are checked and ignored."""
+    if len(options) > RESTORE_OPTIONS_MAX:
         raise syntax_error()
     found = set()
     words = iter(options)
     for word in words:
-        option = word[:9].upper()  # of a long one no more is copied than tells it apart
+        option = word[:9].upper()
         number = next(words, None) if option in (b"IDLETIME", b"FREQ") else b"0"
         found.add(option)
         if not found <= OPTIONS or found >= {b"IDLETIME", b"FREQ"} or number is None:
@@ -100,15 +119,15 @@ def _parse(options: list[bytes]) -> tuple[bool, bool]:
 
 
 def _load(limits: Limits, key: bytes, data: bytes) -> list[Entry]:
-    """The effects that make the value. A checksum is no proof of who made it: `data` may say anything."""
+    """Return the effects that create the value. A valid checksum does not make `data` trustworthy."""
     try:
         if data[: len(HEAD)] != HEAD or data[-CRC_BYTES:] != _crc(data[:-CRC_BYTES]):
             raise ValueError
-        # Nothing within the outer array may be one: `unpackb` would build it before anybody could refuse it.
+        # Nested containers are refused, because `unpackb` would allocate them before they could be checked.
         unpacker = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0, max_ext_len=0)
         unpacker.feed(data[len(HEAD) : -CRC_BYTES])
         count: int = unpacker.read_array_header()
-        if not 2 <= count <= 1 + 2 * FIELDS_MAX:
+        if not 2 <= count <= 1 + 2 * ELEMENTS_MAX:
             raise ValueError
         type_, *items = [unpacker.unpack() for _ in range(count)]
         is_whole = unpacker.tell() == len(data) - len(HEAD) - CRC_BYTES

@@ -6,8 +6,9 @@ from typing import Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, printable, syntax_error
-from kvnode.store.commands.spec import READ, WRITE, View, command
+from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.view import View
 
 UNIT_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 """The expiry options of SET and GETEX, with the length of their unit in milliseconds."""
@@ -15,7 +16,7 @@ CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
 OPTIONS_MAX: Final = 16  # arguments; enough to give every option twice
 
 
-def deadline_ms(now_ms: int, unit: bytes, number: bytes, name: str, least: int = INT64_MIN) -> int:
+def parse_expiry(now_ms: int, unit: bytes, number: bytes, name: str, least: int = INT64_MIN) -> int:
     """Parse an expiry time into cluster time. Raises CommandError if `number` is below `least` or out of range."""
     given = parse_int64(number)
     amount = given * UNIT_MS[unit]
@@ -29,8 +30,8 @@ def set_expiry(store: Evaluation, key: bytes, expires_ms: int) -> None:
     """Set the expiry time of an existing key, or delete the key if that time has passed."""
     if expires_ms <= store.now_ms:
         store.do("DEL", key)
-    elif expires_ms != store.deadline(key):
-        store.allow_new()
+    elif expires_ms != store.expires_ms(key):
+        store.require_version_1()
         store.do("EXPIREAT", key, expires_ms)
     else:
         store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
@@ -64,8 +65,8 @@ def pexpireat(store: Evaluation, args: list[bytes]) -> Reply:
 
 def _expire(store: Evaluation, args: list[bytes], unit: bytes, name: str) -> int:
     key, conditions = args[1], _parse_conditions(args[3:])
-    expires_ms = deadline_ms(store.now_ms, unit, args[2], name)
-    if store.lookup(key) is None or (conditions and not _holds(conditions, store.deadline(key), expires_ms)):
+    expires_ms = parse_expiry(store.now_ms, unit, args[2], name)
+    if store.lookup(key) is None or (conditions and not _holds(conditions, store.expires_ms(key), expires_ms)):
         return 0
     set_expiry(store, key, expires_ms)
     return 1
@@ -101,9 +102,9 @@ def _holds(conditions: set[bytes], old_ms: int, new_ms: int) -> bool:
 @command("PERSIST key", WRITE, "Remove a key's TTL; return 1 if it had one, 0 otherwise")
 def persist(store: Evaluation, args: list[bytes]) -> Reply:
     key = args[1]
-    if store.lookup(key) is None or not store.deadline(key):
+    if store.lookup(key) is None or not store.expires_ms(key):
         return 0
-    store.allow_new()
+    store.require_version_1()
     store.do("PERSIST", key)
     return 1
 
@@ -136,7 +137,7 @@ def _ttl_ms(view: View, key: bytes) -> int:
 
 
 def _expires_ms(view: View, key: bytes) -> int:
-    return -2 if view.lookup(key) is None else view.deadline(key) or -1
+    return -2 if view.lookup(key) is None else view.expires_ms(key) or -1
 
 
 def _in_seconds(ms: int) -> int:

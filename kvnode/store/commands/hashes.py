@@ -1,19 +1,25 @@
-"""Evaluation of the commands on hashes. https://redis.io/docs/latest/commands/?group=hash
-
-A read of all fields of a large hash returns a Reading (large_hashes.py).
-"""
+"""Hash commands. https://redis.io/docs/latest/commands/?group=hash"""
 
 from __future__ import annotations
 
-from kvnode.reply import OK, CommandError, Reply
-from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64
-from kvnode.store.commands.floats import add_floats, format_float, parse_float
-from kvnode.store.commands.large_hashes import read_fields, read_map, read_values
-from kvnode.store.commands.spec import READ, WRITE, Reading, View, command
-from kvnode.store.evaluation import Evaluation
-from kvnode.store.types.hashes import hash_of
+from typing import Final
 
-# One field, or those that are named
+from kvnode.reply import OK, CommandError, Pairs, Reply
+from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
+from kvnode.store.commands.elements import PICKS_MAX, collect, random_slices, scan_elements
+from kvnode.store.commands.floats import add_floats, format_float, parse_float
+from kvnode.store.commands.spec import READ, WRITE, Reading, command, finish
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.types.hashes import HASH
+from kvnode.store.view import View
+
+REPEATED_MAX: Final = 1_000_000
+"""The limit on a negative count of HRANDFIELD, which the size of the hash does not bound."""
+
+
+def _fields(view: View, args: list[bytes]) -> Table:
+    return HASH.read(view.lookup(args[1]))
 
 
 @command("HGET key field", READ, "Return a hash field's value, or null if it is missing")
@@ -21,9 +27,9 @@ def hget(view: View, args: list[bytes]) -> Reply:
     return _get(view, args)
 
 
-def _get(view: View, args: list[bytes]) -> Reply:
-    fields = hash_of(view.lookup(args[1]))
-    return None if fields is None else fields.get(args[2])
+def _get(view: View, args: list[bytes]) -> bytes | None:
+    value: bytes | None = _fields(view, args).get(args[2])
+    return value
 
 
 @command(
@@ -34,9 +40,7 @@ def _get(view: View, args: list[bytes]) -> Reply:
     complexity="O(N) for N fields",
 )
 def hmget(view: View, args: list[bytes]) -> Reply:
-    fields = hash_of(view.lookup(args[1]))
-    if fields is None:
-        return [None] * (len(args) - 2)
+    fields = _fields(view, args)
     values: list[Reply] = []
     size = 0
     for field in args[2:]:
@@ -55,14 +59,12 @@ def hexists(view: View, args: list[bytes]) -> Reply:
 
 @command("HSTRLEN key field", READ, "Return the length of a hash field's value in bytes, or 0 if it is missing")
 def hstrlen(view: View, args: list[bytes]) -> Reply:
-    fields = hash_of(view.lookup(args[1]))
-    return 0 if fields is None else len(fields.get(args[2]) or b"")
+    return len(_get(view, args) or b"")
 
 
 @command("HLEN key", READ, "Count the fields of a hash")
 def hlen(view: View, args: list[bytes]) -> Reply:
-    fields = hash_of(view.lookup(args[1]))
-    return 0 if fields is None else len(fields)
+    return _fields(view, args).count
 
 
 @command(
@@ -105,7 +107,7 @@ def hsetnx(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 def _put(store: Evaluation, args: list[bytes]) -> int:
-    """Returns how many of the fields are new."""
+    """Set the fields of an HSET request, and return how many are new."""
     limits = store.limits
     key_bytes_max, value_bytes_max = limits.key_bytes_max, limits.value_bytes_max
     if len(args[1]) > key_bytes_max:
@@ -113,14 +115,10 @@ def _put(store: Evaluation, args: list[bytes]) -> int:
     for i in range(2, len(args), 2):
         if len(args[i]) > key_bytes_max or len(args[i + 1]) > value_bytes_max:
             limits.check(args[i], args[i + 1])  # raises
-    fields = hash_of(store.lookup(args[1]))
-    if len(args) == 4:
-        count = int(fields is None or args[2] not in fields)
-    else:
-        count = len({field for field in args[2::2] if fields is None or field not in fields})
-    store.allow_new()
-    store.take(("HSET", *args[1:]))
-    return count
+    HASH.check(store.lookup(args[1]))
+    store.require_version_1()
+    added: int = store.take(("HSET", *args[1:]))
+    return added
 
 
 @command(
@@ -132,14 +130,12 @@ def _put(store: Evaluation, args: list[bytes]) -> int:
     complexity="O(N) for N fields",
 )
 def hdel(store: Evaluation, args: list[bytes]) -> Reply:
-    fields = hash_of(store.lookup(args[1]))
-    if fields is None:
-        return 0
-    gone = [field for field in dict.fromkeys(args[2:]) if field in fields]
-    if gone:
-        store.allow_new()
-        store.take(("HDEL", args[1], *gone))
-    return len(gone)
+    fields = _fields(store, args)
+    found = [field for field in dict.fromkeys(args[2:]) if fields.get(field) is not None]
+    if found:
+        store.require_version_1()
+        store.take(("HDEL", args[1], *found))
+    return len(found)
 
 
 @command(
@@ -175,43 +171,77 @@ def hincrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
     return text
 
 
-# All fields
+@command("HGETALL key", READ, "Read every field and value of a hash atomically", complexity="O(N) for N fields")
+def hgetall(view: View, args: list[bytes]) -> Reply | Reading:
+    return _read_all(view, args, slice(None))
+
+
+@command("HKEYS key", READ, "List the field names of a hash", complexity="O(N) for N fields")
+def hkeys(view: View, args: list[bytes]) -> Reply | Reading:
+    return _read_all(view, args, slice(0, None, 2))
+
+
+@command("HVALS key", READ, "List the values of a hash", complexity="O(N) for N fields")
+def hvals(view: View, args: list[bytes]) -> Reply | Reading:
+    return _read_all(view, args, slice(1, None, 2))
+
+
+def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | Reading:
+    """Return the `wanted` part of the alternating fields and values, sorted by field so that all members agree."""
+    fields = _fields(view, args)
+    if fields.count > SPREAD_MIN:
+        return _read_all_in_slices(view, args, wanted)
+    found = fields.sorted_items()[wanted]
+    view.limits.check_reply_bytes(sum(map(len, found)))
+    return found if wanted.step else Pairs(found, is_map=True)
+
+
+def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> Reading:
+    found = yield from collect(view, _fields(view, args).sorted_slices(), wanted)
+    return found if wanted.step else Pairs(found, is_map=True)
 
 
 @command(
-    "HGETALL key", READ, "Read every field and value of a hash atomically", complexity="O(N) for N fields in the hash"
+    "HSCAN key cursor:int [MATCH pattern] [COUNT count:int]",
+    READ,
+    "Return a batch of hash fields and values, and the next cursor; a scan starts and ends at 0",
+    complexity="O(N) for N fields scanned (COUNT, default 10)",
 )
-def hgetall(view: View, args: list[bytes]) -> Reply | Reading:
-    fields = hash_of(view.lookup(args[1]))
-    if fields is None:
-        return {}
-    if fields.is_large:
-        return read_map(view, args[1])
-    found = fields.all()
-    view.limits.check_reply_bytes(sum(map(len, found)) + sum(map(len, found.values())))
-    return found  # type: ignore[return-value]  # a dict of bytes is one of replies that nobody changes
+def hscan(view: View, args: list[bytes]) -> Reply | Reading:
+    return scan_elements(view, HASH, args)
 
 
-@command("HKEYS key", READ, "List the field names of a hash", complexity="O(N) for N fields in the hash")
-def hkeys(view: View, args: list[bytes]) -> Reply | Reading:
-    fields = hash_of(view.lookup(args[1]))
-    if fields is None:
-        return []
-    if fields.is_large:
-        return read_fields(view, args[1])
-    return _checked(view, list(fields.all()))
+@command(
+    "HRANDFIELD key [count:int [WITHVALUES]]",
+    READ,
+    "Return random fields of a hash; a negative count allows repeats",
+    complexity="O(N) for N fields in the hash; O(1) for a small count",
+)
+def hrandfield(view: View, args: list[bytes]) -> Reply | Reading:
+    if len(args) == 2:
+        fields = _fields(view, args)
+        return fields.pick(view.keyspace.random) if fields.count else None
+    count = _parse_count(args)
+    reading = _random_fields(view, args, count)
+    is_quick = abs(count) <= PICKS_MAX or max(-count, _fields(view, args).count) <= SPREAD_MIN
+    return finish(reading) if is_quick else reading
 
 
-@command("HVALS key", READ, "List the values of a hash", complexity="O(N) for N fields in the hash")
-def hvals(view: View, args: list[bytes]) -> Reply | Reading:
-    fields = hash_of(view.lookup(args[1]))
-    if fields is None:
-        return []
-    if fields.is_large:
-        return read_values(view, args[1])
-    return _checked(view, list(fields.all().values()))
+def _random_fields(view: View, args: list[bytes], count: int) -> Reading:
+    slices = random_slices(_fields(view, args), view.keyspace.random, count)
+    if len(args) == 4:
+        return Pairs((yield from collect(view, slices, slice(None))))
+    return (yield from collect(view, slices, slice(0, None, 2)))
 
 
-def _checked(view: View, found: list[bytes]) -> Reply:
-    view.limits.check_reply_bytes(sum(map(len, found)))
-    return list[Reply](found)
+def _parse_count(args: list[bytes]) -> int:
+    count = parse_int64(args[2])
+    if count == INT64_MIN:
+        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
+    if len(args) > 4 or (len(args) == 4 and args[3][:11].upper() != b"WITHVALUES"):
+        raise syntax_error()
+    if len(args) == 4 and abs(count) > INT64_MAX // 2:
+        raise CommandError("ERR value is out of range")
+    if count < -REPEATED_MAX:
+        raise CommandError(f"ERR value is out of range, must be at least -{REPEATED_MAX}")
+    return count

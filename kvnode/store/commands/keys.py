@@ -1,20 +1,24 @@
-"""Evaluation of the commands on keys as such, whatever their value."""
+"""Commands on keys of any type."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply, Status
 from kvnode.store.commands.arguments import parse_int64, syntax_error
-from kvnode.store.commands.spec import READ, WRITE, Reading, View, command
-from kvnode.store.commands.whole_values import check_size, replace
-from kvnode.store.committed import Committed
+from kvnode.store.commands.dumps import check_size, replace
+from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.types.table import effects_of, type_name
+from kvnode.store.table import memory_of
+from kvnode.store.types.registry import effects_of, type_name
+from kvnode.store.view import View
 
 INT32: Final = 2**31
-DRAWS_MAX: Final = 100
-COPY_WORDS_MAX: Final = 16  # every option twice, and more
+COPY_OPTIONS_MAX: Final = 16
+RENAME_COPIES_BYTES_MAX: Final = 112 * 1024
+"""RENAME logs a copy of a value that takes less memory, which is at most 1,000 elements. Checkpoints fold copies more
+cheaply than RENAME entries."""
 
 
 @command(
@@ -72,46 +76,37 @@ def type_(view: View, args: list[bytes]) -> Reply:
     since="0.1.0",
 )
 def flush(store: Evaluation, args: list[bytes]) -> Reply:
-    """FLUSHALL and FLUSHDB, there being one database. ASYNC or SYNC: memory is freed bit by bit in either case."""
+    """ASYNC and SYNC make no difference, because memory is always freed incrementally."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
         raise syntax_error()
-    store.flush()
+    store.do("FLUSHALL")
     return OK
 
 
-# One key's value for another one
-
-
-@command(
-    "RENAME key newkey:key",
-    WRITE,
-    "Rename a key, overwriting newkey if it exists",
-    complexity="O(N) for N bytes in the value",
-)
+@command("RENAME key newkey:key", WRITE, "Rename a key, overwriting newkey if it exists")
 def rename(store: Evaluation, args: list[bytes]) -> Reply:
     _rename(store, args[1], args[2], replaces=True)
     return OK
 
 
-@command(
-    "RENAMENX key newkey:key",
-    WRITE,
-    "Rename a key unless newkey exists; return 1 if it was renamed, 0 otherwise",
-    complexity="O(N) for N bytes in the value",
-)
+@command("RENAMENX key newkey:key", WRITE, "Rename a key unless newkey exists; return 1 if it was renamed, 0 otherwise")
 def renamenx(store: Evaluation, args: list[bytes]) -> Reply:
     return int(_rename(store, args[1], args[2], replaces=False))
 
 
 def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) -> bool:
-    """False: there is a key of the new name already, and it stays."""
+    """Return False if the target exists and is kept."""
     value = store.lookup(source)
     if value is None:
         raise CommandError("ERR no such key")
     if source == target or not (replaces or store.lookup(target) is None):
         return False
-    _write(store, source, target, value)
-    store.do("DEL", source)
+    store.limits.check(target, b"")
+    if store.keyspace.level >= versions.RENAME_EFFECT and memory_of(value) > RENAME_COPIES_BYTES_MAX:
+        store.do("RENAME", source, target)
+    else:
+        _copy(store, source, target, value)
+        store.do("DEL", source)
     return True
 
 
@@ -123,14 +118,13 @@ def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) 
     complexity="O(N) for N bytes in the value",
 )
 def copy(store: Evaluation, args: list[bytes]) -> Reply:
-    """COPY source destination [DB 0] [REPLACE]. https://redis.io/docs/latest/commands/copy/"""
     _, source, target, *options = args
-    if len(options) > COPY_WORDS_MAX:
+    if len(options) > COPY_OPTIONS_MAX:
         raise syntax_error()
     replaces = False
     words = iter(options)
     for word in words:
-        option = word[:8].upper()  # of a long one no more is copied than tells it apart
+        option = word[:8].upper()
         number = next(words, None) if option == b"DB" else b"0"
         if option not in (b"DB", b"REPLACE") or number is None:
             raise syntax_error()
@@ -141,19 +135,18 @@ def copy(store: Evaluation, args: list[bytes]) -> Reply:
     value = store.lookup(source)
     if value is None or not (replaces or store.lookup(target) is None):
         return 0
-    _write(store, source, target, value)
+    store.limits.check(target, b"")
+    _copy(store, source, target, value)
     return 1
 
 
-def _write(store: Evaluation, source: bytes, target: bytes, value: Any) -> None:
-    store.limits.check(target, b"")
+def _copy(store: Evaluation, source: bytes, target: bytes, value: Any) -> None:
     check_size(store.limits, value)
-    replace(store, target, list(effects_of(target, value)), store.deadline(source))
+    replace(store, target, list(effects_of(target, value)), store.expires_ms(source))
 
 
 @command("MOVE key db:int", WRITE, "Always fails, because kvnode has only database 0")
 def move(store: Evaluation, args: list[bytes]) -> Reply:
-    """There is nowhere to move a key to."""
     _check_database(args[2])
     raise _same_object()
 
@@ -168,23 +161,3 @@ def _check_database(number: bytes) -> None:
 
 def _same_object() -> CommandError:
     return CommandError("ERR source and destination objects are the same")
-
-
-# Any key
-
-
-@command("RANDOMKEY", READ, "Return an arbitrary key, or null if there are no keys", whole=True, lists_keys=True)
-def randomkey(view: Committed, args: list[bytes]) -> Reading:
-    """Of those whose time is up, or which are not committed, others are drawn in their place."""
-    yield from view.wait()
-    index, random = view.keyspace.index, view.keyspace.random
-    for _ in range(DRAWS_MAX if index else 0):
-        key: bytes = index[random.randrange(len(index))]
-        if view.lookup(key) is not None:
-            return key
-    with view.snapshot() as snapshot:
-        for keys in snapshot.slices():
-            for key in snapshot.living(keys):
-                return key
-            yield
-    return None

@@ -11,9 +11,10 @@ from typing import Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64, syntax_error
-from kvnode.store.commands.spec import READ, View, command
+from kvnode.store.commands.spec import READ, command
 from kvnode.store.limits import KIB, MIB
-from kvnode.store.values import WRONG_TYPE
+from kvnode.store.types.interface import WRONG_TYPE
+from kvnode.store.view import View
 
 BYTES_MAX: Final = 64 * KIB
 PAIRS_MAX: Final = 16 * MIB

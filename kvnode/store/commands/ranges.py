@@ -1,45 +1,45 @@
-"""Parts of string values: what a command reads here, and what it logs, is as long as the part and not as the value."""
+"""Commands on parts of strings. Their cost and their log entries depend on the part, not on the whole value."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64
-from kvnode.store.commands.spec import READ, WRITE, View, command
+from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.values import WRONG_TYPE, LongString
+from kvnode.store.types.interface import WRONG_TYPE
+from kvnode.store.view import View
+
+PADDING_SHIFT: Final = 4
+"""Padding is not logged, but the journal may hold it until the commit. Every 16 bytes add one to the batch's size."""
 
 
 def string_at(view: View, key: bytes) -> Any:
-    """The value of a string as it is kept: bytes, a LongString, or None. Raises CommandError for another type."""
+    """Return a string without copying it: bytes, a bytearray or None. Raises CommandError for another type."""
     value = view.lookup(key)
-    if value is None or type(value) is bytes or type(value) is LongString:
+    if value is None or type(value) is bytes or type(value) is bytearray:
         return value
     raise CommandError(WRONG_TYPE)
 
 
 def size_of(value: Any) -> int:
-    if value is None:
-        return 0
-    return len(value) if type(value) is bytes else value.size
+    return 0 if value is None else len(value)
 
 
 def read(value: Any, start: int, end: int) -> bytes:
-    """The bytes in [start, end), as far as there are any."""
-    if value is None or start >= end:
-        return b""
-    return value[start:end] if type(value) is bytes else value.read(start, end)
+    """Return the bytes in [start, end) that exist."""
+    return b"" if value is None or start >= end else bytes(value[start:end])
 
 
 def write(store: Evaluation, key: bytes, offset: int, data: bytes) -> None:
-    """Put `data` into a string, or beyond its end. Whatever speaks against that is said before the first effect."""
+    """Write `data` into a string or past its end, unless it is there already."""
     value = string_at(store, key)
     end = offset + len(data)
-    if read(value, offset, end) == data:
-        return
-    allow(store, key, end)
-    store.do("SETRANGE", key, offset, data)
+    if read(value, offset, end) != data:
+        allow(store, key, end)
+        store.bytes += max(0, offset - size_of(value)) >> PADDING_SHIFT
+        store.do("SETRANGE", key, offset, data)
 
 
 def allow(store: Evaluation, key: bytes, end: int) -> None:
@@ -49,23 +49,19 @@ def allow(store: Evaluation, key: bytes, end: int) -> None:
         store.limits.check(key, b"")
     if end > size_of(value):
         store.limits.check_value_bytes(end)
-    store.allow_new()
+    store.require_version_1()
 
 
 def is_backward(start: int, end: int) -> bool:
-    """Both count from the end of a value, and there is nothing between them, however long it is."""
+    """Whether a range that counts from the end is empty for every length."""
     return start < 0 and end < 0 and start > end
 
 
 def positions(size: int, start: int, end: int) -> tuple[int, int]:
-    """Where a part begins and where the next one would, of one that a client names by its first and last element,
-    negative numbers counting from the end."""
+    """Convert a client's inclusive range, in which negative numbers count from the end, to a half-open one."""
     first = max(start + size, 0) if start < 0 else start
     last = max(end + size, 0) if end < 0 else end
     return first, min(last + 1, size)
-
-
-# Commands
 
 
 @command("STRLEN key", READ, "Return a string's length in bytes, or 0 if the key is missing", since="0.1.0")

@@ -1,44 +1,36 @@
-"""Reads of the whole key space. They run in slices: neither a turn nor a write waits for them.
+"""Reads of the whole key space. They run in slices, so they block neither the node nor writes.
 
-KEYS and RANGE go through a snapshot, in the order of the keys. SCAN goes through the keys as they are at
-each page, in an order of its own (scan_order.py); its cursor names a place in that.
+KEYS and RANGE read a snapshot in key order. SCAN reads the live keys, in the order of scan_order.py.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, parse_int64, syntax_error
-from kvnode.store.commands.spec import READ, CommandSpec, Reading, command
-from kvnode.store.committed import Committed, take_snapshot
+from kvnode.store.commands.spec import READ, Reading, command
 from kvnode.store.glob import Pattern
 from kvnode.store.limits import Limits
-from kvnode.store.scan_order import PLACES, place_of
-from kvnode.store.snapshot import READ_SLICE
-from kvnode.store.types.table import TYPES, type_name
-from kvnode.store.values import string_of
+from kvnode.store.scan_order import PLACES
+from kvnode.store.types.registry import TYPES, type_name
+from kvnode.store.types.strings import string_of
+from kvnode.store.view import DETACHED, READ_SLICE, View, indexed
 
+DRAWS_MAX: Final = 100
 SCAN_COUNT: Final = 10
-SCAN_OPTIONS_MAX: Final = 16  # words: every option twice, and more
-SCAN_SLICE: Final = 10_000  # keys; a quarter of a microsecond each
+SCAN_OPTIONS_MAX: Final = 16
+SCAN_SLICE: Final = 10_000  # names
 SCAN_SLICES_MAX: Final = 100
-"""After these, a second or so, a SCAN answers with what it has found, and a cursor, whatever its COUNT. The first one
-at a node with many keys may have found nothing yet."""
+"""After this many slices, about a second, a scan returns what it has found, which may be nothing yet."""
 CURSOR_OF_PLACE_0: Final = 1 << 51
-"""Cursors are below 2**52, since some clients read them as floating point numbers. Those of version 0.1.0 were random
-numbers below this, and are refused."""
-
-
-def read_wide(view: Committed, command: CommandSpec, args: list[bytes]) -> Reading:
-    """A read of very many keys, all of one moment."""
-    with (yield from take_snapshot(view)) as snapshot:
-        return (yield from command.in_slices(snapshot, args))
+"""Cursors stay below 2**52, because some clients parse them as floats. Lower ones are from 0.1.0 and are refused."""
 
 
 @command("DBSIZE", READ, "Count all keys", whole=True, group="server", since="0.1.0")
-def dbsize(view: Committed, args: list[bytes]) -> Reply:
-    return len(view)
+def dbsize(view: View, args: list[bytes]) -> Reply:
+    return len(view.keyspace)
 
 
 @command(
@@ -50,21 +42,21 @@ def dbsize(view: Committed, args: list[bytes]) -> Reply:
     since="0.1.0",
     complexity="O(N) for N keys in the store",
 )
-def keys(view: Committed, args: list[bytes]) -> Reading:
+def keys(view: View, args: list[bytes]) -> Reading:
     view.limits.check_pattern(args[1])
     return _keys(view, Pattern(args[1]))
 
 
-def _keys(view: Committed, pattern: Pattern) -> Reading:
+def _keys(view: View, pattern: Pattern) -> Reading:
     found: list[Reply] = []
     size = 0
-    with (yield from take_snapshot(view)) as snapshot:
+    with (yield from indexed(view, copies_values=False)) as snapshot:
         for part in snapshot.slices():
-            matching = yield from pattern.select(snapshot.living(part))
+            yield DETACHED
+            matching = yield from pattern.select(part)
             size += sum(map(len, matching))
             view.limits.check_reply_bytes(size)
             found += matching
-            yield
     return found
 
 
@@ -77,7 +69,7 @@ def _keys(view: Committed, pattern: Pattern) -> Reading:
     since="0.1.0",
     complexity="O(log(M)+N) for M keys in the store and N in the reply",
 )
-def range_(view: Committed, args: list[bytes]) -> Reading:
+def range_(view: View, args: list[bytes]) -> Reading:
     limit = INT64_MAX
     if len(args) == 5 and args[3][:6].upper() == b"LIMIT":
         limit = parse_int64(args[4])
@@ -91,21 +83,32 @@ def range_(view: Committed, args: list[bytes]) -> Reading:
     return _range(view, None if start == b"-" else start, None if end == b"+" else end, limit)
 
 
-def _range(view: Committed, start: bytes | None, end: bytes | None, limit: int) -> Reading:
+def _range(view: View, start: bytes | None, end: bytes | None, limit: int) -> Reading:
     pairs: list[Reply] = []
     size = 0
-    with (yield from take_snapshot(view)) as snapshot:
+    with (yield from indexed(view)) as snapshot:
         for part in snapshot.slices(start, end, count=min(limit, READ_SLICE)):
-            for key in snapshot.living(part)[: limit - len(pairs) // 2]:
-                value = snapshot.whole(key)
+            for key in part[: limit - len(pairs) // 2]:
+                value = snapshot.lookup(key)
                 value = string_of(value) if type_name(value) == "string" else None
                 size += len(key) + len(value or b"")
+                view.limits.check_reply_bytes(size)
                 pairs += (key, value)
-            view.limits.check_reply_bytes(size)
             if len(pairs) // 2 == limit:
                 break
-            yield
+            yield DETACHED
     return pairs
+
+
+@command("RANDOMKEY", READ, "Return an arbitrary key, or null if there are no keys", whole=True, lists_keys=True)
+def randomkey(view: View, args: list[bytes]) -> Reading:
+    db = view.keyspace.db
+    for _ in range(DRAWS_MAX if db.count else 0):  # A READONLY view hides expired keys.
+        key = db.pick(view.keyspace.random)
+        if view.lookup(key) is not None:
+            return key
+    first = yield from _range(view, None, None, 1 if db.count else 0)
+    return first[0] if isinstance(first, list) and first else None
 
 
 @command(
@@ -117,24 +120,34 @@ def _range(view: Committed, start: bytes | None, end: bytes | None, limit: int) 
     since="0.1.0",
     complexity="O(N) for N keys scanned (COUNT, default 10)",
 )
-def scan(view: Committed, args: list[bytes]) -> Reading:
-    """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]. https://redis.io/docs/latest/commands/scan/"""
+def scan(view: View, args: list[bytes]) -> Reading:
     place = parse_cursor(args[1])
     pattern, count, type_ = parse_scan_options(view.limits, args[2:])
-    return _scan(view, place, count, pattern, type_.decode("latin-1"))
+    types = [name for name in TYPES if type_ in (b"", name.encode())]
+
+    def read_page(place: int, count: int, bytes_max: int) -> Page | None:
+        page = view.keyspace.db.page(place, count, bytes_max)
+        if page is None:
+            return None
+        keys = page[0]
+        if type_ or view.hides_expired:
+            keys = [key for key in keys if type_name(view.lookup(key)) in types]
+        return Page(keys, None, len(page[0]), page[1])
+
+    return scan_pages(view, read_page, place, count, pattern)
 
 
 def parse_scan_options(limits: Limits, options: list[bytes]) -> tuple[Pattern, int, bytes]:
-    """What was asked for; b"" where it was no type."""
+    """Return MATCH, COUNT and TYPE, which is b"" if it is not given."""
     pattern = b"*"
     count = SCAN_COUNT
     type_ = b""
     if len(options) > SCAN_OPTIONS_MAX:
         raise syntax_error()
     if len(options) % 2:
-        options[-1:] = [b"", b""]  # no option; but what is wrong before it is told first, as by Redis
+        options[-1:] = [b"", b""]  # This is a syntax error, but Redis reports earlier errors first.
     for option, value in zip(options[::2], options[1::2], strict=True):
-        match option[:6].upper():  # of a long one no more is copied than tells it apart
+        match option[:6].upper():
             case b"MATCH":
                 limits.check_pattern(value)
                 pattern = value
@@ -150,7 +163,7 @@ def parse_scan_options(limits: Limits, options: list[bytes]) -> tuple[Pattern, i
 
 
 def parse_cursor(data: bytes) -> int:
-    """The place at which a scan goes on."""
+    """Return the place at which a scan continues."""
     if len(data) > 20 or not data.isdigit() or int(data) >= 2**64:
         raise CommandError("ERR invalid cursor")
     cursor = int(data)
@@ -161,33 +174,32 @@ def parse_cursor(data: bytes) -> int:
     return cursor - CURSOR_OF_PLACE_0
 
 
-def _scan(view: Committed, place: int, count: int, pattern: Pattern, type_: str) -> Reading:
+class Page(NamedTuple):
+    """Part of a scan. `visited` also counts names that were filtered out, and the next page begins at `end`."""
+
+    names: list[bytes]
+    values: dict[bytes, bytes] | None
+    visited: int
+    end: int
+
+
+def scan_pages(
+    view: View, read_page: Callable[[int, int, int], Page | None], place: int, count: int, pattern: Pattern
+) -> Reading:
+    """Visit `count` names from `place` on. `read_page` is called like `Table.page`, and may also return None."""
     found: list[Reply] = []
     size = 0
-    bytes_max = min(pattern.slice_bytes, view.limits.reply_bytes_max // 2)
-    prepares: Any = True  # nothing has been read yet
+    bytes_max = view.limits.reply_bytes_max // 4
     for _ in range(SCAN_SLICES_MAX):
-        order = view.keyspace.scan_order()  # FLUSHALL may have put another one there
-        if not order.update_some() and view.is_clear:
-            prepares = None
-            begin = place
-            keys, place = order.page(place, min(count, SCAN_SLICE), bytes_max)
-            count -= len(keys)
-            came, gone = view.came_and_gone()
-            if came or gone:
-                keys = [key for key in keys if key not in came]
-                keys += [key for key in gone if begin <= place_of(key) < place]
-            if type_ or view.keyspace.deadlines.count:
-                types = (type_,) if type_ else TYPES
-                keys = [key for key in keys if type_name(view.lookup(key)) in types]
-            matching = yield from pattern.select(keys)
+        page = read_page(place, min(count, SCAN_SLICE), min(pattern.slice_bytes, bytes_max))
+        if page is not None:
+            place, count, values = page.end, count - page.visited, page.values
+            matching = yield from pattern.select(page.names)
+            if values is not None:
+                matching = [part for name in matching for part in (name, values[name])]
             size += sum(map(len, matching))
             found += matching
-            if count <= 0 or place == PLACES or size + bytes_max > view.limits.reply_bytes_max:
+            if count <= 0 or place == PLACES or size > bytes_max:
                 break
-        yield prepares
-    return [cursor_of(place), found]
-
-
-def cursor_of(place: int) -> bytes:
-    return b"%d" % (0 if place == PLACES else CURSOR_OF_PLACE_0 + place)
+        yield
+    return [b"%d" % (0 if place == PLACES else CURSOR_OF_PLACE_0 + place), found]

@@ -11,18 +11,21 @@ SCRIPT LOAD, and the node's cache of compiled scripts.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final
+from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import OK, CommandAborted, CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64
-from kvnode.store.commands.spec import READ, WRITE, Reading, command, finish
-from kvnode.store.committed import Committed
+from kvnode.store.commands.spec import READ, WRITE, command, finish, is_scalar
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.script_sources import LOADED_BYTES_MAX, LOADED_SCRIPTS_MAX, RecentScripts, sha_of
+from kvnode.store.script_sources import RecentScripts, sha_of
+from kvnode.store.table import Table
+from kvnode.store.view import View
 
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 SHA_BYTES: Final = 40
+LOADED_SCRIPTS_MAX: Final = 10_000
+LOADED_BYTES_MAX: Final = 16 * 1024 * 1024
 NO_WRITES: Final = b"no-writes"
 BY_SOURCE: Final = (b"EVAL", b"EVAL_RO")
 BY_SHA: Final = (b"EVALSHA", b"EVALSHA_RO")
@@ -69,19 +72,20 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     may_write = not args[0].upper().endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
 
     def call(command: list[bytes]) -> Reply:
-        found: Reply | Reading = store.run(command, is_script=True, may_write=may_write)
-        return finish(found, scripts.check_time) if isinstance(found, Generator) else found
+        found: Any = store.run(store, command, True, may_write)
+        if not is_scalar(found) and isinstance(found, Generator):
+            return finish(found, scripts.check_time)
+        return found  # type: ignore[no-any-return]
 
     reply: Reply
-    part = store.begin_part()
+    savepoint = store.savepoint()
     try:
         reply = scripts.run(sha, args[3 : 3 + count], args[3 + count :], call)
     except CommandAborted:
-        store.take_part_back(part)
+        store.roll_back_to(savepoint)
         raise
     except CommandError as error:
         reply = error
-    store.end_part(part)
     return reply
 
 
@@ -97,7 +101,7 @@ def key_count(args: list[bytes]) -> int:
 def _compile_by_sha(store: Evaluation, sha: bytes) -> bytes:
     source = find_source(store, store.caller_scripts, sha)
     if source is None:
-        source = store.loaded_scripts().sources.get(sha)
+        source = store.loaded_scripts().get(sha)
     if source is None:
         raise CommandError(NO_SCRIPT)
     store.scripts.load(source)
@@ -126,7 +130,7 @@ def find_source(store: Evaluation, used: RecentScripts, sha: bytes) -> bytes | N
 
     Replicated scripts are left to `loaded_scripts`, which orders the lookup with SCRIPT FLUSH."""
     source = used.get(sha)
-    if source is None and sha not in store.keyspace.scripts.sources:
+    if source is None and store.keyspace.scripts.get(sha) is None:
         source = store.scripts.text_of(sha)
         if source is not None:
             used.add(sha, source)
@@ -138,6 +142,10 @@ def as_eval(command: list[bytes], source: bytes) -> list[bytes]:
     return [command[0].upper().replace(b"SHA", b""), source, *command[2:]]
 
 
+def source_bytes(loaded: Table) -> int:
+    return loaded.size - SHA_BYTES * loaded.count
+
+
 def _require_shared_scripts(store: Evaluation) -> None:
     if store.keyspace.level < versions.SHARED_SCRIPTS:
         raise CommandError(f"ERR replicated scripts need cluster version {versions.SHARED_SCRIPTS}")
@@ -147,14 +155,14 @@ def _require_shared_scripts(store: Evaluation) -> None:
 def _load(store: Evaluation, args: list[bytes]) -> Reply:
     _require_shared_scripts(store)
     loaded, sha = store.loaded_scripts(), sha_of(args[1])
-    if sha not in loaded.sources:
-        if not loaded.has_space_for(args[1]):
+    if loaded.get(sha) is None:
+        if loaded.count >= LOADED_SCRIPTS_MAX or source_bytes(loaded) + len(args[1]) > LOADED_BYTES_MAX:
             raise CommandAborted(
                 f"ERR too many loaded scripts (the limit is {LOADED_SCRIPTS_MAX} scripts or {LOADED_BYTES_MAX} bytes); "
                 "remove them with SCRIPT FLUSH, or use EVAL"
             )
         store.scripts.load(args[1])
-        store.change_scripts(("SCRIPTLOAD", args[1]))
+        store.do("SCRIPTLOAD", args[1])
     return sha
 
 
@@ -163,16 +171,16 @@ def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     """Other connections keep the scripts that they have used, so that none of their transactions commits in part."""
     _require_shared_scripts(store)
     store.caller_scripts.clear()
-    store.change_scripts(("SCRIPTFLUSH",))
+    store.do("SCRIPTFLUSH")
     return OK
 
 
 @command("SCRIPT|EXISTS found sha1 [sha1 ...]", READ, "Look up replicated scripts", internal_name=EXISTS)
-def _exists(view: Evaluation | Committed, args: list[bytes]) -> Reply:
+def _exists(view: View, args: list[bytes]) -> Reply:
     """`args[1]` has one byte for each SHA1 that follows: 1 if the client's node has already found that script."""
-    loaded = view.loaded_scripts().sources
+    loaded = view.loaded_scripts()
     used = view.caller_scripts if isinstance(view, Evaluation) else RecentScripts()
     return [
-        int(bool(found) or sha.lower() in loaded or sha.lower() in used.sources)
+        int(bool(found) or loaded.get(sha.lower()) is not None or sha.lower() in used.sources)
         for found, sha in zip(args[1], args[2:], strict=False)
     ]

@@ -6,34 +6,13 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from kvnode.reply import OK, Reply
 from kvnode.store.commands.syntax import Arg, count, key_positions, parse, without_types
-from kvnode.store.limits import Limits
+from kvnode.store.view import View
 
-
-class View(Protocol):
-    """The data that a read sees: a KeySpace, a Snapshot of one, or the leader's Evaluation.
-
-    `now_ms` is cluster time. Only the view of a READONLY session hides keys that have expired."""
-
-    limits: Limits
-
-    @property
-    def now_ms(self) -> int: ...
-
-    def lookup(self, key: bytes, /) -> Any:
-        """Return the value of `key`, of any type, or None."""
-
-    def get(self, key: bytes, /) -> bytes | None:
-        """Return the value of a string, or None. Raises CommandError for another type."""
-
-    def deadline(self, key: bytes, /) -> int:
-        """Return the expiry time of an existing key in cluster time, or 0 if it has none."""
-
-
-Reading = Generator[None, None, Reply]
+Reading = Generator[Any, None, Reply]
 """A long command. It yields after each slice of a few milliseconds and returns the reply."""
 
 Evaluate = Callable[[Any, list[bytes]], Reply | Reading]
@@ -41,6 +20,11 @@ Handler = TypeVar("Handler", bound=Evaluate)
 
 WORDS_AT_ONCE: Final = 2_000
 """Arguments in one slice of a wide command, which takes 1 to 2 ms."""
+
+
+def is_scalar(reply: object) -> bool:
+    """Recognize the most common replies. On the hot path, this avoids the slow check for a Generator."""
+    return reply is OK or reply is None or isinstance(reply, (bytes, int))
 
 
 def finish(reading: Reading, between: Callable[[], None] = lambda: None) -> Reply:

@@ -6,11 +6,11 @@ from typing import Final
 
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
-from kvnode.store.commands.expiry import OPTIONS_MAX, UNIT_MS, deadline_ms, set_expiry
+from kvnode.store.commands.expiry import OPTIONS_MAX, UNIT_MS, parse_expiry, set_expiry
 from kvnode.store.commands.floats import add_floats, format_float, parse_float
-from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, View, command
+from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.values import LongString
+from kvnode.store.view import View
 
 _TIMES: Final = "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"
 _GETEX_OPTIONS: Final = dict.fromkeys([b"PERSIST", *UNIT_MS], "expiry")
@@ -41,12 +41,12 @@ def _parse_options(args: list[bytes], categories: dict[bytes, str]) -> dict[str,
 
 def _parse_expiry(store: Evaluation, unit: bytes, number: bytes, name: str) -> int:
     """Return the expiry time, or 0 if the option gives none. Unlike EXPIRE, these commands reject numbers below 1."""
-    return deadline_ms(store.now_ms, unit, number, name, 1) if unit in UNIT_MS else 0
+    return parse_expiry(store.now_ms, unit, number, name, 1) if unit in UNIT_MS else 0
 
 
 def _set_until(store: Evaluation, key: bytes, value: bytes, expires_ms: int) -> None:
     if expires_ms > store.now_ms:
-        store.allow_new()
+        store.require_version_1()
         store.set(key, value, expires_ms)
     elif store.lookup(key) is not None:
         store.do("DEL", key)
@@ -165,8 +165,8 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
         return None
     if expires_ms := _parse_expiry(store, unit, number, "getex"):
         set_expiry(store, key, expires_ms)
-    elif unit == b"PERSIST" and store.deadline(key):
-        store.allow_new()
+    elif unit == b"PERSIST" and store.expires_ms(key):
+        store.require_version_1()
         store.do("PERSIST", key)
     return value
 
@@ -227,7 +227,7 @@ def mget(view: View, args: list[bytes]) -> Reply:
         value = view.lookup(key)
         if value is not None and type(value) is not bytes:
             view.limits.check_reply_bytes(size)  # Check before copying another value.
-            value = value.joined() if type(value) is LongString else None
+            value = bytes(value) if type(value) is bytearray else None
         if value is not None:
             size += len(value)
         values.append(value)

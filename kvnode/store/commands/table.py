@@ -14,9 +14,7 @@ from kvnode.store.commands import (
     hashes,
     inspection,
     keys,
-    large_hashes,
     lcs,
-    random_fields,
     ranges,
     scans,
     scripts,
@@ -30,7 +28,7 @@ from kvnode.store.commands.spec import DECLARED, CommandSpec, Kind, declare
 _MODULES: Final = {
     "string": [strings, ranges, lcs],
     "bitmap": [bits, bitfield],
-    "hash": [hashes, large_hashes, random_fields],
+    "hash": [hashes],
     "generic": [keys, expiry, dumps, scans, inspection],
     "scripting": [scripts],
     "transactions": [transactions],

@@ -1,10 +1,10 @@
-"""EXEC: several commands as one entry of the log, and so all of them or none, at once for everybody.
+"""EXEC and WATCH on the leader. A transaction becomes one log entry, so it is atomic on every member.
 
-The node that a client talks to has collected them, and hands them over as the words of one command:
+The client's node queues the commands and sends them as the arguments of one internal command:
 
-    EXEC  name of the watch, or nothing  [how many words, word, …] …
+    EXEC  watch name or ""  [argument count, argument, ...] ...
 
-A command that fails does not keep the others from taking effect, as in Redis.
+As in Redis, a command that fails does not keep the others from taking effect.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from typing import Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value
 from kvnode.store.commands import scripts
-from kvnode.store.commands.spec import WRITE, Reading, command
+from kvnode.store.commands.spec import WRITE, Reading, command, is_scalar
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.script_sources import RecentScripts, sha_of
 
 EXEC: Final = b"\0EXEC"
 WATCH: Final = b"\0WATCH"
 ANSWERED: Final = b"\0ANSWERED"
-"""In place of a command that the node has answered itself: the reply as it goes to the client."""
+"""Stands for a command that the client's node has answered itself, and carries the encoded reply."""
 SLICE_S: Final = 0.01
 SECONDS_MAX: Final = 2.0
-"""Of all slices together: other writes wait meanwhile, and are refused after four."""
+"""The limit on all slices together. Other commands wait meanwhile, and time out after 4 seconds by default."""
 
 
 def pack(watch: bytes, commands: Iterable[list[bytes]]) -> list[bytes]:
@@ -42,7 +42,7 @@ def _unpack(words: list[bytes]) -> Iterator[list[bytes]]:
         count = int(words[at]) if len(words[at]) < 10 and words[at].isdigit() else 0
         command = words[at + 1 : at + 1 + count]
         if not command or len(command) != count or (command[0].startswith(b"\0") and not _may_be_queued(command)):
-            raise CommandError("ERR EXEC without MULTI")  # nobody packed this
+            raise CommandError("ERR EXEC without MULTI")  # `pack` did not produce this.
         yield command
         at += 1 + count
 
@@ -70,9 +70,9 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
 
 
 def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
-    """Nobody else changes anything meanwhile. Where it raises CommandError, the caller takes back what it has done."""
+    """Nothing else runs between the slices. If this raises CommandError, the caller must roll back."""
     if args[1]:
-        store.expire(store.watches.keys_of(args[1]))  # that its time is up changes a key
+        store.expire(store.watches.keys_of(args[1]))  # Expiry counts as a change.
         if not store.watches.take(args[1]):
             remember_scripts(store, store.caller_scripts, args)
             return NullArray()
@@ -82,8 +82,8 @@ def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
     for queued in _unpack(args):
         if pace.is_due():
             yield from pace.pause()
-        reply = Encoded(queued[1]) if queued[0] == ANSWERED else store.run(queued)
-        if reply is not OK and isinstance(reply, Generator):
+        reply = Encoded(queued[1]) if queued[0] == ANSWERED else store.run(store, queued, False, True)
+        if not is_scalar(reply) and isinstance(reply, Generator):
             reply = yield from pace.through(reply)
         size += size_of(reply)
         if size > store.limits.reply_bytes_max:
@@ -101,29 +101,28 @@ def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
     splits=execute_in_slices,
 )
 def execute(store: Evaluation, args: list[bytes]) -> Reply:
-    """All at once, as a part of a batch. Raises TakesLong where one slice does not do."""
+    """Run the transaction within the open batch. Raises TakesLong if it needs more than one slice."""
     watched = store.watches.keys_of(args[1])
-    part = store.begin_part()
+    savepoint = store.savepoint()
     slices = execute_in_slices(store, args)
     try:
         next(slices)
         slices.close()
         raise TakesLong("ERR transaction needs more than one time slice")
     except StopIteration as stop:
-        store.end_part(part)
         reply: Reply = stop.value
         return reply
     except CommandError as error:
-        store.take_part_back(part)
+        store.roll_back_to(savepoint)
         if not isinstance(error, (NotYet, TakesLong)):
             remember_scripts(store, store.caller_scripts, args)
         elif args[1]:
-            store.watches.add(args[1], watched, is_first=True)  # for it is run again
+            store.watches.add(args[1], watched, is_first=True)  # The transaction will run again.
         raise
 
 
 class _Pace:
-    """When a transaction pauses: by time, for one command may take as long as ten thousand others."""
+    """Decides when a transaction yields. It measures time, because the costs of commands differ widely."""
 
     def __init__(self, stopwatch: Callable[[], float]) -> None:
         self._stopwatch = stopwatch
@@ -141,7 +140,7 @@ class _Pace:
         self._since_s = self._stopwatch()
 
     def through(self, reading: Reading) -> Reading:
-        """The same with only those of its pauses that are due."""
+        """Run a long command, yielding only when a pause is due."""
         with closing(reading):
             while True:
                 try:
@@ -154,7 +153,7 @@ class _Pace:
 
 
 def size_of(reply: Reply) -> int:
-    """In bytes, about."""
+    """Return the approximate size in bytes."""
     if isinstance(reply, bytes):
         return len(reply)
     if isinstance(reply, list):
@@ -181,10 +180,8 @@ def size_of(reply: Reply) -> int:
     not_queued=True,
 )
 def watch(store: Evaluation, args: list[bytes]) -> Reply:
-    """WATCH: name of the watch, whether it is the first one under this name, keys.
-
-    Safety: It counts as reading them: what has changed them before is committed when the client hears of it. Else a
-    read at a follower might miss that, and EXEC would not notice."""
+    """Safety: WATCH counts as a read of its keys, so it replies only after earlier writes to them are committed.
+    Otherwise a later read at a follower could miss such a write, and EXEC would not notice."""
     store.expire(args[3:])
     for key in args[3:]:
         store.lookup(key)

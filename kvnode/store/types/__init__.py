@@ -1,1 +1,1 @@
-"""The types of values: what each has to provide (interface.py), a module for each, and all of them (table.py)."""
+"""Value types. Each has one module that implements `interface.ValueType`, and is listed in registry.py."""

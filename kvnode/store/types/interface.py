@@ -1,52 +1,49 @@
-"""What a type of values provides.
-
-rows          its commands, in commands/: they look at values, and ask the evaluation for effects
-effects       the entries of the log that change such a value: the form of each, and how it is applied
-undo          nothing of its own: an effect changes a key by `Contents.put` or `put_elements`, which note what was
-dump, load    a value as a list of bytes, and the entries that make it of these: for checkpoints, COPY and RESTORE
-size          what it counts for at a limit
-"""
+"""What a value type provides. Replay, checkpoints, digests and generic commands such as COPY use nothing else."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
 
-from kvnode.invariant import InvariantError
-from kvnode.store.contents import Contents
-from kvnode.store.effects import Entry
+from kvnode.store.effects import Effect, Entry
 
-
-@dataclass(frozen=True, slots=True)
-class Effect:
-    """`form`: what follows the verb, "b" for a binary and "n" for a number; the key is first. `repeated`: how many
-    binaries may follow that again and again. `level`: what members must know for it to be logged, 0 since 0.1.0."""
-
-    apply: Callable[[Any, Entry], None]
-    form: str
-    repeated: int = 0
-    level: int = 0
+WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
+DIGEST_BYTES: Final = 16
 
 
-@dataclass(frozen=True, slots=True)
+def length_of(data: bytes) -> bytes:
+    return len(data).to_bytes(4, "big")
+
+
 class ValueType:
-    """`name`: as TYPE answers it. `classes`: of its values in the key space.
+    """`name` is the reply to TYPE, and `classes` are the Python classes of the type's values.
 
-    `dump`: follows from what the value holds, however that came about. `load`: takes a key that is not there, and a
-    dump; raises ValueError for a list that is none. `size`: the bytes of its dump, without making one."""
+    A value is either immutable bytes, or has a `copy` method and is known to `table.memory_of`. `effects` are the log
+    entries that change it, through the primitives of `Contents`."""
 
-    name: str
-    classes: tuple[type, ...]
-    effects: dict[str, Effect]
-    dump: Callable[[Any], list[bytes]]
-    load: Callable[[bytes, list[bytes]], Iterator[Entry]]
-    size: Callable[[Any], int]
+    def __init__(self, name: str, classes: tuple[type, ...], effects: dict[str, Effect]) -> None:
+        self.name = name
+        self.classes = classes
+        self.effects = effects
 
+    def dump(self, value: Any) -> Iterator[list[bytes]]:
+        """Yield the value's contents in slices, which may be empty. The value may change after the first slice.
 
-def existing(contents: Contents, entry: Entry) -> Any:
-    """The value that the entry changes."""
-    value = contents.values.get(entry[1])
-    if value is None:
-        raise InvariantError(f"cannot apply entry: {entry!r:.200}")
-    return value
+        Safety: the dump depends on the contents alone, because members compare their checkpoints byte by byte."""
+        raise NotImplementedError
+
+    def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
+        """Yield the entries that create a missing key from a dump. Raises ValueError if the dump is invalid."""
+        raise NotImplementedError
+
+    def digest(self, value: Any) -> Iterator[bytes]:
+        """Yield one or more pieces for the value's digest. An empty piece asks the caller to pause."""
+        raise NotImplementedError
+
+    def extent(self, value: Any) -> tuple[int, int]:
+        """Return the number of elements and the number of bytes in the dump."""
+        raise NotImplementedError
+
+    def encoding(self, value: Any) -> str:
+        """Return the reply to OBJECT ENCODING: what Redis would use with its default settings."""
+        raise NotImplementedError

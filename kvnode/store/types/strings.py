@@ -1,23 +1,30 @@
-"""Strings: bytes, or the pieces of a long one that has changed inside (values.py)."""
+"""Strings. A string is `bytes`, or a `bytearray` once it is long and has been edited in place."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from kvnode import versions
+from kvnode.reply import CommandError
 from kvnode.store.contents import Contents
-from kvnode.store.effects import Entry
-from kvnode.store.types.interface import Effect, ValueType, existing
-from kvnode.store.values import (
-    LONG_BYTES,
-    PIECE_BYTES,
-    LongString,
-    pieces_of,
-    string_of,
-)
+from kvnode.store.effects import Effect, Entry, existing
+from kvnode.store.types.interface import WRONG_TYPE, ValueType, length_of
 
-_ZEROS: Final = bytes(PIECE_BYTES)
-"""Shared by all pieces that nothing was written into: a bit that is set far behind the end costs little."""
+IN_PLACE_BYTES: Final = 1024
+"""An edit of a shorter string replaces it. That is faster, and a bytearray needs more memory."""
+EMBSTR_BYTES_MAX: Final = 44
+_INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]*")
+
+
+def string_of(value: Any) -> bytes | None:
+    """Return a string as immutable bytes, or None for no value. Raises CommandError for another type."""
+    if value is None or type(value) is bytes:
+        return value
+    if type(value) is bytearray:
+        return bytes(value)
+    raise CommandError(WRONG_TYPE)
 
 
 def _set(contents: Contents, entry: Entry) -> None:
@@ -32,57 +39,59 @@ def _upd(contents: Contents, entry: Entry) -> None:
 
 
 def _append(contents: Contents, entry: Entry) -> None:
-    _, key, operand = entry
+    _, key, data = entry
     value = existing(contents, entry)
-    _write(contents, key, value, _size(value), operand)
+    _write(contents, key, value, len(value), data)
 
 
 def _setrange(contents: Contents, entry: Entry) -> None:
     _, key, offset, data = entry
-    value = contents.values.get(key)
+    value = contents.lookup(key)
     _write(contents, key, b"" if value is None else value, offset, data)
 
 
 def _write(contents: Contents, key: bytes, value: Any, offset: int, data: bytes) -> None:
-    """Put `data` into a string, which may end before `offset`: zeros come between."""
+    """Write `data` at `offset`, padding the string with zeros if it ends earlier."""
+    if offset > len(value):
+        offset, data = len(value), data.rjust(offset - len(value) + len(data), b"\0")
     if type(value) is bytes:
-        if max(len(value), offset + len(data)) < LONG_BYTES:
-            contents.put(key, value[:offset].ljust(offset, b"\0") + data + value[offset + len(data) :])
+        if max(len(value), offset + len(data)) < IN_PLACE_BYTES:
+            contents.put(key, value[:offset] + data + value[offset + len(data) :])
             return
-        pieces, value = pieces_of(value), LongString(contents.garbage)
-        for number, piece in enumerate(pieces):
-            value.put(number, piece)
+        value = bytearray(value)
         contents.put(key, value)
-    gap = range(value.size // PIECE_BYTES, offset // PIECE_BYTES)
-    changed = [(number, (value.get(number) or _ZEROS).ljust(PIECE_BYTES, b"\0")) for number in gap]
-    at = 0
-    while at < len(data):
-        number, start = divmod(offset + at, PIECE_BYTES)
-        part = data[at : at + PIECE_BYTES - start]
-        old = value.get(number) or b""
-        changed.append((number, old[:start].ljust(start, b"\0") + part + old[start + len(part) :]))
-        at += len(part)
-    contents.put_elements(key, value, changed)
+    elif type(value) is not bytearray:
+        raise TypeError("the value is not a string")
+    contents.splice(key, value, offset, len(data), data)
 
 
-def _dump(value: Any) -> list[bytes]:
-    return [string_of(value) or b""]
+class StringType(ValueType):
+    def dump(self, value: Any) -> Iterator[list[bytes]]:
+        yield [bytes(value)]
+
+    def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
+        (value,) = items
+        yield "SET", key, value
+
+    def digest(self, value: Any) -> Iterator[bytes]:
+        yield length_of(value := bytes(value)) + value
+
+    def extent(self, value: Any) -> tuple[int, int]:
+        return 1, len(value)
+
+    def encoding(self, value: Any) -> str:
+        if len(value) > EMBSTR_BYTES_MAX:
+            return "raw"
+        return "int" if _INTEGER.fullmatch(value) and -(2**63) <= int(value) < 2**63 else "embstr"
 
 
-def _load(key: bytes, items: list[bytes]) -> Iterator[Entry]:
-    (value,) = items
-    yield "SET", key, value
-
-
-def _size(value: Any) -> int:
-    size: int = len(value) if type(value) is bytes else value.size
-    return size
-
-
-_EFFECTS: Final = {
-    "SET": Effect(_set, "bb"),
-    "UPD": Effect(_upd, "bb"),
-    "APPEND": Effect(_append, "bb"),
-    "SETRANGE": Effect(_setrange, "bnb", level=1),
-}
-STRING: Final = ValueType("string", (bytes, LongString), _EFFECTS, _dump, _load, _size)
+STRING: Final = StringType(
+    "string",
+    (bytes, bytearray),
+    {
+        "SET": Effect(_set, "bb"),
+        "UPD": Effect(_upd, "bb"),
+        "APPEND": Effect(_append, "bb"),
+        "SETRANGE": Effect(_setrange, "bnb", level=versions.HASHES_AND_EXPIRY),
+    },
+)

@@ -45,6 +45,7 @@ from kvnode.node import wire
 from kvnode.node.disk_ops import Outputs
 from kvnode.node.node import Node
 from kvnode.raft.state import Campaign
+from kvnode.store.types.strings import string_of
 from tests.crash.memory_disk import MemoryDisk
 from tests.simulation.machine import EPOCH_MS, Machine
 
@@ -555,7 +556,7 @@ class Cluster:
 
     def local(self, member_id: str, key: str) -> Any:
         """The value that is applied at a node."""
-        return self[member_id].applier.keyspace.get(key.encode())
+        return string_of(self[member_id].applier.keyspace.lookup(key.encode()))
 
 
 def led_by(leader: str, ids: str = "ABC", **settings: Any) -> Cluster:

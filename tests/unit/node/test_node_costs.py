@@ -51,7 +51,7 @@ def test_a_wrong_one_changes_nothing() -> None:
     assert client.ask("SET k v") == b"OK"
 
 
-def test_others_are_answered_while_a_leader_evaluates_one() -> None:
+def test_a_wide_write_takes_several_turns_and_other_commands_wait_for_it() -> None:
     cluster = led_by("A")
     slow, reader, writer = (cluster.client("A") for _ in range(3))
     writer.ask("SET k 0")
@@ -59,12 +59,12 @@ def test_others_are_answered_while_a_leader_evaluates_one() -> None:
     before = cluster["A"].present.number
     while cluster["A"].leader_service.large_write is None:
         cluster._step()
-    reader.send("GET k")
+    reader.send("PING", [b"EXISTS", KEYS[0], KEYS[-1]])
     writer.send("SET k 1")
     for _ in turns_until(reader, 1):
         assert writer.replies == slow.replies == []
-    assert reader.take() == [b"0"]
-    cluster.settle()
+    cluster.run(10)
+    assert reader.take() == [b"PONG", 2]
     assert (writer.take(), slow.take()) == ([b"OK"], [b"OK"])
     assert cluster["A"].present.number - before >= len(KEYS) * 2 // WORDS_AT_ONCE // 5
 

@@ -27,7 +27,7 @@ def history(seed: int, count: int = 60, *, flushes: bool = True) -> list[Record]
         entries: list[Any] = []
         for _ in range(random.randint(1, 4)):
             key, value = b"key %d" % random.randrange(8), b"%d" % random.randrange(1000)
-            is_there = keyspace.get(key) is not None
+            is_there = keyspace.lookup(key) is not None
             kind = random.random()
             entry: Any = ("UPD" if is_there else "SET", key, value)
             if kind < 0.2 and is_there:

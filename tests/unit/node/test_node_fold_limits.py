@@ -20,7 +20,7 @@ from kvnode.node.checkpoints import fold, runs
 from kvnode.node.checkpoints.fold import FoldError, Folding, make_checkpoint
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.types.table import effects_of
+from kvnode.store.types.registry import effects_of
 from tests.crash.memory_disk import MemoryDisk
 from tests.unit.cli.small_logs import FIRST, append, flip, open_or_make
 
@@ -51,7 +51,7 @@ def stored(files: Files, directory: Path, seq: int, entries: Iterable[Entry]) ->
 
 def state_of(keyspace: KeySpace, names: Iterable[bytes]) -> list[Entry]:
     keys = [key for key in sorted(names) if keyspace.lookup(key) is not None]
-    return [entry for key in keys for entry in effects_of(key, keyspace.lookup(key), keyspace.deadline(key))]
+    return [entry for key in keys for entry in effects_of(key, keyspace.lookup(key), keyspace.expires_ms(key))]
 
 
 def random_effect(random: Random, keyspace: KeySpace) -> Entry:

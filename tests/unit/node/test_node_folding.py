@@ -7,10 +7,10 @@ from itertools import pairwise
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from kvnode.store.committed import Committed
 
 from kvnode.invariant import InvariantError
 from kvnode.node.checkpoints.changes import Changes, Preamble, fold
-from kvnode.store.committed import Committed
 from kvnode.store.digest import digest, digest_of_log
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace

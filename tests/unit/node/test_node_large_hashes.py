@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.store.values import SPREAD_MIN
+from kvnode.store.table import SPREAD_MIN
 from tests.unit.node.small_cluster import led_by
 
 FIELDS = [b"%d" % number for number in range(3 * SPREAD_MIN)]
@@ -46,7 +46,7 @@ def test_a_read_of_a_large_hash_sees_the_writes_before_it() -> None:
     assert none == []
 
 
-def test_a_local_dump_at_the_leader_is_without_fields_that_are_not_committed() -> None:
+def test_a_local_read_at_the_leader_waits_for_the_writes_that_it_saw() -> None:
     cluster = led_by("A")
     writer, reader = cluster.client("A"), cluster.client("A")
     writer.ask("HSET h a 1")
@@ -55,4 +55,9 @@ def test_a_local_dump_at_the_leader_is_without_fields_that_are_not_committed() -
     cluster.hold("A>B A>C")
     writer.send("HSET h b 2")
     cluster.run(10)
-    assert reader.ask("DUMP h") == committed
+    assert reader.ask("DUMP other") is None
+    reader.send("DUMP h")
+    cluster.run(10)
+    assert reader.replies == []
+    cluster.run(3_000)  # The leader steps down, rolls the write back and reads again.
+    assert reader.take() == [committed]

@@ -4,6 +4,7 @@ import pytest
 
 from kvnode.node import wire
 from kvnode.store import script_sources
+from kvnode.store.commands import scripts
 from kvnode.store.script_sources import sha_of
 from tests.unit.node.small_cluster import Cluster, led_by
 
@@ -136,7 +137,7 @@ def test_script_load_waits_until_a_new_cluster_has_its_version():
 
 
 def test_script_load_is_refused_past_the_limit(monkeypatch):
-    monkeypatch.setattr(script_sources, "LOADED_SCRIPTS_MAX", 1)
+    monkeypatch.setattr(scripts, "LOADED_SCRIPTS_MAX", 1)
     client = led_by("A").client("B")
     assert pipeline(client, load(CREDIT), load(CREDIT)) == [sha_of(CREDIT)] * 2
     assert b"loaded_scripts:1\r\nloaded_scripts_bytes:%d" % len(CREDIT) in client.ask("INFO memory")
@@ -235,7 +236,7 @@ def test_script_exists_sees_the_earlier_commands_of_its_transaction(at):
     ids=["length", "parameters", "loaded"],
 )
 def test_a_script_limit_that_redis_lacks_rolls_back_the_whole_transaction(at, command, error, monkeypatch):
-    monkeypatch.setattr(script_sources, "LOADED_SCRIPTS_MAX", 0)
+    monkeypatch.setattr(scripts, "LOADED_SCRIPTS_MAX", 0)
     client = led_by("A").client(at)
     reply = transaction(client, "DECR debit", command)
     assert isinstance(reply, str)
@@ -250,7 +251,7 @@ def test_an_uncommitted_script_load_is_not_acknowledged_and_is_rolled_back():
     assert [pipeline(client, load(CREDIT)) for client in clients] == [[], []]
     cluster.cut_off("A")
     cluster.run(3_000)
-    assert not cluster["A"].applier.keyspace.scripts.sources
+    assert not cluster["A"].applier.keyspace.scripts.count
 
 
 def test_script_load_is_repeated_when_the_leader_dies():

@@ -68,7 +68,7 @@ def test_a_flush_that_is_lost_is_taken_back() -> None:
 def test_nobody_reads_while_a_lost_leader_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """By a key in a turn, as if it were very much."""
     monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 1)
-    monkeypatch.setattr(evaluation, "BACK_AT_ONCE_MAX", 1)
+    monkeypatch.setattr(evaluation, "UNDO_SLICE", 1)
     cluster = led_by("A")
     reader = cluster.client("A")
     assert reader.ask("READONLY") == b"OK"
@@ -300,11 +300,11 @@ def test_a_long_transaction_pauses_for_others_and_is_done_once() -> None:
     client.ask("WATCH n")
     begin_long(client, "INCR n")
     other.send("PING", "GET n", "INCR n")
-    while len(other.replies) < 2:
+    while not other.replies:
         assert cluster._step()
     assert cluster["A"].leader_service.large_write is not None
     cluster.run(50)
-    assert (client.take()[-1][0], other.take()) == (1, [b"PONG", None, 2])
+    assert (client.take()[-1][0], other.take()) == (1, [b"PONG", b"1", 2])
 
 
 def test_one_that_takes_too_long_has_done_nothing() -> None:

@@ -9,12 +9,12 @@ import pytest
 import redis
 from hypothesis import given
 from hypothesis import strategies as st
+from kvnode.store.values import LONG_BYTES, PIECE_BYTES
 
 from kvnode.store.commands.bits import BITOP_BYTES_MAX
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
-from kvnode.store.values import LONG_BYTES, PIECE_BYTES
 from tests.beside_redis import answer, compare
 from tests.key_space import content
 

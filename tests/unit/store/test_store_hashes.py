@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from kvnode.store.committed import Committed
+from kvnode.store.values import SPREAD_MIN
 
 from kvnode.reply import CommandError, Pairs, Reply
 from kvnode.store.commands.table import resolve
-from kvnode.store.committed import Committed
 from kvnode.store.digest import digest
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
-from kvnode.store.values import SPREAD_MIN
 from tests.key_space import committed_content, content
 from tests.unit.store.test_store_evaluation import LIMITS, NUMBERS, Node, is_int64, request, request_on
 from tests.unit.store.test_store_scans import finish

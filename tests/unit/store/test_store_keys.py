@@ -11,16 +11,16 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from kvnode.store.commands.whole_values import FIELDS_MAX
+from kvnode.store.committed import Committed
+from kvnode.store.values import LONG_BYTES, SPREAD_MIN
 
 from kvnode.store.commands import command_docs
 from kvnode.store.commands.keys import randomkey
-from kvnode.store.commands.whole_values import FIELDS_MAX
-from kvnode.store.committed import Committed
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.types.hashes import ENTRY_BYTES, HASH
-from kvnode.store.types.table import effects_of
-from kvnode.store.values import LONG_BYTES, SPREAD_MIN
+from kvnode.store.types.registry import effects_of
 from tests.evaluating import Leader, Redis, drain, running_redis
 from tests.key_space import content
 

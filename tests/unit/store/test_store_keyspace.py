@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
+from kvnode.store.committed import Committed, take_snapshot
+from kvnode.store.snapshot import Snapshot
 
 from kvnode.invariant import InvariantError
-from kvnode.store.committed import Committed, take_snapshot
 from kvnode.store.contents import FREE_SLICE_BYTES, MERGE_SLICE_BYTES, TOUCHED_SPARE
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.snapshot import Snapshot
 
 NAMES = [b"", b"a", b"b", b"c", b"c\0", b"\xff"]
 KEYS = st.sampled_from(NAMES)

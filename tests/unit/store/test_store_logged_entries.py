@@ -1,8 +1,8 @@
 """Commands are logged under the operation names that users of `inspect-log --verb` search for."""
 
 import pytest
-
 from kvnode.store.values import LONG_BYTES
+
 from tests.evaluating import Leader
 
 

@@ -7,7 +7,6 @@ from sys import getsizeof
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-
 from kvnode.store.partitions import PARTITIONS, Partitions
 
 KEYS = [b"key:%d" % number for number in range(1000 * PARTITIONS)]

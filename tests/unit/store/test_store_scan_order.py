@@ -8,10 +8,10 @@ from collections.abc import Callable
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from kvnode.store.committed import Committed
 
 from kvnode.store import scan_order
 from kvnode.store.commands import scans
-from kvnode.store.committed import Committed
 from kvnode.store.contents import TOUCHED_SPARE
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits

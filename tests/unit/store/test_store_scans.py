@@ -8,10 +8,10 @@ from hashlib import blake2b
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from kvnode.store.committed import Committed
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.table import resolve
-from kvnode.store.committed import Committed
 from kvnode.store.digest import DIGEST_SLICE_BYTES, digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits

@@ -10,13 +10,13 @@ import pytest
 import redis
 from hypothesis import given
 from hypothesis import strategies as st
+from kvnode.store.values import LONG_BYTES, PIECE_BYTES, SPREAD_MIN, LongString
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands.table import resolve
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
-from kvnode.store.values import LONG_BYTES, PIECE_BYTES, SPREAD_MIN, LongString
 from tests.beside_redis import answer, compare
 from tests.key_space import content
 

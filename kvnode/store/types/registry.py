@@ -1,8 +1,9 @@
-"""All types of values."""
+"""All value types."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import Any, Final
 
 from kvnode.store.effects import Entry
@@ -10,7 +11,7 @@ from kvnode.store.types.hashes import HASH
 from kvnode.store.types.interface import ValueType
 from kvnode.store.types.strings import STRING
 
-TYPES: Final = {type_.name: type_ for type_ in (STRING, HASH)}
+TYPES: Final[dict[str, ValueType]] = {type_.name: type_ for type_ in (STRING, HASH)}
 _BY_CLASS: Final = {class_: type_ for type_ in TYPES.values() for class_ in type_.classes}
 
 
@@ -19,13 +20,12 @@ def type_of(value: Any) -> ValueType:
 
 
 def type_name(value: Any) -> str:
-    """As TYPE answers it, also where there is no value."""
     return "none" if value is None else type_of(value).name
 
 
-def effects_of(key: bytes, value: Any, deadline_ms: int = 0) -> Iterator[Entry]:
-    """The entries that make a key that is not there. They follow from the value alone, however that came about."""
+def effects_of(key: bytes, value: Any, expires_ms: int = 0) -> Iterator[Entry]:
+    """Yield the entries that create a missing key with this value and expiry time."""
     type_ = type_of(value)
-    yield from type_.load(key, type_.dump(value))
-    if deadline_ms:
-        yield "EXPIREAT", key, deadline_ms
+    yield from type_.load(key, chain.from_iterable(type_.dump(value)))
+    if expires_ms:
+        yield "EXPIREAT", key, expires_ms

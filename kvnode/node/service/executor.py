@@ -1,0 +1,168 @@
+"""The leader's hot path: executes a run of consecutive reads and writes and encodes their replies."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, Final
+
+from kvnode.invariant import invariant
+from kvnode.net.refused import Refused
+from kvnode.net.replies import encode
+from kvnode.node.command_stats import Calls
+from kvnode.node.service.batches import Batches
+from kvnode.node.sessions.session import REPLY_BYTES_MAX, Command, PendingReply, RequestBatch, Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.spec import READ, WRITE, CommandSpec, Kind, is_scalar
+from kvnode.store.commands.strings import set_
+from kvnode.store.commands.table import GET, SET, resolve
+from kvnode.store.evaluation import NotYet, TakesLong
+from kvnode.store.journal import OPEN
+
+SESSION: Final = Kind.SESSION
+
+
+class Executor:
+    """After `run`, the following describe the commands that ran and why the next one did not.
+
+    `has_read`: they accessed the key space, which even an error reply can reveal. `wrote`: they added to the open
+    batch. `is_full`: that batch must be proposed. `is_stuck`: the next command must wait, because too much of the log
+    is uncommitted or it raised NotYet. `takes_long`: it must run in slices."""
+
+    def __init__(self, sessions: Sessions, batches: Batches) -> None:
+        self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
+        self._sessions = sessions
+        self._raft = sessions.raft
+        self._turn = sessions.turn
+        self._stats = sessions.stats
+        self._evaluation = sessions.applier.evaluation
+        self._batches = batches
+        self._batch_bytes_max = sessions.config.batch_bytes_max
+        self._reply_bytes_max = REPLY_BYTES_MAX
+        # Cache the last data command only. Name and length do not identify others (CLIENT ID vs. CLIENT BOGUS).
+        self._last_spec: CommandSpec | None = None
+        self._last_name = b""
+        self._last_count = 0  # arguments, including the name
+        self._last_calls = Calls()
+
+    def run(self, pending: PendingReply, batch: RequestBatch, end: int) -> None:
+        """Execute the batch's commands up to position `end` at most, and add their replies to `pending`."""
+        session, evaluation = pending.session, self._evaluation
+        self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
+        evaluation.seen = 0
+        evaluation.caller_scripts = session.scripts
+        is_plain, reads_locally = session.is_plain, session.reads_locally
+        # If all of the request fits in the open batch, its writes need not be measured one by one.
+        fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
+        reply_bytes = 0
+        for i in range(batch.position, end):
+            command = batch.commands[i]
+            reply: Reply
+            try:
+                spec = self._spec_of(command)
+                if spec is None or not self._may_run(spec, command, reads_locally=reads_locally, fits=fits):
+                    break
+                reply = self._evaluate(spec, command)
+                self._last_calls.calls += 1
+            except CommandError as error:
+                if self._runs_later(error, batch):
+                    break
+                reply = CommandError(command.text) if isinstance(command, Refused) else error
+                if not self._stats.refused(command):
+                    self._last_calls.calls += 1
+            if is_plain:
+                encoded = encode(reply, session.protocol)
+            else:
+                encoded = session.encode(reply, self.seq_of_reply(session, self.wrote))
+            pending.replies.append(encoded)
+            reply_bytes += len(encoded)
+            if self.is_full or reply_bytes > self._reply_bytes_max:
+                break
+        pending.reply_bytes = reply_bytes
+        if fits and pending.replies:
+            self._batches.open_bytes += batch.size
+
+    def _spec_of(self, command: Command) -> CommandSpec | None:
+        """Return the spec of a read or write that runs in one step, or None for any other command."""
+        spec = self._last_spec
+        if spec is None or command[0] != self._last_name or len(command) != self._last_count:
+            spec = resolve(command)
+            if spec.kind is SESSION or spec.whole or spec.is_wide(command):
+                return None
+            self._last_spec, self._last_name, self._last_count = spec, command[0], len(command)
+            self._last_calls = self._stats.of(spec.name)
+        return spec
+
+    def _may_run(self, spec: CommandSpec, command: Command, *, reads_locally: bool, fits: bool) -> bool:
+        """Check the limits of the turn and of the open batch."""
+        if spec is not GET and spec is not SET and not self._turn.has_time():
+            return False
+        if spec.kind is READ:
+            return not reads_locally
+        if fits:
+            return True
+        batches, size = self._batches, sum(map(len, command))
+        self.is_stuck = not batches.below_uncommitted_limit
+        if self.is_stuck:
+            return False
+        self.is_full = batches.open_bytes + size > self._batch_bytes_max and bool(self._evaluation.effects)
+        if not self.is_full:
+            batches.open_bytes += size
+        return not self.is_full
+
+    def _evaluate(self, spec: CommandSpec, command: Command) -> Reply:
+        """GET and SET are called directly rather than through their specs, which saves about 15% in pipelines."""
+        evaluation = self._evaluation
+        self.has_read = True
+        if evaluation.keyspace.db.expiries.count:
+            evaluation.expire(spec.keys_of(command))
+        if spec is GET:
+            value = evaluation.get(command[1])
+            if value is None:
+                self._stats.misses += 1
+            return value
+        if spec.kind is WRITE:
+            return self._write(spec, command)
+        reply: Any = spec.evaluate(evaluation, command)  # type: ignore[misc]
+        if not is_scalar(reply) and isinstance(reply, Generator):
+            raise TakesLong("ERR the read needs more than one time slice")
+        if spec.name == "MGET":
+            self._stats.looked_up(reply)
+        return reply  # type: ignore[no-any-return]
+
+    def _write(self, spec: CommandSpec, command: Command) -> Reply:
+        evaluation = self._evaluation
+        first = len(evaluation.effects)
+        try:
+            reply: Reply = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore
+        except CommandError:
+            invariant(len(evaluation.effects) == first, "a command was refused after it had taken effect")
+            raise
+        if evaluation.finish(first):
+            self.wrote = True
+            self.is_full = evaluation.bytes > self._batch_bytes_max
+        return reply
+
+    def _runs_later(self, error: CommandError, batch: RequestBatch) -> bool:
+        """Whether the command that raised `error` is tried again instead of failing."""
+        patience_ms = self._sessions.config.request_timeout_ms / 2
+        self.takes_long = isinstance(error, TakesLong)
+        self.is_stuck = isinstance(error, NotYet) and batch.deadline_ms > self._turn.now_ms + patience_ms
+        return self.takes_long or self.is_stuck
+
+    def seq_of_reply(self, session: Session, wrote: bool) -> int:
+        """Return a seq at which the reply just evaluated is valid. It is never below the session's earlier replies.
+
+        A seq in the open batch is returned only if the reply waits for that batch to commit."""
+        evaluation = self._evaluation
+        last_seq = self._raft.index.last_seq + len(evaluation.effects)
+        if wrote or evaluation.seen == OPEN:
+            session.reported_seq = last_seq
+        elif session.reported_seq > self._raft.index.last_seq:
+            evaluation.seen = OPEN
+            session.reported_seq = last_seq
+        else:
+            # Safety: The reported seq could still be lost, so wait for its commit as if the read had seen it.
+            evaluation.seen = max(evaluation.seen, session.reported_seq)
+            session.reported_seq = max(evaluation.seen, self._raft.commit_seq)
+        return session.reported_seq

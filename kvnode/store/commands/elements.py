@@ -1,0 +1,85 @@
+"""Reads of many elements of a collection: all of them, a random sample, or a page of a scan."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from random import Random
+from typing import Any, Final
+
+from kvnode.reply import Reply
+from kvnode.store.commands.arguments import syntax_error
+from kvnode.store.commands.scans import Page, parse_cursor, parse_scan_options, scan_pages
+from kvnode.store.commands.spec import WORDS_AT_ONCE, Reading
+from kvnode.store.scan_order import PLACES
+from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.types.tables import TableType
+from kvnode.store.view import DETACHED, View
+
+PICKS_MAX: Final = 20
+"""Up to this many random elements of a large table are picked one by one. For more, the table is copied."""
+ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
+
+
+def collect(view: View, slices: Iterable[list[bytes]], wanted: slice) -> Generator[Any, None, list[Reply]]:
+    """Join the `wanted` part of each slice. `slices` must have copied its table when it yields the first one."""
+    found: list[Reply] = []
+    size = 0
+    for items in slices:
+        part = items[wanted]
+        size += sum(map(len, part))
+        view.limits.check_reply_bytes(size)
+        found += part
+        yield DETACHED
+    return found
+
+
+def random_slices(table: Table, random: Random, count: int) -> Iterator[list[bytes]]:
+    """Yield alternating names and values of `count` distinct random elements. A negative count allows repeats."""
+    if table.count > SPREAD_MIN and abs(count) <= PICKS_MAX:
+        names = [table.pick(random) for _ in range(abs(count))]
+        while count > 0 and len(set(names)) < count:
+            names = [*dict.fromkeys(names), table.pick(random)]
+        yield table.items_of(names)
+        return
+    table = table.copy()
+    names = [name for dict_ in table.dicts for name in dict_]
+    total = min(count, len(names)) if count > 0 or not names else -count
+    for begin in range(0, total, WORDS_AT_ONCE):
+        end = min(begin + WORDS_AT_ONCE, total)
+        if count < 0:
+            yield table.items_of(random.choices(names, k=end - begin))
+            continue
+        for i in range(begin, end):  # a partial Fisher-Yates shuffle
+            other = random.randrange(i, len(names))
+            names[i], names[other] = names[other], names[i]
+        yield table.items_of(names[begin:end])
+
+
+def scan_elements(view: View, type_: TableType, args: list[bytes]) -> Reply | Reading:
+    """Run a request of the form `HSCAN key cursor [options]`. A small value is returned in one page."""
+    place = parse_cursor(args[2])
+    if not type_.read(view.lookup(args[1])).count:
+        return [b"0", []]
+    pattern, count, wanted_type = parse_scan_options(view.limits, args[3:])
+    if wanted_type:
+        raise syntax_error()
+
+    def read_page(place: int, count: int, bytes_max: int) -> Page | None:
+        table = type_.read(view.lookup(args[1]))
+        if table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX:
+            items = table.sorted_items()
+            return Page(items[::2], dict(zip(items[::2], items[1::2], strict=True)), table.count, PLACES)
+        while page := table.page(place, count, bytes_max):
+            values = {name: table.get(name) for name in page[0]}
+            if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
+                return Page(page[0], values, len(values), page[1])
+            count = max(1, count // 4)
+        return None
+
+    reading = scan_pages(view, read_page, place, count, pattern)
+    try:
+        next(reading)
+    except StopIteration as stop:  # Most pages take a single slice.
+        reply: Reply = stop.value
+        return reply
+    return reading

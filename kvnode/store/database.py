@@ -1,0 +1,96 @@
+"""A database: keys with their values and expiry times, and a sorted index of the keys for KEYS, RANGE and digests.
+
+Inserting into the index costs more than the write itself, so the index is updated lazily: when the node is idle, and
+before a read that needs it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sortedcontainers import SortedList, SortedSet
+
+from kvnode.store.expiries import Expiries
+from kvnode.store.slices import take_last
+from kvnode.store.table import Garbage, Table
+
+MERGE_SLICE: Final = 2_000  # keys, at 2 to 4 microseconds each
+MERGE_SLICE_BYTES: Final = 1024 * 1024
+UNMERGED_SPARE: Final = 10 * MERGE_SLICE
+
+KEY_BYTES: Final = 140
+EXPIRY_BYTES: Final = 110
+"""The memory that each key, and each expiry time, takes in addition to the key and the value."""
+
+
+class Saved:
+    """What an open snapshot needs to know about the changes since it was taken.
+
+    `keys` maps each changed key to its value and expiry time before the first change. `unindexed` holds the keys that
+    have been removed from the index. If `copies_values` is not set, the contents of saved values must not be read."""
+
+    def __init__(self, *, copies_values: bool) -> None:
+        self.copies_values = copies_values
+        self.keys: dict[bytes, tuple[Any, int]] = {}
+        self.unindexed: Any = SortedSet()
+
+
+class Database(Table):
+    """Maps keys to values. Every key that is in only one of the table and `index` is in `_unmerged`."""
+
+    def __init__(self, garbage: Garbage) -> None:
+        super().__init__(garbage)
+        self.expiries = Expiries(garbage)
+        self.index: Any = SortedList()
+        self.snapshots: list[Saved] = []
+        self._unmerged: list[bytes] = []
+        self._unmerged_before = 0
+        self._has_removed = False  # If not, the unmerged keys are distinct, and none is in the index.
+
+    def __del__(self) -> None:
+        self.garbage += (self._unmerged, self.index)
+        super().__del__()
+
+    @property
+    def memory(self) -> int:
+        return self.size + KEY_BYTES * self.count + self.expiries.size + EXPIRY_BYTES * self.expiries.count
+
+    def _count_changed(self, name: bytes, by: int) -> None:
+        self._unmerged.append(name)
+        if by < 0:
+            self._has_removed = True
+        super()._count_changed(name, by)
+
+    def save(self, key: bytes) -> None:
+        """Safety: open snapshots save a key before it changes, and copy its value if that could change in place."""
+        for saved in self.snapshots:
+            if key not in saved.keys:
+                value = self.get(key)
+                if saved.copies_values and value is not None and not isinstance(value, bytes):
+                    value = value.copy()
+                saved.keys[key] = value, self.expiries.time_of(key)
+
+    def merge_some(self, count: int = MERGE_SLICE) -> bool:
+        """Update the index for up to `count` keys, and return whether more remain."""
+        index = self.index
+        added = take_last(self._unmerged, count, MERGE_SLICE_BYTES)
+        if self._has_removed:
+            keys = set(added)
+            added = [key for key in keys if self.get(key) is not None and key not in index]
+            for key in keys:
+                if self.get(key) is None and key in index:
+                    index.remove(key)
+                    for saved in self.snapshots:
+                        saved.unindexed.add(key)
+            self._has_removed = bool(self._unmerged)
+        added.sort()
+        for key in added:  # `update` would sort a small index all over again.
+            index.add(key)
+        return bool(self._unmerged)
+
+    def limit_unmerged(self) -> None:
+        """Merge in proportion to the changes since the last call, if short-lived keys are piling up."""
+        added = len(self._unmerged) - self._unmerged_before
+        if added > 0 and len(self._unmerged) > UNMERGED_SPARE + 2 * (self.count + len(self.index)):
+            self.merge_some(2 * added)
+        self._unmerged_before = len(self._unmerged)

@@ -1,0 +1,77 @@
+"""The leader's undo journal. It holds the inverse of every change that is not committed yet, grouped by record."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvnode.store.table import FREE_SLICE, Garbage
+
+OPEN: Final = 2**62 - 1
+"""Stands for the seq of the batch that is not logged yet. This is the largest integer that mypyc compares inline."""
+STEP: Final = 3
+
+
+class Batch:
+    """The changes of one record.
+
+    `steps` is a flat list with STEP items per change: the target, the name or position in it, and the old contents.
+    `changed` has the keys that changed, and `changes_all` is set if the whole database was replaced."""
+
+    def __init__(self) -> None:
+        self.last_seq = OPEN
+        self.steps: list[Any] = []
+        self.changed: set[bytes | str] = set()
+        self.changes_all = False
+
+    def add(self, target: Any, where: Any, old: Any) -> None:
+        self.steps.append(target)
+        self.steps.append(where)
+        self.steps.append(old)
+
+
+class Journal:
+    """`batches` is ordered oldest first. `open` is its last element while that is not logged, and None otherwise."""
+
+    def __init__(self, garbage: Garbage) -> None:
+        self.batches: list[Batch] = []
+        self.open: Batch | None = None
+        self._garbage = garbage
+
+    def begin(self) -> None:
+        """Record changes from now on, until `close`."""
+        if self.open is None:
+            self.open = Batch()
+            self.batches.append(self.open)
+
+    def close(self, last_seq: int) -> None:
+        if self.open is not None:
+            self.open.last_seq = last_seq
+            self.open = None
+
+    def commit(self, seq: int) -> None:
+        """Drop the batches up to `seq`."""
+        while self.batches and self.batches[0].last_seq <= seq:
+            batch = self.batches.pop(0)
+            if len(batch.steps) > STEP * FREE_SLICE:
+                self._garbage += (batch.steps, batch.changed)
+
+    def take(self, *, logged: bool) -> list[Batch]:
+        """Remove and return the open batch, or all batches if `logged` is set."""
+        count = len(self.batches) if logged else int(self.open is not None)
+        taken = self.batches[len(self.batches) - count :]
+        del self.batches[len(self.batches) - count :]
+        self.open = None
+        return taken
+
+    def seq_of(self, key: bytes | str) -> int:
+        """Return the last seq of the newest batch that changed `key`, or 0."""
+        batches = self.batches
+        for i in range(len(batches) - 1, -1, -1):
+            batch = batches[i]
+            if batch.changes_all or key in batch.changed:
+                return batch.last_seq
+        return 0
+
+    @property
+    def last_seq(self) -> int:
+        return self.batches[-1].last_seq if self.batches else 0

@@ -1,0 +1,185 @@
+"""The mapping behind keys, expiry times and collections. No operation on it pauses the node, however large it is.
+
+A full dict is copied into a larger one all at once, which takes longer than an election timeout with millions of keys.
+A large table is therefore spread over many dicts. It is also sorted, scanned and freed incrementally.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import islice
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from kvnode.store.scan_order import ScanOrder
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+SPREAD_MIN: Final = 1_000
+"""A table with more elements than this is spread over PARTITIONS dicts."""
+PARTITIONS: Final = 128
+HASH_SHIFT: Final = 48
+"""The upper bits of a name's hash choose its dict, because the dict itself uses the lower bits."""
+SORT_SLICE: Final = 4_096
+FREE_SLICE: Final = 10_000
+FREE_BYTES_SHIFT: Final = 11
+"""Freeing 2 KiB costs about as much as freeing one small element."""
+
+TABLE_BYTES: Final = 350
+ELEMENT_BYTES: Final = 115
+"""The memory that a table, and each of its elements, takes in addition to the names and values."""
+
+Garbage = list[Any]
+"""Dicts and lists that are no longer used. `free_some` empties them incrementally."""
+
+
+class Table:
+    """Maps names to values, which are never None. `size` is the memory of all names and values."""
+
+    def __init__(self, garbage: Garbage, items: dict[bytes, Any] | None = None) -> None:
+        """`items` makes a read-only table, whose `size` is not computed."""
+        self.garbage = garbage
+        self.dicts: list[dict[bytes, Any]] = [{} if items is None else items]
+        self.count = 0 if items is None else len(items)
+        self.size = 0
+        self._mask: i64 = 0
+        self._order: ScanOrder | None = None
+
+    def __del__(self) -> None:
+        # Only the last reference may trigger this. A value that left its key may live on in the journal or a snapshot.
+        if self._mask or self.size >> FREE_BYTES_SHIFT > FREE_SLICE:
+            self.garbage += self.dicts
+        self._drop_order()
+
+    def _dict_of(self, name: bytes) -> dict[bytes, Any]:
+        hash_: i64 = hash(name)  # A machine word avoids allocating an integer object.
+        return self.dicts[(hash_ >> HASH_SHIFT) & self._mask]
+
+    def get(self, name: bytes) -> Any:
+        return self._dict_of(name).get(name)
+
+    def put(self, name: bytes, value: Any) -> Any:
+        """Set an element, or remove it if `value` is None. Return the old value, which undoes the change."""
+        dict_ = self._dict_of(name)
+        old = dict_.get(name)
+        if value is not None:
+            dict_[name] = value
+            if old is None:
+                self.size += len(name) + memory_of(value)
+                self._count_changed(name, 1)
+            else:
+                self.size += memory_of(value) - memory_of(old)
+        elif old is not None:
+            del dict_[name]
+            self.size -= len(name) + memory_of(old)
+            self._count_changed(name, -1)
+        return old
+
+    def _count_changed(self, name: bytes, by: int) -> None:
+        self.count += by
+        if self._order is not None and self._order.touch(name) > SPREAD_MIN + self.count:
+            self._drop_order()  # Building a new order is now cheaper than updating this one.
+        if not self._mask and self.count > SPREAD_MIN:
+            self._spread(PARTITIONS)
+        elif self._mask and self.count < SPREAD_MIN // 4:
+            self._spread(1)  # Dicts do not shrink by themselves.
+
+    def _spread(self, partitions: int) -> None:
+        old, self.dicts = self.dicts, [{} for _ in range(partitions)]
+        self._mask = partitions - 1
+        for dict_ in old:
+            for name, value in dict_.items():
+                self._dict_of(name)[name] = value
+
+    def copy(self) -> Table:
+        """Return a table of the same class that shares the names and values."""
+        copy = type(self)(self.garbage)
+        copy.dicts = [dict_.copy() for dict_ in self.dicts]
+        copy.count, copy.size, copy._mask = self.count, self.size, self._mask
+        return copy
+
+    def items_of(self, names: list[bytes]) -> list[Any]:
+        """Return these names, each followed by its value."""
+        items: list[Any] = []
+        for name in names:
+            items.append(name)
+            items.append(self.get(name))
+        return items
+
+    def sorted_items(self) -> list[Any]:
+        """Return alternating names and values, sorted by name."""
+        return self.items_of(sorted([name for dict_ in self.dicts for name in dict_]))
+
+    def sorted_slices(self) -> Iterator[list[Any]]:
+        """Yield `sorted_items` in slices, which take a few milliseconds and may be empty.
+
+        The first step copies the references, so the table may change afterwards."""
+        if self.count <= SORT_SLICE:
+            yield self.sorted_items()
+            return
+        table = self.copy()
+        runs: list[list[bytes]] = []
+        work = 0
+        for dict_ in table.dicts:
+            runs.append(sorted(dict_))
+            work += len(dict_)
+            if work > SORT_SLICE:
+                work = 0
+                yield []
+        # The first run is a random sample of the names, so its elements divide all runs into ranges of similar size.
+        step = SORT_SLICE // len(runs)
+        starts = [0] * len(runs)
+        for pivot in [*runs[0][step::step], None]:
+            names: list[bytes] = []
+            for number, run in enumerate(runs):
+                end = len(run) if pivot is None else bisect_left(run, pivot, starts[number])
+                names += run[starts[number] : end]
+                starts[number] = end
+            yield table.items_of(sorted(names))
+
+    def pick(self, random: Random) -> bytes:
+        """Return a uniformly random name. The table must not be empty."""
+        number = random.randrange(self.count)
+        for dict_ in self.dicts:
+            if number < len(dict_):
+                break
+            number -= len(dict_)
+        return next(islice(dict_, number, None))
+
+    def page(self, place: int, count: int, bytes_max: int) -> tuple[list[bytes], int] | None:
+        """Return a page of a scan (see `ScanOrder.page`), or None if the order needs more calls to catch up."""
+        if self._order is None:
+            self._order = ScanOrder(self.dicts)
+        return None if self._order.update_some(self.get) else self._order.page(place, count, bytes_max)
+
+    def _drop_order(self) -> None:
+        if self._order is not None:
+            self.garbage += self._order.lists()
+            self._order = None
+
+
+def memory_of(value: Any) -> int:
+    """Return the bytes that a value counts for. The result depends on the content alone, so all members agree on it."""
+    if isinstance(value, bytes):
+        return len(value)
+    if isinstance(value, Table):
+        return TABLE_BYTES + ELEMENT_BYTES * value.count + value.size
+    return len(value) if isinstance(value, bytearray) else 0
+
+
+def free_some(garbage: Garbage, budget: int = FREE_SLICE) -> bool:
+    """Free about `budget` elements, and return whether any are left."""
+    while garbage and budget > 0:
+        container = garbage.pop()
+        while container and budget > 0:
+            freed = container.popitem()[1] if type(container) is dict else container.pop()
+            if not isinstance(freed, Table):
+                budget -= memory_of(freed) >> FREE_BYTES_SHIFT
+            elif type(container) is dict:  # A list of journal steps mostly refers to tables that live on.
+                budget -= min(freed.count, SPREAD_MIN)
+            budget -= 1
+        if container:
+            garbage.append(container)
+    return bool(garbage)

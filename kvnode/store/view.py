@@ -1,0 +1,119 @@
+"""What commands read. There is one key space, and on the leader it includes changes that are not committed yet.
+
+Safety: a reply is valid only once everything that the command saw is committed. `View.seen` tracks how far that is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from itertools import islice
+from typing import Any, Final
+
+from kvnode.store.contents import SCRIPTS
+from kvnode.store.database import Saved
+from kvnode.store.keyspace import KeySpace
+from kvnode.store.table import Table
+from kvnode.store.types.strings import string_of
+
+READ_SLICE: Final = 2_000  # keys
+
+DETACHED: Final = "detached"
+"""A long read yields this once it no longer reads the live key space, but only a snapshot or a copy."""
+
+
+class View:
+    """`seen` is the last seq of the newest uncommitted batch that was read: OPEN for the open one, or 0 for none. The
+    caller resets it. Only READONLY reads set `hides_expired`, to hide keys that have expired but are not deleted."""
+
+    def __init__(self, keyspace: KeySpace, *, hides_expired: bool = False) -> None:
+        self.keyspace = keyspace
+        self.limits = keyspace.limits
+        self.hides_expired = hides_expired
+        self.seen = 0
+
+    @property
+    def now_ms(self) -> int:
+        return self.keyspace.now_ms
+
+    def lookup(self, key: bytes) -> Any:
+        """Return the value of `key`, of any type, or None."""
+        keyspace = self.keyspace
+        if keyspace.journal.batches:
+            self._see(keyspace.journal.seq_of(key))
+        if self.hides_expired and keyspace.is_expired(key):
+            return None
+        return keyspace.db.get(key)
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a string, or None. Raises CommandError for another type."""
+        return string_of(self.lookup(key))
+
+    def expires_ms(self, key: bytes) -> int:
+        """Return the expiry time of a key that has been looked up, or 0 if it has none."""
+        return self.keyspace.expires_ms(key)
+
+    def loaded_scripts(self) -> Table:
+        self._see(self.keyspace.journal.seq_of(SCRIPTS))
+        return self.keyspace.scripts
+
+    def see_all(self) -> None:
+        self._see(self.keyspace.journal.last_seq)
+
+    def _see(self, seq: int) -> None:
+        if seq > self.seen:
+            self.seen = seq
+
+
+class Snapshot(View):
+    """The key space at one moment, for a read that takes several turns. Use it in a `with` statement.
+
+    It shares the database, which saves keys for it before they change. That costs memory only for concurrent writes."""
+
+    def __init__(self, view: View, *, copies_values: bool = True) -> None:
+        super().__init__(view.keyspace, hides_expired=view.hides_expired)
+        self._now_ms = view.now_ms
+        self._db = view.keyspace.db
+        self._saved = Saved(copies_values=copies_values)
+
+    def __enter__(self) -> Snapshot:
+        self._db.snapshots.append(self._saved)
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self._db.snapshots.remove(self._saved)
+        if self._saved.keys:
+            self._db.garbage.append(self._saved.keys)
+
+    def lookup(self, key: bytes) -> Any:
+        if self.hides_expired and 0 < self.expires_ms(key) <= self._now_ms:
+            return None
+        saved = self._saved.keys.get(key)
+        return self._db.get(key) if saved is None else saved[0]
+
+    def expires_ms(self, key: bytes) -> int:
+        saved = self._saved.keys.get(key)
+        return self._db.expiries.time_of(key) if saved is None else saved[1]
+
+    def slices(
+        self, start: bytes | None = None, end: bytes | None = None, *, count: int = READ_SLICE
+    ) -> Iterator[list[bytes]]:
+        """Yield the keys in [start, end) in order, up to `count` at a time. The snapshot must come from `indexed`."""
+        inclusive = True, False
+        while True:  # The index keeps changing, so each slice is looked up afresh.
+            keys = list(islice(self._db.index.irange(start, end, inclusive), count))
+            if self._saved.unindexed:
+                keys = sorted({*keys, *islice(self._saved.unindexed.irange(start, end, inclusive), count)})[:count]
+            if not keys:
+                return
+            start, inclusive = keys[-1], (False, False)
+            may_differ = self._saved.keys or (self.hides_expired and self._db.expiries.count)
+            yield [key for key in keys if self.lookup(key) is not None] if may_differ else keys
+            if len(keys) < count:
+                return
+
+
+def indexed(view: View, *, copies_values: bool = True) -> Generator[None, None, Snapshot]:
+    """Bring the index up to date in slices, and return a snapshot that can list its keys."""
+    while view.keyspace.merge_some():
+        yield
+    return Snapshot(view, copies_values=copies_values)
