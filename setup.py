@@ -21,7 +21,7 @@ COMPILED = {
     "kvnode/log/repair": "runs",
     "kvnode/net": "frames replies requests",
     "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops forwarded_scripts links "
-    "node peers record_validation storage tail turn voter_admission wire",
+    "long_turns node peers record_validation storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "changes fold renames runs",
     "kvnode/node/service": "batches executor follower leader reads scheduler transactions waits",
     "kvnode/node/sessions": "clients session sessions",

@@ -123,7 +123,7 @@ class Config:
     catch_up_window_bytes: int = _setting(
         4 * MIB, "maximum unacknowledged data in flight to a follower", KIB, 1024 * MIB
     )
-    script_time_max_ms: int = _setting(40, "time after which a Lua script is aborted and rolled back", 1, 10_000)
+    script_time_max_ms: int = _setting(800, "CPU time after which a Lua script is aborted and rolled back", 1, 10_000)
     script_memory_bytes_max: int = _setting(
         64 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB
     )

@@ -28,6 +28,7 @@ from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
 from kvnode.node.links import Link, Message
+from kvnode.node.long_turns import LongTurns, Resend
 from kvnode.node.peers import Peers
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.record_server import RecordServer
@@ -73,6 +74,7 @@ class Node:
         log_counters: Callable[[], Iterable[tuple[str, object]]],
         clock: Callable[[], float],
         stopwatch: Callable[[], float],
+        resend: Resend,
         random: Random,
         now_ms: float,
         wall_ms: float,
@@ -87,6 +89,7 @@ class Node:
         self.applier = applier
         base = recovered.base.seq, recovered.base.term, recovered.base.checksum
         index = LogIndex(recovered.last_seqs, recovered.checksums, recovered.sizes, recovered.terms, base)
+        timing = config.heartbeat_ms, config.election_timeout_ms, config.election_timeout_max_ms
         self.raft = raft = Raft(
             config.id,
             config.member_ids,
@@ -95,12 +98,7 @@ class Node:
             vote=recovered.hard_state.vote,
             commit_seq=recovered.commit_seq,
             may_vote=recovered.identity.may_vote,
-            options=Options(
-                heartbeat_ms=config.heartbeat_ms,
-                election_timeout_ms=config.election_timeout_ms,
-                election_timeout_max_ms=config.election_timeout_max_ms,
-                window_bytes=config.catch_up_window_bytes,
-            ),
+            options=Options(*timing, window_bytes=config.catch_up_window_bytes),
             random=random,
             now_ms=now_ms,
         )
@@ -121,6 +119,8 @@ class Node:
         self.peers = Peers(
             config, cluster_id, compatibility, turn, raft, self.tail, clocks, self._on_message, self._on_link_lost
         )
+        self.long_turns = LongTurns(config, turn, self.peers, stopwatch, resend)
+        applier.evaluation.pulse = self.long_turns.pulse
         self.time = ClusterTime(
             turn, self.peers, clocks, applier.keyspace, recovered.time_ms, first_request, self.sessions.retry_waiting
         )
@@ -251,38 +251,43 @@ class Node:
         if not self.restart.is_over:
             self._do_what_is_due()
             self._settle()
+            self.long_turns.end_turn(self.batches.deadline_ms())
         outputs, turn.outputs = turn.outputs, Outputs()
         outputs.deadline_ms = now_ms + INTERVAL_MS if self.restart.is_over else self._deadline_ms()
         return outputs
 
     def _deadline_ms(self) -> float:
         soon_ms = min(self.batches.deadline_ms(), self.late_applier.deadline_ms())
-        return min(soon_ms, self.raft.deadline_ms(), self.admission.deadline_ms(), self._sweep_due_ms)
+        sweep_ms = max(self._sweep_due_ms, self.long_turns.cooldown_until_ms)
+        return min(soon_ms, self.raft.deadline_ms(), self.admission.deadline_ms(), sweep_ms)
 
     def _do_what_is_due(self) -> None:
         self.raft.tick(self.present.now_ms)
         if not self.admission.is_done:
             self.admission.tick()
-        if self.present.now_ms >= self._sweep_due_ms:
+        if self.present.now_ms >= max(self._sweep_due_ms, self.long_turns.cooldown_until_ms):
             self._sweep()
 
     def _settle(self) -> None:
         """Run all stages until none has work left. A single-node cluster may reply within the same turn."""
+        runs_commands = not self.long_turns.is_cooling_down
         while True:
             self._handle_leader_change()
             self._take_raft_output()
             self._apply()
-            self.leader_service.expire_keys()
-            self.scheduler.run()
-            if self.raft.leading:
+            if runs_commands:
+                self.leader_service.expire_keys()
+                self.scheduler.run()
                 self.leader_service.run_wide()
+            if self.raft.leading:
                 self.leader_service.maybe_propose()
             self.follower_service.flush()
             self.raft.flush()
-            if not self._take_raft_output() and not self.sessions.runnable:
+            if not self._take_raft_output() and not (runs_commands and self.sessions.runnable):
                 break
         self.reads.run_long()
-        if self._deferred_events or self.sessions.want_turn or self.applier.evaluation.is_rolling_back:
+        has_work = self.applier.evaluation.is_rolling_back or (runs_commands and self.sessions.want_turn)
+        if self._deferred_events or has_work:
             self.present.outputs.wants_turn = True
         self.scheduler.send_outcomes()
 

@@ -50,6 +50,9 @@ class Peers:
         self._tail = tail
         self._on_gone = on_gone
         self._queues: dict[str, deque[_QueuedAppend]] = {}
+        self.sent_heartbeats: dict[int, bytes] = {}
+        """Link id -> the last heartbeat or heartbeat reply of an earlier turn, for long_turns.py."""
+        self._queued_heartbeats: dict[int, bytes] = {}  # the same for this turn, whose outputs are not sent yet
         self._last_token = 0
         self._reading: dict[str, int] = {}  # member -> token of the disk read in flight for it
 
@@ -68,6 +71,8 @@ class Peers:
             self.raft.link_up(link.peer, self._turn.now_ms)
 
     def _link_lost(self, link: Link) -> None:
+        self.sent_heartbeats.pop(link.id, None)
+        self._queued_heartbeats.pop(link.id, None)
         if link.channel != RECORDS and link.is_dialed and link.peer in self.raft.links:
             self._turn.log_event("warning", "member can not be reached", {"member": link.peer, "address": link.address})
             self._queues.pop(link.peer, None)
@@ -96,7 +101,18 @@ class Peers:
         elif isinstance(message, wire.ForwardReplies):
             self._send_replies(link, message)
         else:
-            self._turn.outputs.link_writes.append((link.id, wire.encode(message)))
+            data = wire.encode(message)
+            self._turn.outputs.link_writes.append((link.id, data))
+            if isinstance(message, (m.Heartbeat, m.HeartbeatReply)):
+                self._queued_heartbeats[link.id] = data
+
+    def end_turn(self) -> None:
+        """Make this turn's heartbeats available for resending.
+
+        Safety: an earlier copy would overtake the messages queued before it, such as the cluster's origin."""
+        if self._queued_heartbeats:
+            self.sent_heartbeats.update(self._queued_heartbeats)
+            self._queued_heartbeats.clear()
 
     def _send_replies(self, link: Link, replies: wire.ForwardReplies) -> None:
         """Send the replies, in several messages if necessary to stay below the receiver's frame size limit."""
@@ -169,12 +185,14 @@ class Peers:
         return None
 
     def on_change(self) -> None:
-        """Drop all queued Appends after a change of term or leader.
+        """Drop all queued Appends and remembered heartbeats after a change of term or leader.
 
         Safety: they belong to a leadership that has ended, and those seqs may now hold different records.
         """
         for queue in self._queues.values():
             queue.clear()
+        self.sent_heartbeats.clear()
+        self._queued_heartbeats.clear()
 
 
 class _QueuedAppend:

@@ -17,7 +17,8 @@ from kvnode.raft.state import State
 class ReadIndex:
     """Tracks the leader's read rounds and the followers' ReadIndex requests.
 
-    `number` is the latest round. `is_unsent` means that this round will be sent at the end of the current turn."""
+    `number` is the latest round. `is_unsent` means that this round will be sent at the end of the current turn.
+    `confirmed` is the latest round that a quorum has answered."""
 
     def __init__(self, raft: State, progress: dict[str, Progress], noop_seq: int) -> None:
         """`noop_seq` is the seq of the first entry in this leader's term."""
@@ -25,6 +26,7 @@ class ReadIndex:
         self._progress = progress
         self._noop_seq = noop_seq
         self.number = self.raft.next_ticket()
+        self.confirmed = 0
         self.is_unsent = False
         self._in_flight = self._is_wanted = False
         self._questions: dict[str, tuple[int, int, int]] = {}  # member -> (request, commit index on arrival, round)
@@ -96,6 +98,7 @@ class ReadIndex:
         if confirmed < raft.quorum:
             return
         self._in_flight = False
+        self.confirmed = number
         raft.output.reads_ready.append((number, raft.commit_seq))
         for peer, (question, seq, round_number) in list(self._questions.items()):
             if round_number <= number:

@@ -19,8 +19,10 @@ from typing import Any, Final, cast
 from kvnode.config import Config, Member
 from kvnode.members import Address
 from kvnode.node.disk_ops import Event
+from kvnode.node.long_turns import extra_wait_ms
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.wire import DATA
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.output_limits import OutputLimits
 
@@ -202,6 +204,7 @@ class LinkConnection:
         self.member = member
         self.channel = channel
         self.closed = asyncio.Event()
+        self._timeout_ms = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -212,7 +215,7 @@ class LinkConnection:
         sock: socket.socket = transport.get_extra_info("socket")
         with suppress(OSError):  # The connection may already be closed.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
+        self.update_timeout()
         self.write = self.transport.write
         if self.member is None:
             self.write = self._write_first
@@ -220,6 +223,26 @@ class LinkConnection:
             self.hub.post("on_accepted", self.id, _address(transport))
         else:
             self.hub.post("on_dialed", self.id, self.member.id, self.channel, _address(transport))
+
+    def update_timeout(self) -> None:
+        """Set TCP_USER_TIMEOUT. It also expires if the peer's receive buffer stays full, as it may during a script."""
+        timeout_ms = UNANSWERED_MS_MAX + (int(extra_wait_ms(self.hub.config)) if self.channel == DATA else 0)
+        if timeout_ms != self._timeout_ms and not self.transport.is_closing():
+            self._timeout_ms = timeout_ms
+            sock: socket.socket = self.transport.get_extra_info("socket")
+            with suppress(OSError):  # The connection may already be closed.
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+
+    def write_now(self, data: bytes) -> None:
+        """Write without waiting for the event loop, after any data that is already buffered.
+
+        uvloop holds writes until the end of its iteration, unless they take the buffer above its high-water mark."""
+        transport = self.transport
+        if not transport.is_closing():
+            low, high = transport.get_write_buffer_limits()
+            transport.set_write_buffer_limits(transport.get_write_buffer_size())
+            transport.write(data)
+            transport.set_write_buffer_limits(high, low)
 
     def _write_first(self, data: bytes) -> None:
         self.hub.pending_handshakes.pop(self.id, None)

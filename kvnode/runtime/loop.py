@@ -22,6 +22,7 @@ from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.checkpoint_process import CheckpointProcess
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk import Worker
+from kvnode.runtime.garbage import collect_garbage
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
 from kvnode.runtime.log_writer import LogReader, LogWriter
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
@@ -172,6 +173,8 @@ class Runtime:
             if affinity is not None and now_ms >= affinity.leave_ms:
                 affinity.leave(now_ms)
             outputs = machine.turn(now_ms, _wall() * 1000, events)
+            if _monotonic() * 1000 - now_ms >= self.config.heartbeat_ms:
+                self._poll_before_next_turn()
             if affinity is not None and outputs.disk:
                 affinity.stay(now_ms)
             self._perform_outputs(outputs)
@@ -186,6 +189,21 @@ class Runtime:
         self._set_timer(outputs.deadline_ms)
         if self._is_draining and machine.is_drained and not hub.events:
             self._stop()
+
+    def _poll_before_next_turn(self) -> None:
+        """Read the links after a long turn. Otherwise Raft would take its own delay for the silence of its peers.
+
+        The event loop polls its sockets between two rounds of callbacks, so the turn is scheduled by a callback."""
+        self.hub.is_turn_due = True
+        self.loop.call_soon(self.hub.want_turn)
+
+    def resend(self, heartbeats: dict[int, bytes]) -> None:
+        """Send heartbeats in the middle of a long turn, and reset the watchdog (see node/long_turns.py)."""
+        self.watchdog.wind_up()
+        for link_id, data in heartbeats.items():
+            link = self.hub.links.get(link_id)
+            if link is not None:
+                link.write_now(data)
 
     def _perform_outputs(self, outputs: Outputs) -> None:
         for op in outputs.disk:
@@ -243,6 +261,9 @@ class Runtime:
         """Run the periodic checks, and schedule the next call."""
         self.watchdog.wind_up()
         self.hub.unread.look()
+        collect_garbage()
+        for link in self.hub.links.values():
+            link.update_timeout()  # CONFIG SET may have changed the time limit of scripts.
         if self.hub.node is not None and isinstance(self._log, WriteAheadLog) and self._log.counters.slow_fsyncs:
             self._log_slow_fsyncs(self.hub.node, self._log.counters.slow_fsyncs)
         self.loop.call_later(1, self.every_second)

@@ -24,14 +24,14 @@ from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
+from kvnode.node.long_turns import Resend
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.runtime import garbage
 from kvnode.runtime.loading import PROGRESS
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 
-GC_THRESHOLDS = (50_000, 20, 100)
-"""Garbage collection is made rare, because the hot path creates no reference cycles."""
 PATIENCE_S: Final = 2.0
 """If reading the log takes longer than this, a progress line is written to the server log."""
 NICENESS: Final = 10
@@ -46,7 +46,9 @@ class StartError(Exception):
     exit_code = 2
 
 
-async def open_machine(config: Config, logger: Any) -> tuple[Node | RepairMode, WriteAheadLog | DamagedLog]:
+async def open_machine(
+    config: Config, logger: Any, resend: Resend
+) -> tuple[Node | RepairMode, WriteAheadLog | DamagedLog]:
     """Open the log, and return a state machine together with the log. Raises StartError or DiskError.
 
     The state machine is a RepairMode if the log has corruption that peers can repair, and a Node otherwise.
@@ -66,7 +68,7 @@ async def open_machine(config: Config, logger: Any) -> tuple[Node | RepairMode, 
     }
     try:
         try:
-            return await _open_node(config, identity, about, logger)
+            return await _open_node(config, identity, about, logger, resend)
         except DamageError as damage:
             if not damage.holes or not config.peers:
                 raise
@@ -96,11 +98,12 @@ def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
     return replace(config, cluster_name=given)
 
 
-async def _open_node(config: Config, identity: str, about: dict[str, Any], logger: Any) -> tuple[Node, WriteAheadLog]:
+async def _open_node(
+    config: Config, identity: str, about: dict[str, Any], logger: Any, resend: Resend
+) -> tuple[Node, WriteAheadLog]:
     began = time.monotonic()
     PROGRESS.begin()
-    gc.unfreeze()
-    gc.set_threshold(*GC_THRESHOLDS)
+    gc.set_threshold(*garbage.THRESHOLDS)
     keyspace = KeySpace(
         Limits(config.key_bytes_max, config.value_bytes_max, config.output_bytes_max, config.pattern_bytes_max)
     )
@@ -130,6 +133,7 @@ async def _open_node(config: Config, identity: str, about: dict[str, Any], logge
         log_counters=lambda: _log_counters(recovered.log),
         clock=time.thread_time,
         stopwatch=time.perf_counter,
+        resend=resend,
         random=Random(),
         now_ms=time.monotonic() * 1000,
         wall_ms=time.time() * 1000,

@@ -27,6 +27,7 @@ from kvnode.node.wire import CHANNELS
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.dialing import keep_dialing
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
+from kvnode.runtime.garbage import release_memory
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.opening import StartError, open_machine
 from kvnode.runtime.operator_log import make_logger
@@ -176,7 +177,7 @@ async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> No
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
-        opening = asyncio.ensure_future(open_machine(config, logger))
+        opening = asyncio.ensure_future(open_machine(config, logger, runtime.resend))
         waits: list[asyncio.Future[Any]] = [opening, runtime.stopped]
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         if not opening.done():  # The process is stopping while the log is still being read.
@@ -194,3 +195,5 @@ async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> No
             runtime.stopped.result()
             return
         await runtime.end_incarnation()
+        del opening, waits  # They refer to the old node, whose data must be freed before the next one loads.
+        release_memory()

@@ -67,7 +67,7 @@ class Watchdog:
             self.wind_up()
 
     def wind_up(self) -> None:
-        """Reset the timer. Called every second and before the first turn of an incarnation."""
+        """Reset the timer. Called every second, before an incarnation's first turn and while a script runs."""
         if self._is_set:
             first_s = TURN_S_MAX if self._takes_turns() else 0  # 0 disarms the timer.
             # struct itimerspec: fire after `first_s`, then every second in case the handler fails.

@@ -1,14 +1,16 @@
-"""No script crashes or stalls a node. These cases run in a real node, whose watchdog turns a stall into an exit."""
+"""No script crashes a node, stalls it or causes an election. A real node's watchdog turns a stall into an exit."""
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 
-from tests.cluster.conftest import Lasting, started
-from tests.cluster.harness import Cluster
+from tests.cluster.conftest import Lasting, MakeCluster, started
+from tests.cluster.harness import Cluster, eventually
 
 TIME = "script_time_max_ms"
 MEMORY = "script_memory_bytes_max"
@@ -52,7 +54,7 @@ FAILING = {
 
 @pytest.fixture(scope="module")
 def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
-    lasting = Lasting(lambda: Cluster(tmp_path_factory.mktemp("scripts"), "A"))
+    lasting = Lasting(lambda: Cluster(tmp_path_factory.mktemp("scripts"), "A", {TIME: 40}))
     yield lasting
     lasting.close()
 
@@ -107,3 +109,132 @@ def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, v
     with pytest.raises(redis.ResponseError, match=r"take more than|took too long|compiling took more than"):
         pipeline.execute()
     assert client.get("k") is None
+
+
+# Scripts that run for longer than an election timeout
+
+LOOP = "while true do end"
+WRITING_LOOP = "local i = 0 while true do i = i + 1 redis.call('SET', 'loop' .. i % 1000, i) end"
+LIMITS_MS = [800, pytest.param(3_000, marks=pytest.mark.long), pytest.param(10_000, marks=pytest.mark.long)]
+ALARMS = (
+    "leadership lost",
+    "handing over",
+    "stepping down",
+    "no majority",
+    "link dropped",
+    "can not be reached",
+    "cluster time corrected",
+    "level=error",
+)
+
+
+class Undisturbed:
+    """A cluster with a time limit for scripts. `check` fails if any node has noticed a fault since it started."""
+
+    def __init__(self, make_cluster: MakeCluster, limit_ms: int) -> None:
+        self.cluster = cluster = started(make_cluster("ABC", {TIME: limit_ms}))
+        self.nodes = {"leader": cluster.wait_for_leader(), "follower": cluster.followers()[0]}
+        self._term = cluster.info("A")["term"]
+        self._logged = {id: len(cluster.log_text(id)) for id in cluster.ids}
+
+    def client(self, role: str) -> redis.Redis:
+        return self.cluster.client(self.nodes[role], protocol=2, socket_timeout=120)
+
+    def check(self) -> None:
+        cluster = self.cluster
+        assert self.client("leader").keys("loop*") == []
+        cluster.wait_until_equal()
+        assert cluster.running == list(cluster.ids)
+        assert {cluster.info(id)["term"] for id in cluster.ids} == {self._term}
+        for id, start in self._logged.items():
+            assert [alarm for alarm in ALARMS if alarm in cluster.log_text(id)[start:]] == []
+
+
+def wait_until_blocked(cluster: Cluster, id: str) -> None:
+    def is_blocked() -> bool:
+        with cluster.connect(id, timeout_s=0.3) as wire:
+            try:
+                wire.ask(b"PING\r\n")
+            except TimeoutError:
+                return True
+        return False
+
+    eventually(is_blocked, f"{id} is running the script")
+
+
+@pytest.mark.parametrize("limit_ms", LIMITS_MS)
+def test_an_endless_script_is_aborted_without_an_election(make_cluster: MakeCluster, limit_ms: int) -> None:
+    calm = Undisturbed(make_cluster, limit_ms)
+    for role in calm.nodes:
+        for source in (LOOP, WRITING_LOOP):
+            with pytest.raises(redis.ResponseError, match=f"ran for more than {limit_ms} ms"):
+                calm.client(role).eval(source, 0)
+        with pytest.raises(redis.ResponseError, match=f"ran for more than {limit_ms} ms"):
+            calm.client(role).pipeline().set("loop", 1).eval(WRITING_LOOP, 0).eval(LOOP, 0).execute()
+    calm.check()
+
+
+@pytest.mark.parametrize("limit_ms", LIMITS_MS)
+def test_other_clients_wait_for_endless_scripts_or_get_accurate_errors(
+    make_cluster: MakeCluster, limit_ms: int
+) -> None:
+    calm = Undisturbed(make_cluster, limit_ms)
+
+    def loop(role: str, source: str) -> list[object]:
+        pipeline = calm.client(role).pipeline(False).eval(source, 0).eval(source, 0).eval(source, 0)
+        return list(pipeline.execute(raise_on_error=False))
+
+    def count(role: str) -> tuple[int, int]:
+        client, applied, unknown = calm.client(role), 0, 0
+        while not all(each.done() for each in loops):
+            (reply,) = client.pipeline(False).incr(role).execute(raise_on_error=False)
+            assert isinstance(reply, int) or "UNKNOWN" in str(reply) or "was not applied" in str(reply)
+            applied += isinstance(reply, int)
+            unknown += "UNKNOWN" in str(reply)
+        return applied, unknown
+
+    with ThreadPoolExecutor(6) as pool:
+        loops = [pool.submit(loop, role, source) for role in calm.nodes for source in (LOOP, WRITING_LOOP)]
+        counts = dict(zip(calm.nodes, pool.map(count, calm.nodes), strict=True))
+    errors = [str(reply) for each in loops for reply in each.result()]
+    assert any(TIME in error for error in errors)
+    assert all(TIME in error or "UNKNOWN" in error or "was not applied" in error for error in errors)
+    assert counts["leader"][1] == 0, "the leader knows the outcome of every write"
+    for role, (applied, unknown) in counts.items():
+        assert applied <= int(calm.client("leader").get(role) or 0) <= applied + unknown
+    calm.check()
+
+
+@pytest.mark.long
+def test_large_forwarded_writes_wait_for_a_script_without_losing_their_link(make_cluster: MakeCluster) -> None:
+    """The writes fill the leader's receive buffer, which TCP_USER_TIMEOUT would take for a dead connection."""
+    calm = Undisturbed(make_cluster, 10_000)
+    with ThreadPoolExecutor(5) as pool:
+        script = pool.submit(calm.client("leader").eval, LOOP, 0)
+        wait_until_blocked(calm.cluster, calm.nodes["leader"])
+        writes = [pool.submit(calm.client("follower").set, f"k{i}", bytes(1_000_000)) for i in range(4)]
+    assert TIME in str(script.exception())
+    assert all(write.result() for write in writes)
+    calm.check()
+
+
+def test_a_leader_that_freezes_in_a_script_is_replaced(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster("ABC", {TIME: 10_000}))
+    leader, followers = cluster.wait_for_leader(), cluster.followers()
+    with cluster.connect(leader) as wire:
+        wire.send(f'EVAL "{LOOP}" 0\r\n'.encode())
+        wait_until_blocked(cluster, leader)
+        cluster.send_signal(leader, signal.SIGSTOP)
+        eventually(lambda: cluster.info(followers[0])["leader"] in followers, "a follower is elected")
+    assert cluster.client(followers[0]).set("k", "v")
+
+
+def test_a_leader_survives_a_follower_that_dies_during_a_script(make_cluster: MakeCluster) -> None:
+    calm = Undisturbed(make_cluster, 2_000)
+    with ThreadPoolExecutor(1) as pool:
+        script = pool.submit(calm.client("leader").eval, LOOP, 0)
+        wait_until_blocked(calm.cluster, calm.nodes["leader"])
+        calm.cluster.kill(calm.nodes["follower"])
+    assert TIME in str(script.exception())
+    assert "leadership lost" not in calm.cluster.log_text(calm.nodes["leader"])
+    assert calm.client("leader").set("k", "v")

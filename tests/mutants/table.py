@@ -575,4 +575,22 @@ TABLE = {
         _in("unit/scripting/test_scripting_sandbox", "test_cjson_options_and_the_protocol_last_for_one_script"),
         unseen=TESTS_ONLY,
     ),
+    "M226": Row(
+        _in("unit/node/test_node_long_turns", "test_a_heartbeat_is_not_resent_before_it_was_sent"), unseen=TESTS_ONLY
+    ),
+    "M227": Row(
+        _in("unit/node/test_node_long_turns", "test_a_leader_that_has_stepped_down_resends_no_heartbeat"),
+        unseen=TESTS_ONLY,
+    ),
+    "M228": Row(
+        _in("unit/node/test_node_long_turns", "test_the_pulse_stops_in_a_turn_that_outlasts_any_script"),
+        unseen=TESTS_ONLY,
+    ),
+    "M229": Row(
+        _in("unit/node/test_node_long_turns", "test_a_long_turn_does_not_count_as_a_stalled_disk"), unseen=TESTS_ONLY
+    ),
+    "M230": Row(
+        _in("unit/runtime/test_runtime_long_turns", "test_the_links_are_read_before_the_turn_that_follows_a_long_one"),
+        unseen=TESTS_ONLY,
+    ),
 }

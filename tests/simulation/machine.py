@@ -130,6 +130,7 @@ class Machine:
                 log_counters=tuple,
                 clock=partial(next, count(0.0, 0.001)),
                 stopwatch=self._look_at_stopwatch,
+                resend=self.resend,
                 random=random,
                 now_ms=now_ms,
                 wall_ms=wall_ms,
@@ -183,6 +184,12 @@ class Machine:
     def hang_up(self, connection: Any) -> None:
         """On a member or a client, once what it was sent has left."""
         raise NotImplementedError
+
+    def resend(self, heartbeats: dict[int, bytes]) -> None:
+        """Send heartbeats in the middle of a long turn."""
+        for link_id, data in heartbeats.items():
+            if link_id in self.connections:
+                self.send(self.connections[link_id], data)
 
     def carry_out(self, outputs: Outputs) -> None:
         """What a turn wants of the network."""

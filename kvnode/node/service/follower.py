@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from kvnode.net.refused import Refused
 from kvnode.node.forwarded_scripts import ForwardedScripts
+from kvnode.node.long_turns import extra_wait_ms
 from kvnode.node.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
@@ -278,7 +279,9 @@ class FollowerService:
         self._give_up(lambda leader, _: leader == peer, reads_again=True)
 
     def expire(self) -> None:
-        self._give_up(lambda _, pending: pending.deadline_ms <= self._turn.now_ms)
+        """Fail the forwarded requests that have timed out. A leader that is still alive may be running a script."""
+        now_ms, alive, extra_ms = self._turn.now_ms, self.raft.leader, extra_wait_ms(self._sessions.config)
+        self._give_up(lambda leader, pending: pending.deadline_ms + (extra_ms if leader == alive else 0.0) <= now_ms)
 
     def _give_up(self, is_lost: Callable[[str, PendingReply], bool], *, reads_again: bool = False) -> None:
         for request_id, (leader, pending) in list(self._forwards.items()):
