@@ -24,7 +24,7 @@ from tests.key_space import Content, committed_content, content
 
 
 class Leader:
-    """And a follower that applies each record when it is committed."""
+    """A leader's store, and a follower that applies each record when it is committed."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
         self.keyspace = KeySpace(limits)

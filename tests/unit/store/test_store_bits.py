@@ -9,16 +9,16 @@ import pytest
 import redis
 from hypothesis import given
 from hypothesis import strategies as st
-from kvnode.store.values import LONG_BYTES, PIECE_BYTES
 
 from kvnode.store.commands.bits import BITOP_BYTES_MAX
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
+from kvnode.store.types.strings import IN_PLACE_BYTES
 from tests.beside_redis import answer, compare
 from tests.key_space import content
 
-EDGES = [0, 1, 2, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, LONG_BYTES + 1]
+EDGES = [0, 1, 2, IN_PLACE_BYTES - 1, IN_PLACE_BYTES, IN_PLACE_BYTES + 1, 64 * 1024 + 1]
 RUN = st.tuples(st.sampled_from([b"\0", b"\xff", b"\x12"]), st.sampled_from(EDGES))
 VALUE = st.lists(RUN, max_size=3).map(lambda runs: b"".join(byte * size for byte, size in runs))
 PLACE = st.one_of(st.sampled_from([*EDGES, *(8 * edge for edge in EDGES)]), st.integers(0, 20))
@@ -33,19 +33,19 @@ def ask(evaluation: Evaluation, *args: bytes | int) -> object:
     return answer(evaluation, *(b"%d" % arg if isinstance(arg, int) else arg for arg in args))
 
 
-def store_of(value: bytes, *, in_pieces: bool) -> Evaluation:
+def store_of(value: bytes, *, is_edited: bool) -> Evaluation:
     evaluation = Evaluation(KeySpace())
-    evaluation.set(b"k", value[:-1] if in_pieces else value)
-    if in_pieces and value:
+    evaluation.set(b"k", value[:-1] if is_edited else value)
+    if is_edited and value:
         evaluation.do("APPEND", b"k", value[-1:])
     evaluation.mark_logged(1)
-    evaluation.committed(1)
+    evaluation.journal.commit(1)
     return evaluation
 
 
 @given(VALUE, st.booleans(), INDEX, INDEX, st.booleans())
-def test_counting_and_finding(value: bytes, in_pieces: bool, start: int, end: int, by_bit: bool) -> None:
-    evaluation, bits = store_of(value, in_pieces=in_pieces), bits_of(value)
+def test_counting_and_finding(value: bytes, is_edited: bool, start: int, end: int, by_bit: bool) -> None:
+    evaluation, bits = store_of(value, is_edited=is_edited), bits_of(value)
     unit, width = (b"BIT", 1) if by_bit else (b"BYTE", 8)
     size = len(bits) // width
     first, last = (max(index + size, 0) if index < 0 else index for index in (start, end))
@@ -60,8 +60,8 @@ def test_counting_and_finding(value: bytes, in_pieces: bool, start: int, end: in
 
 
 @given(VALUE, st.booleans(), st.lists(st.tuples(PLACE, st.integers(0, 1)), min_size=1, max_size=4))
-def test_setting_bits(value: bytes, in_pieces: bool, steps: list[tuple[int, int]]) -> None:
-    evaluation, bits = store_of(value, in_pieces=in_pieces), bits_of(value)
+def test_setting_bits(value: bytes, is_edited: bool, steps: list[tuple[int, int]]) -> None:
+    evaluation, bits = store_of(value, is_edited=is_edited), bits_of(value)
     for place, bit in steps:
         bits = bits.ljust(place // 8 * 8 + 8, "0")
         assert ask(evaluation, b"SETBIT", b"k", place, bit) == int(bits[place])

@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands.table import resolve
-from kvnode.store.evaluation import OPEN, Evaluation
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.journal import OPEN
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.key_space import committed_content, content
@@ -65,7 +66,7 @@ class Node:
         if self.records:
             seq, record = self.records.popleft()
             self.follower.apply(msgpack.unpackb(record, use_list=False))
-            self.evaluation.committed(seq)
+            self.evaluation.journal.commit(seq)
             assert committed_content(self.evaluation) == content(self.follower)
 
 
@@ -230,7 +231,7 @@ def test_replies_and_replay_are_those_of_a_plain_dict(steps: list) -> None:
     node.seal()
     while node.records:
         node.apply_one()
-    assert {key: node.evaluation.keyspace.get(key) for key in model.values} == model.values
+    assert {key: node.evaluation.get(key) for key in model.values} == model.values
     assert len(node.evaluation.keyspace) == len(model.values)
 
 
@@ -296,7 +297,7 @@ def test_one_entry_for_each_command_with_an_effect() -> None:
         ("DEL", b"a"),
         ("FLUSHALL",),
     ]
-    assert repr(node.evaluation) == "Evaluation open=0 logged=[7, 7] of KeySpace keys=0 unmerged=0 snapshots=0"
+    assert repr(node.evaluation) == "Evaluation open=0 of KeySpace keys=0 batches=[7]"
 
 
 def test_lost_leadership_leaves_what_is_applied() -> None:

@@ -9,15 +9,17 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from kvnode.store.committed import Committed
-from kvnode.store.values import SPREAD_MIN
 
 from kvnode.reply import CommandError, Pairs, Reply
 from kvnode.store.commands.table import resolve
 from kvnode.store.digest import digest
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.journal import OPEN
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
+from kvnode.store.table import SPREAD_MIN
+from kvnode.store.types.tables import PACKED_COUNT_MAX
+from kvnode.store.view import View
 from tests.key_space import committed_content, content
 from tests.unit.store.test_store_evaluation import LIMITS, NUMBERS, Node, is_int64, request, request_on
 from tests.unit.store.test_store_scans import finish
@@ -167,7 +169,7 @@ STEPS = st.lists(st.one_of(REQUEST, REQUEST, REQUEST, st.sampled_from(["seal", "
 @given(STEPS)
 def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> None:
     node, model = Node(), Model()
-    committed = Committed(node.evaluation.keyspace, node.evaluation.layers)
+    committed = View(node.follower)
     logged: list[Hashes] = [{}]  # what was there at each record since the last that is committed
     for step in [[b"HSET", b"large", *words(LARGE)], "seal", "apply one", *steps]:
         match step:
@@ -181,7 +183,7 @@ def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> 
                 node.apply_one()
             case "lose":
                 node.evaluation.roll_back(logged=True)
-                while node.evaluation.go_back_some(100):
+                while node.evaluation.undo_some(100):
                     pass
                 node.records.clear()
                 del logged[1:]
@@ -228,16 +230,16 @@ def test_an_effect_is_made_only_of_what_changes() -> None:
 @pytest.mark.parametrize("name", ["HSET h a 1", "HSETNX h a 1", "HINCRBY h a 1", "HINCRBYFLOAT h a 1"])
 def test_nothing_is_written_that_a_member_may_not_know(name: str) -> None:
     evaluation = Evaluation(KeySpace())
-    evaluation.why_not_new = lambda: "node B is of version 0.1.0"
+    evaluation.why_not_version_1 = lambda: "node B is of version 0.1.0"
     text = "CLUSTERDOWN node B is of version 0.1.0; the command was not applied"
     assert refusal(evaluation, *name.encode().split()) == text
     assert not evaluation.effects
 
 
-def store_of(fields: dict[bytes, bytes], limits: Limits | None = None) -> Committed:
+def store_of(fields: dict[bytes, bytes], limits: Limits | None = None) -> View:
     keyspace = KeySpace(limits) if limits else KeySpace()
     keyspace.apply([("HSET", b"h", *words(fields)), ("SET", b"text", b"")])
-    return Committed(keyspace)
+    return View(keyspace)
 
 
 def test_the_order_in_which_fields_came_does_not_matter() -> None:
@@ -247,11 +249,22 @@ def test_the_order_in_which_fields_came_does_not_matter() -> None:
     assert finish(digest(one)) == finish(digest(other))
 
 
+@pytest.mark.parametrize("count", [2, PACKED_COUNT_MAX, PACKED_COUNT_MAX + 1, SPREAD_MIN, SPREAD_MIN + 1, len(MANY)])
+def test_fields_are_listed_in_sorted_order_at_every_size(count: int) -> None:
+    pairs = list(MANY.items())[:count]
+    shrunk = store_of({b"extra": b"", **MANY})
+    shrunk.keyspace.apply([("HDEL", b"h", b"extra", *list(MANY)[count:])])
+    expected = dict(sorted(pairs))
+    for view in (store_of(dict(pairs)), store_of(dict(reversed(pairs))), shrunk):
+        assert ask(view, b"HKEYS", b"h") == [*expected]
+        assert ask(view, b"HVALS", b"h") == [*expected.values()]
+        assert words(ask(view, b"HGETALL", b"h")) == words(expected)
+
+
 @pytest.mark.parametrize("name", [b"HGETALL", b"HKEYS", b"HVALS"])
 def test_a_large_hash_is_read_in_slices_as_of_one_moment(name: bytes) -> None:
     view = store_of(MANY)
     reading = evaluate(view, name, b"h")
-    next(reading)
     next(reading)
     view.keyspace.apply([("HSET", b"h", b"0", b"later", b"new", b"later"), ("HDEL", b"h", *list(MANY)[1:4000])])
     next(reading)
@@ -259,8 +272,8 @@ def test_a_large_hash_is_read_in_slices_as_of_one_moment(name: bytes) -> None:
     expected = {b"HGETALL": words(MANY), b"HKEYS": [*MANY], b"HVALS": [*MANY.values()]}
     reply = finish(reading)
     assert sorted(reply.flat if isinstance(reply, Pairs) else reply) == sorted(expected[name])
-    assert "snapshots=0" in repr(view.keyspace)
-    assert isinstance(evaluate(view, name, b"h"), dict | list), "a small one is read at once"
+    assert not view.keyspace.db.snapshots
+    assert isinstance(evaluate(view, name, b"h"), Pairs | list), "a small one is read at once"
 
 
 def test_requests_with_very_many_words_go_in_slices() -> None:
@@ -296,10 +309,10 @@ def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], c
     node.run(b"HSET", b"h", *words(MANY))
     node.seal()
     node.apply_one()
-    views = [Committed(node.evaluation.keyspace, node.evaluation.layers), Committed(node.follower)]
+    views = [View(node.evaluation.keyspace), View(node.follower)]
     pages = iter(range(1_000_000))
 
-    def change() -> Committed:
+    def change() -> View:
         page = next(pages)
         node.run(b"HDEL", b"h", *gone, *(b"new %d %d" % (page - 1, number) for number in range(700)))
         node.run(b"HSET", b"h", *(b"new %d %d" % (page, number // 2) for number in range(1_400)))
@@ -314,16 +327,18 @@ def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], c
     assert len([field for field in found if field in MANY]) <= len(MANY), "none twice"
 
 
-def test_a_scan_sees_what_is_committed() -> None:
+def test_a_scan_reports_the_uncommitted_changes_that_it_saw() -> None:
     node = Node(Evaluation(KeySpace()), KeySpace())
     node.run(b"HSET", b"h", *words(MANY))
     node.seal()
     node.apply_one()
+    view = View(node.evaluation.keyspace)
+    assert sorted(scan_all(view, b"h", b"COUNT", b"700")) == sorted(MANY)
+    assert view.seen == 0
     node.run(b"HDEL", b"h", b"1", b"2")
     node.run(b"HSET", b"h", b"3", b"later", b"new", b"later")
-    committed = Committed(node.evaluation.keyspace, node.evaluation.layers)
-    assert sorted(scan_all(committed, b"h", b"COUNT", b"700")) == sorted(MANY)
-    assert sorted(scan_all(node.evaluation, b"h")) == sorted({b"new": b"", **MANY}.keys() - {b"1", b"2"})
+    assert sorted(scan_all(view, b"h")) == sorted({b"new": b"", **MANY}.keys() - {b"1", b"2"})
+    assert view.seen == OPEN
     assert committed_content(node.evaluation)[b"h"][0] == MANY
 
 
@@ -376,12 +391,13 @@ def test_random_fields(fields: dict[bytes, bytes]) -> None:
     assert refusal(view, b"HRANDFIELD", b"h", b"-1000001") == text
 
 
-def test_random_fields_of_what_is_committed() -> None:
+@pytest.mark.parametrize("args", [(), (b"-3", b"WITHVALUES"), (b"3000",)])
+def test_random_fields_report_the_uncommitted_record_that_they_saw(args: tuple[bytes, ...]) -> None:
     evaluation = Evaluation(KeySpace())
-    evaluate(evaluation, b"HSET", b"h", b"a", b"1")
-    evaluation.mark_logged(1)
-    evaluation.committed(1)
     evaluate(evaluation, b"HSET", b"h", *words(MANY))
-    committed = Committed(evaluation.keyspace, evaluation.layers)
-    assert ask(committed, b"HRANDFIELD", b"h") == b"a"
-    assert ask(committed, b"HRANDFIELD", b"h", b"-3", b"WITHVALUES") == 3 * [(b"a", b"1")]
+    evaluation.mark_logged(1)
+    for seen in (1, 0):
+        view = View(evaluation.keyspace)
+        assert ask(view, b"HRANDFIELD", b"h", *args)
+        assert view.seen == seen
+        evaluation.journal.commit(1)

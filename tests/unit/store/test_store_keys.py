@@ -11,16 +11,17 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kvnode.store.commands.whole_values import FIELDS_MAX
-from kvnode.store.committed import Committed
-from kvnode.store.values import LONG_BYTES, SPREAD_MIN
 
 from kvnode.store.commands import command_docs
-from kvnode.store.commands.keys import randomkey
+from kvnode.store.commands.dumps import ELEMENTS_MAX
+from kvnode.store.commands.scans import randomkey
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
+from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.hashes import ENTRY_BYTES, HASH
 from kvnode.store.types.registry import effects_of
+from kvnode.store.types.strings import IN_PLACE_BYTES
+from kvnode.store.view import View
 from tests.evaluating import Leader, Redis, drain, running_redis
 from tests.key_space import content
 
@@ -264,9 +265,9 @@ def test_the_effects_of_a_value_make_it(fields: dict[bytes, bytes], deadline: in
 
 def test_a_string_that_has_grown_is_written_as_one() -> None:
     leader = Leader()
-    leader.ask("SET", "s", "x" * LONG_BYTES)
+    leader.ask("SET", "s", "x" * IN_PLACE_BYTES)
     leader.ask("APPEND", "s", "y")
-    value = b"x" * LONG_BYTES + b"y"
+    value = b"x" * IN_PLACE_BYTES + b"y"
     leader.commit()
     assert leader.ask("COPY", "s", "t") == 1
     assert leader.commit() == [("SET", b"t", value)]
@@ -296,7 +297,7 @@ def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
     leader.ask("PEXPIREAT", "goes", "100")
     leader.commit()
     leader.keyspace.level = 0
-    leader.evaluation.why_not_new = lambda: "B is of an older version"
+    leader.evaluation.why_not_version_1 = lambda: "B is of an older version"
     words = [leader.ask("DUMP", word[1:]) if word[0] == "$" else word for word in request_.split()]
     assert leader.ask(*words).startswith("-CLUSTERDOWN B is of an older version")
     assert leader.ask("RENAME", "s", "x") == b"OK"
@@ -306,8 +307,8 @@ def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
 
 
 def test_what_is_too_much_for_one_command() -> None:
-    leader = with_hash(FIELDS_MAX + 1)
-    text = f"-ERR value has too many fields ({FIELDS_MAX + 1}, the limit for this command is {FIELDS_MAX})"
+    leader = with_hash(ELEMENTS_MAX + 1)
+    text = f"-ERR value has too many fields ({ELEMENTS_MAX + 1}, the limit for this command is {ELEMENTS_MAX})"
     assert {leader.ask(*words) for words in (("RENAME", "h", "x"), ("COPY", "h", "x"), ("DUMP", "h"))} == {text}
     leader.evaluation.do("HDEL", b"h", b"%08d" % 0)
     assert leader.ask("RESTORE", "x", "0", leader.ask("DUMP", "h")) == b"OK"
@@ -360,18 +361,18 @@ def test_a_dump_by_somebody_else() -> None:
 # RANDOMKEY
 
 
-def test_keys_are_drawn_of_those_that_are_committed_and_alive() -> None:
+def test_random_keys_exist_and_have_not_expired() -> None:
     leader = Leader()
-    view = Committed(leader.keyspace, leader.evaluation.layers, hides_past=True)
+    view = View(leader.keyspace, hides_expired=True)
     assert drain(randomkey(view, [])) is None
-    leader.ask("MSET", "a", "", "b", "", "c", "", "past", "")
-    leader.ask("PEXPIREAT", "past", "5")
-    assert drain(randomkey(view, [])) is None, "not committed"
-    leader.commit()
+    leader.ask("SET", "past", "", "PXAT", "5")
     leader.keyspace.now_ms = 5
+    assert drain(randomkey(view, [])) is None
+    leader.ask("MSET", "a", "", "b", "", "c", "")
+    leader.commit()
     leader.ask("SET", "new", "")
     leader.ask("DEL", "a")
-    assert {drain(randomkey(view, [])) for _ in range(100)} >= {b"b", b"c"}
+    assert {drain(randomkey(view, [])) for _ in range(100)} == {b"b", b"c", b"new"}
     leader.ask("DEL", "b", "c")
     leader.commit()
     assert {drain(randomkey(view, [])) for _ in range(100)} == {b"new"}

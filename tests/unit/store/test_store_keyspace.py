@@ -9,13 +9,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
-from kvnode.store.committed import Committed, take_snapshot
-from kvnode.store.snapshot import Snapshot
 
 from kvnode.invariant import InvariantError
-from kvnode.store.contents import FREE_SLICE_BYTES, MERGE_SLICE_BYTES, TOUCHED_SPARE
+from kvnode.store.database import MERGE_SLICE_BYTES, UNMERGED_SPARE
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.table import FREE_BYTES_SHIFT, FREE_SLICE, SPREAD_MIN, free_some
+from kvnode.store.view import Snapshot, View, indexed
+from tests.evaluating import drain
 
+FREE_SLICE_BYTES = FREE_SLICE << FREE_BYTES_SHIFT
 NAMES = [b"", b"a", b"b", b"c", b"c\0", b"\xff"]
 KEYS = st.sampled_from(NAMES)
 VALUES = st.binary(max_size=3)
@@ -27,13 +29,12 @@ def merge(keyspace: KeySpace) -> None:
 
 
 def merged(keyspace: KeySpace) -> Snapshot:
-    merge(keyspace)
-    return keyspace.snapshot()
+    return drain(indexed(View(keyspace)))
 
 
 def content(snapshot: Snapshot, start: bytes | None = None, end: bytes | None = None, count: int = 2) -> dict:
     slices = list(snapshot.slices(start, end, count=count))
-    assert all(0 < len(part) <= count for part in slices)
+    assert all(len(part) <= count for part in slices)
     keys = [key for part in slices for key in part]
     assert keys == sorted(keys)
     return dict(zip(keys, map(snapshot.get, keys), strict=True))
@@ -83,16 +84,16 @@ class KeySpaceMachine(RuleBasedStateMachine):
 
     @rule(count=st.integers(1, 3))
     def merge_some(self, count: int) -> None:
-        self.keyspace.merge_some(count)
+        self.keyspace.db.merge_some(count)
 
     @rule(count=st.integers(1, 3))
     def free_some(self, count: int) -> None:
-        self.keyspace.free_some(count)
+        free_some(self.keyspace.garbage, count)
 
     @rule(target=snapshots)
     def take(self) -> tuple[Snapshot, dict[bytes, bytes]] | None:
         self.open_snapshots += 1
-        return merged(self.keyspace), dict(self.model)
+        return merged(self.keyspace).__enter__(), dict(self.model)
 
     @rule(taken=consumes(snapshots), count=st.integers(1, 4))
     def read(self, taken: tuple[Snapshot, dict[bytes, bytes]] | None, count: int) -> None:
@@ -101,15 +102,14 @@ class KeySpaceMachine(RuleBasedStateMachine):
         snapshot, expected = taken
         assert content(snapshot, count=count) == expected
         assert [snapshot.get(key) for key in NAMES] == [expected.get(key) for key in NAMES]
-        snapshot.close()
+        snapshot.__exit__()
         self.open_snapshots -= 1
 
     @invariant()
     def same_content(self) -> None:
         assert len(self.keyspace) == len(self.model)
         for key in (*NAMES, b"never"):
-            assert self.keyspace.get(key) == self.model.get(key)
-            assert (key in self.keyspace.values) == (key in self.model)
+            assert self.keyspace.lookup(key) == self.model.get(key)
 
 
 TestKeySpace = KeySpaceMachine.TestCase
@@ -132,7 +132,9 @@ def test_a_range_is_half_open(pairs: dict[bytes, bytes], start: bytes | None, en
         ("UPD", b"a"),
         ("DEL", b"missing"),
         ("APPEND", b"missing", b"v"),
-        ("RENAME", b"a", b"b"),
+        ("RENAME", b"missing", b"b"),
+        ("RENAME", b"a"),
+        ("UNKNOWN", b"a", b"b"),
         ("TX", (("TX", ()),)),
         ("DEL", b"a", b"b"),
         ("NOOP", 1),
@@ -153,7 +155,7 @@ def test_an_entry_that_cannot_be_applied_stops_the_node(entry: tuple) -> None:
 def test_an_entry_that_is_none_stops_the_node(entry: object, has_snapshot: bool) -> None:
     keyspace = KeySpace()
     if has_snapshot:
-        keyspace.snapshot()
+        merged(keyspace).__enter__()
     with pytest.raises(InvariantError, match="malformed entry"):
         keyspace.apply([entry])
 
@@ -167,7 +169,7 @@ def test_the_index_holds_what_has_not_gone_once(steps: list[tuple[str, int]]) ->
     for step, number in steps:
         key = b"%d" % number
         if step == "merge":
-            keyspace.merge_some(number)
+            keyspace.db.merge_some(number)
         elif step == "SET":
             keyspace.apply([("SET", key, b"")])
             model.add(key)
@@ -178,7 +180,7 @@ def test_the_index_holds_what_has_not_gone_once(steps: list[tuple[str, int]]) ->
 
 
 def unmerged(keyspace: KeySpace) -> int:
-    return int(repr(keyspace).split("unmerged=")[1].split()[0])
+    return len(keyspace.db._unmerged)
 
 
 def come_and_go(keyspace: KeySpace, count: int) -> None:
@@ -190,25 +192,26 @@ def come_and_go(keyspace: KeySpace, count: int) -> None:
 def test_keys_that_come_and_go_do_not_pile_up() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"stays", b"")])
-    come_and_go(keyspace, 2 * TOUCHED_SPARE)
-    assert unmerged(keyspace) <= TOUCHED_SPARE + 10
+    come_and_go(keyspace, 2 * UNMERGED_SPARE)
+    assert unmerged(keyspace) <= UNMERGED_SPARE + 10
     assert content(merged(keyspace)) == {b"stays": b""}
 
 
 def test_keys_that_come_wait_for_an_idle_moment_however_many() -> None:
     keyspace = KeySpace()
-    for first in range(0, 5 * TOUCHED_SPARE, 1000):
+    for first in range(0, 5 * UNMERGED_SPARE, 1000):
         keyspace.apply([("SET", b"%d" % number, b"") for number in range(first, first + 1000)])
-    assert unmerged(keyspace) == 5 * TOUCHED_SPARE
+    assert unmerged(keyspace) == 5 * UNMERGED_SPARE
 
 
 def test_merging_and_freeing_go_in_slices() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"%d" % number, b"") for number in range(10)])
-    assert [keyspace.merge_some(4) for _ in range(3)] == [True, True, False]
+    assert [keyspace.db.merge_some(4) for _ in range(3)] == [True, True, False]
+    keyspace.apply([("SET", b"%d" % number, b"") for number in range(2 * SPREAD_MIN)])
+    merge(keyspace)
     keyspace.apply([("FLUSHALL",)])
-    remaining = iter(lambda: keyspace.free_some(4), False)
-    assert 5 <= len(list(remaining)) < 20
+    assert 40 <= calls(lambda: free_some(keyspace.garbage, SPREAD_MIN // 10)) < 50, "the table and the index"
 
 
 def calls(step: Callable[[], bool]) -> int:
@@ -219,7 +222,8 @@ def calls(step: Callable[[], bool]) -> int:
 def test_merging_and_freeing_go_by_bytes_too() -> None:
     keyspace = KeySpace()
     names = [b"%065536d" % number for number in range(64)]
-    keyspace.apply([("SET", name, bytes(FREE_SLICE_BYTES // 4)) for name in names])
+    value = bytes(FREE_SLICE_BYTES // 4)
+    keyspace.apply([("SET", name, value) for name in names])
     assert calls(keyspace.merge_some) == 64 * 65536 // MERGE_SLICE_BYTES
     keyspace.apply([("FLUSHALL",)])
     assert calls(keyspace.free_some) >= 64 // 4
@@ -232,13 +236,13 @@ def test_what_a_snapshot_has_kept_is_freed_bit_by_bit() -> None:
     keyspace.apply([("SET", b"%d" % number, b"1") for number in range(100)])
     with merged(keyspace):
         keyspace.apply([("SET", b"%d" % number, b"2") for number in range(100)])
-    assert calls(lambda: keyspace.free_some(10)) >= 10
+    assert calls(lambda: free_some(keyspace.garbage, 10)) >= 10
 
 
 def test_a_snapshot_that_came_later_does_not_keep_what_was_thrown_away() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"a", b"1"), ("FLUSHALL",)])
-    with keyspace.snapshot():
+    with merged(keyspace):
         assert calls(keyspace.free_some) < 5
 
 
@@ -261,18 +265,14 @@ def test_what_a_snapshot_reads_is_not_freed() -> None:
         assert content(snapshot) == {b"a": b"1"}
     while keyspace.free_some():
         pass
-    assert keyspace.get(b"a") == b"2"
+    assert keyspace.lookup(b"a") == b"2"
 
 
-def test_the_keys_of_a_snapshot_are_known_when_the_index_is_up_to_date() -> None:
+def test_a_snapshot_reads_values_without_the_index_and_lists_keys_with_it() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"a", b"1")])
-    with keyspace.snapshot() as of_values:
+    with Snapshot(View(keyspace)) as of_values:
         keyspace.apply([("SET", b"a", b"2"), ("SET", b"b", b"2")])
         assert [of_values.get(key) for key in (b"a", b"b")] == [b"1", None]
-        with pytest.raises(InvariantError, match="index was stale"):
-            next(of_values.slices())
-        taking = take_snapshot(Committed(keyspace))
-        with pytest.raises(StopIteration) as stop:
-            next(taking)
-        assert content(stop.value.value) == {b"a": b"2", b"b": b"2"}
+        with merged(keyspace) as of_keys:
+            assert content(of_keys) == {b"a": b"2", b"b": b"2"}

@@ -8,20 +8,20 @@ from collections.abc import Callable
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from kvnode.store.committed import Committed
 
 from kvnode.store import scan_order
 from kvnode.store.commands import scans
-from kvnode.store.contents import TOUCHED_SPARE
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
-from kvnode.store.scan_order import LOOK_SLICE, PLACES, place_of
+from kvnode.store.scan_order import PLACES, UPDATE_SLICE, place_of
+from kvnode.store.table import SPREAD_MIN, free_some
+from kvnode.store.view import DETACHED, View
 from tests.unit.store.test_store_scans import begin, finish, refusal, run, view_of
 
 MANY = [b"%06d" % number for number in range(7_000)]  # several slices
 
 
-def scan_all(view: Committed, *options: bytes) -> list[bytes]:
+def scan_all(view: View, *options: bytes) -> list[bytes]:
     found: list[bytes] = []
     cursor = b"0"
     while True:
@@ -86,7 +86,7 @@ def test_filters() -> None:
     ],
 )
 def test_startup_errors(args: tuple[bytes, ...], text: str) -> None:
-    assert refusal(Committed(KeySpace()), b"SCAN", *args) == text
+    assert refusal(View(KeySpace()), b"SCAN", *args) == text
 
 
 class Scan:
@@ -100,7 +100,7 @@ class Scan:
         self.ever = set(there)
         self.is_over = False
 
-    def go_on(self, node: Committed) -> None:
+    def go_on(self, node: View) -> None:
         self.cursor, part = run(node, b"SCAN", self.cursor, b"COUNT", b"%d" % self.count)
         self.found += part
         self.is_over = self.cursor == b"0"
@@ -121,22 +121,24 @@ STEPS = st.lists(
 @example(steps=[*(("SET", number) for number in range(40)), ("scan", 3), *(("DEL", number) for number in range(20))])
 def test_what_is_there_throughout_is_returned(place: Callable[[bytes], int], steps: list[tuple[str, int]]) -> None:
     """While keys come and go, and each page is asked for at another node. Also where many keys have the same place."""
-    nodes = [Committed(KeySpace()), Committed(KeySpace())]
+    nodes = [View(KeySpace()), View(KeySpace())]
     there: set[bytes] = set()
     scans_: list[Scan] = []
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(scan_order, "LEAF_KEYS_MAX", 4)
+        patch.setattr(scan_order, "LEAF_NAMES_MAX", 4)
         patch.setattr(scan_order, "place_of", place)
         for step, number in steps:
             key = b"%d" % number
             keyspace = nodes[number % 2].keyspace  # the other one lags behind
             entry = None
             if step == "merge":
-                keyspace.merge_some(number + 1)
+                keyspace.db.merge_some(number + 1)
             elif step == "free":
-                keyspace.free_some(number + 1)
+                free_some(keyspace.garbage, number + 1)
             elif step == "look":
-                keyspace.scan_order().update_some(number + 1)
+                with patch.context() as briefly:
+                    briefly.setattr(scan_order, "UPDATE_SLICE", number + 1)
+                    keyspace.db.page(0, 1, 1)
             elif step == "scan":
                 scans_.append(Scan(there, number // 4 + 1))
             elif step == "go on":
@@ -170,8 +172,8 @@ def test_what_is_there_throughout_is_returned(place: Callable[[bytes], int], ste
 def test_a_scan_does_not_wait_for_other_long_reads() -> None:
     view = view_of(*MANY)
     keys = begin(view, b"KEYS", b"*")
-    while next(keys):
-        pass  # it merges
+    while next(keys) != DETACHED:
+        pass  # The index is being updated.
     view.keyspace.apply([("SET", b"new", b""), ("DEL", MANY[0])])
     assert sorted(scan_all(view, b"COUNT", b"1000")) == [*MANY[1:], b"new"]
     assert finish(keys) == MANY
@@ -180,8 +182,8 @@ def test_a_scan_does_not_wait_for_other_long_reads() -> None:
 def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None:
     view = view_of(*MANY)
     scanning = begin(view, b"SCAN", b"0", b"COUNT", b"7000")
-    for _ in range(len(MANY) // LOOK_SLICE - 1):
-        assert next(scanning), "it prepares"
+    for _ in range(len(MANY) // UPDATE_SLICE - 1):
+        assert next(scanning) != DETACHED, "the scan still reads the live keys"
     view.keyspace.apply([("SET", b"new", b"")])
     assert b"new" in finish(scanning)[1]
 
@@ -214,23 +216,25 @@ def test_who_never_scans_pays_nothing() -> None:
     run(view, b"KEYS", b"*")
     view.keyspace.apply([("DEL", MANY[0])])
     run(view, b"RANGE", b"-", b"+", b"LIMIT", b"1")
-    assert view.keyspace._scan_order is None
+    assert view.keyspace.db._order is None
 
 
 def test_when_nobody_scans_any_more_the_order_is_given_up() -> None:
     view = view_of(*MANY)
     scan_all(view, b"COUNT", b"1000")
-    order = view.keyspace.scan_order()
-    for number in range(TOUCHED_SPARE + 2 * len(MANY)):
+    assert view.keyspace.db._order is not None
+    for number in range(SPREAD_MIN + len(MANY)):
         view.keyspace.apply([("SET", b"other", b""), ("DEL", b"other")])
         if number % 1000 == 0:
             finish(begin(view, b"RANGE", b"-", b"+", b"LIMIT", b"0"))
-    assert view.keyspace.scan_order() is not order
+    assert view.keyspace.db._order is None
     assert sorted(scan_all(view, b"COUNT", b"1000")) == MANY
 
 
 def test_looking_at_long_keys_takes_more_slices() -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"%0100000d" % number, b"") for number in range(100)])
-    order = keyspace.scan_order()
-    assert sum(1 for _ in iter(order.update_some, False)) >= 100 * 100_000 // scan_order.LOOK_SLICE_BYTES - 1
+    slices = 1
+    while keyspace.db.page(0, 1, 1) is None:
+        slices += 1
+    assert slices >= 100 * 100_000 // scan_order.UPDATE_SLICE_BYTES

@@ -8,22 +8,22 @@ from hashlib import blake2b
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kvnode.store.committed import Committed
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.table import resolve
-from kvnode.store.digest import DIGEST_SLICE_BYTES, digest
+from kvnode.store.digest import SLICE_BYTES, digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
+from kvnode.store.view import View
 
 
-def view_of(*keys: bytes, limits: Limits | None = None) -> Committed:
-    view = Committed(KeySpace(limits) if limits else KeySpace())
+def view_of(*keys: bytes, limits: Limits | None = None) -> View:
+    view = View(KeySpace(limits) if limits else KeySpace())
     view.keyspace.apply([("SET", key, b"value of " + key) for key in keys])
     return view
 
 
-def begin(view: Committed, *args: bytes) -> Generator[None, None, Reply]:
+def begin(view: View, *args: bytes) -> Generator[None, None, Reply]:
     command = resolve(list(args))
     assert command.whole
     assert command.evaluate is not None
@@ -32,7 +32,7 @@ def begin(view: Committed, *args: bytes) -> Generator[None, None, Reply]:
     return reading
 
 
-def run(view: Committed, *args: bytes) -> Reply:
+def run(view: View, *args: bytes) -> Reply:
     return finish(begin(view, *args))
 
 
@@ -44,14 +44,14 @@ def finish(reading: Generator[None, None, Reply]) -> Reply:
             return stop.value
 
 
-def refusal(view: Committed, *args: bytes) -> str:
+def refusal(view: View, *args: bytes) -> str:
     with pytest.raises(CommandError) as error:
         run(view, *args)
     return error.value.text
 
 
-def has_snapshot(view: Committed) -> bool:
-    return "snapshots=1" in repr(view.keyspace)
+def has_snapshot(view: View) -> bool:
+    return bool(view.keyspace.db.snapshots)
 
 
 MANY = [b"%06d" % number for number in range(7_000)]  # several slices
@@ -95,21 +95,20 @@ def test_range(args: tuple[bytes, ...], keys: list[bytes]) -> None:
     ],
 )
 def test_of_the_options_of_a_scan_the_first_wrong_one_is_told(options: tuple[bytes, ...], error: str) -> None:
-    assert refusal(Committed(KeySpace()), b"SCAN", b"0", *options) == error
+    assert refusal(View(KeySpace()), b"SCAN", b"0", *options) == error
 
 
 @pytest.mark.parametrize("args", [(b"LIMIT",), (b"LIMIT", b"1", b"2"), (b"COUNT", b"1")])
 def test_range_options_that_are_wrong(args: tuple[bytes, ...]) -> None:
-    assert refusal(Committed(KeySpace()), b"RANGE", b"-", b"+", *args) == "ERR syntax error"
+    assert refusal(View(KeySpace()), b"RANGE", b"-", b"+", *args) == "ERR syntax error"
 
 
 def test_range_limit_must_be_a_count() -> None:
     assert (
-        refusal(Committed(KeySpace()), b"RANGE", b"-", b"+", b"LIMIT", b"x")
-        == "ERR value is not an integer or out of range"
+        refusal(View(KeySpace()), b"RANGE", b"-", b"+", b"LIMIT", b"x") == "ERR value is not an integer or out of range"
     )
     assert (
-        refusal(Committed(KeySpace()), b"RANGE", b"-", b"+", b"LIMIT", b"-1")
+        refusal(View(KeySpace()), b"RANGE", b"-", b"+", b"LIMIT", b"-1")
         == "ERR value is out of range, must be positive"
     )
 
@@ -134,6 +133,7 @@ def test_a_read_that_is_given_up_lets_go_of_the_key_space() -> None:
     while not has_snapshot(view):
         next(reading)
     reading.close()
+    assert not has_snapshot(view)
     view.keyspace.apply([("SET", b"new", b"")])
     assert not view.keyspace.merge_some()
 
@@ -146,7 +146,7 @@ def test_replies_have_a_size_limit(args: tuple[bytes, ...]) -> None:
 
 
 def digest_of(keyspace: KeySpace) -> Reply:
-    return finish(digest(Committed(keyspace)))
+    return finish(digest(View(keyspace)))
 
 
 def test_the_digest_knows_content_not_history() -> None:
@@ -173,15 +173,37 @@ def test_the_digest_format_stays() -> None:
     assert digest_of(view_of(b"a", b"b").keyspace) == "5bf104cc77de8cdeb082ada58043af66"
 
 
+def numbered_hash(count: int) -> tuple:
+    return ("HSET", b"h", *(b"%d" % number for number in range(2 * count)))
+
+
+@pytest.mark.parametrize(
+    ("entries", "expected"),
+    [
+        ([("SET", b"s", b"text"), ("EXPIREAT", b"s", 5000)], "1a157b6cb4468e05f5041978f59e9d62"),
+        ([("SETRANGE", b"s", 100_000, b"end"), ("APPEND", b"s", b"more")], "2db0bed51c070e2baceae2e0ab1c57ba"),
+        ([numbered_hash(2)], "dee3acef6aaed9f6a19a2ecbffb242ee"),
+        ([numbered_hash(100), ("EXPIREAT", b"h", 5000)], "2a62b2ba4d01b1fea4c66d877f0575f3"),
+        ([numbered_hash(5000), ("SET", b"s", b"")], "b7127bda5d9425e1d9bed2add47ad04e"),
+    ],
+    ids=["string", "edited string", "packed hash", "hash", "spread hash"],
+)
+def test_digests_match_those_of_older_nodes(entries: list[tuple], expected: str) -> None:
+    """The expected values were computed with commit b0e81d9, which represented values differently."""
+    keyspace = KeySpace()
+    keyspace.apply(entries)
+    assert digest_of(keyspace) == expected
+
+
 def test_a_digest_is_sliced_by_bytes_too() -> None:
     keyspace = KeySpace()
-    keyspace.apply([("SET", b"%d" % number, bytes(DIGEST_SLICE_BYTES // 2)) for number in range(8)])
-    assert len(list(digest(Committed(keyspace)))) >= 4
-    keyspace.apply([("SET", b"long", bytes(8 * DIGEST_SLICE_BYTES))])
-    assert len(list(digest(Committed(keyspace)))) >= 4 + 8
+    keyspace.apply([("SET", b"%d" % number, bytes(SLICE_BYTES // 2)) for number in range(8)])
+    assert len(list(digest(View(keyspace)))) >= 4
+    keyspace.apply([("SET", b"long", bytes(8 * SLICE_BYTES))])
+    assert len(list(digest(View(keyspace)))) >= 4 + 8
 
 
-@pytest.mark.parametrize("size", [DIGEST_SLICE_BYTES - 1, DIGEST_SLICE_BYTES, 3 * DIGEST_SLICE_BYTES + 1])
+@pytest.mark.parametrize("size", [SLICE_BYTES - 1, SLICE_BYTES, 3 * SLICE_BYTES + 1])
 def test_the_digest_of_a_long_value_is_as_of_any(size: int) -> None:
     keyspace = KeySpace()
     keyspace.apply([("SET", b"a", bytes(size)), ("SET", b"b", b"1")])

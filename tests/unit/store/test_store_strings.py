@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from functools import cache
 from itertools import product
 from random import Random
@@ -10,13 +11,13 @@ import pytest
 import redis
 from hypothesis import given
 from hypothesis import strategies as st
-from kvnode.store.values import LONG_BYTES, PIECE_BYTES, SPREAD_MIN, LongString
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands.table import resolve
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
+from kvnode.store.types.strings import IN_PLACE_BYTES
 from tests.beside_redis import answer, compare
 from tests.key_space import content
 
@@ -141,7 +142,7 @@ def test_values_and_their_deadlines(request_: str, reply: Reply, value: bytes | 
     evaluation.mark_logged(2)
     answered = run(evaluation, request_)
     assert (answered.text if isinstance(answered, Status) else answered) == reply
-    assert (evaluation.get(b"old"), evaluation.deadline(b"old")) == (value, deadline)
+    assert (evaluation.get(b"old"), evaluation.expires_ms(b"old")) == (value, deadline)
     if (value, deadline) == (b"x", 5_000):
         assert not evaluation.effects
 
@@ -168,7 +169,7 @@ def test_effects_of_a_new_kind_wait_for_all_members() -> None:
     evaluation = Evaluation(KeySpace())
     run(evaluation, "SET k v")
     evaluation.mark_logged(1)
-    evaluation.why_not_new = lambda: "C has not said that it knows"
+    evaluation.why_not_version_1 = lambda: "C has not said that it knows"
     for request in (
         "SET k w EX 1",
         "SETEX k 1 w",
@@ -208,7 +209,8 @@ def test_many_keys_are_created_or_none() -> None:
 
 # Long values
 
-EDGES = [0, 1, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, LONG_BYTES - 1, LONG_BYTES, LONG_BYTES + 1]
+LONG_BYTES = 64 * 1024
+EDGES = [0, 1, IN_PLACE_BYTES // 2, IN_PLACE_BYTES - 1, IN_PLACE_BYTES, IN_PLACE_BYTES + 1, LONG_BYTES]
 SIZE = st.sampled_from(EDGES)
 LONG = st.builds(lambda size, seed: Random(seed).randbytes(size), SIZE, st.integers(0, 9))
 PARTS = st.lists(
@@ -221,7 +223,7 @@ def test_long_values_change_as_short_ones_do(start: bytes, parts: list[tuple], f
     evaluation, follower = Evaluation(KeySpace()), KeySpace()
     evaluation.set(b"k", start)
     follower.apply(evaluation.mark_logged(1))
-    evaluation.committed(1)
+    evaluation.journal.commit(1)
     text = start
     for name, *operands in parts:
         data = operands[-1]
@@ -241,12 +243,11 @@ def test_long_values_change_as_short_ones_do(start: bytes, parts: list[tuple], f
     assert content(evaluation.keyspace) == {b"k": (start, 0)}
 
 
-def test_a_part_does_not_cost_the_whole_value(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_part_does_not_cost_the_whole_value() -> None:
     evaluation = Evaluation(KeySpace())
     evaluation.set(b"k", bytes(LONG_BYTES))
     run(evaluation, "APPEND k x")
     evaluation.mark_logged(1)
-    monkeypatch.delattr(LongString, "joined")
     requests = (
         "APPEND k y",
         "STRLEN k",
@@ -256,7 +257,14 @@ def test_a_part_does_not_cost_the_whole_value(monkeypatch: pytest.MonkeyPatch) -
         "GETBIT k 0",
         "EXISTS none",
     )
-    assert [run(evaluation, request) for request in requests] == [65_538, 65_538, b"xy", 65_538, 0, 1, 0]
+    tracemalloc.start()
+    try:
+        replies = [run(evaluation, request) for request in requests]
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert replies == [65_538, 65_538, b"xy", 65_538, 0, 1, 0]
+    assert peak_bytes < LONG_BYTES // 2, "a command copied the value"
     assert evaluation.effects == [
         ("APPEND", b"k", b"y"),
         ("SETRANGE", b"k", 9, b"z"),
@@ -384,8 +392,8 @@ def test_lcs_finds_the_one_that_redis_finds(redis_server: redis.Redis) -> None:
     compare(redis_server, requests)
 
 
-def test_a_string_of_more_pieces_than_one_dict_takes_is_read_whole() -> None:
-    size = (SPREAD_MIN + 1) * PIECE_BYTES
-    keyspace = KeySpace(Limits(value_bytes_max=2 * size))
-    keyspace.apply([("SETRANGE", b"k", size, b"end")])
-    assert keyspace.get(b"k") == bytes(size) + b"end"
+def test_a_string_that_is_padded_with_megabytes_is_read_whole() -> None:
+    size = 8 * 1024 * 1024
+    evaluation = Evaluation(KeySpace())
+    evaluation.do("SETRANGE", b"k", size, b"end")
+    assert evaluation.get(b"k") == bytes(size) + b"end"
