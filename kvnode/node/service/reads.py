@@ -151,8 +151,12 @@ class Reads:
     def _may_evaluate(self) -> bool:
         """Whether the turn has budget left to evaluate a read, and the state is safe to read.
 
-        Safety: Reads wait while a write is partly applied, evaluated or rolled back."""
-        return self._turn.budget > 0 and not self._applier.is_halfway
+        Safety: Reads wait while a write is partly applied, evaluated or rolled back.
+
+        Safety: They also wait until a deposed leader has begun its rollback. The new leader's commit seq may already
+        cover the seqs of lost writes, which would then count as committed."""
+        is_deposed = 0 < self._applier.led_term < self._sessions.raft.term
+        return self._turn.budget > 0 and not self._applier.is_halfway and not is_deposed
 
     def read_locally(self, pending: PendingReply) -> None:
         """Serve READONLY reads from this node's data, without confirmation from the leader."""
