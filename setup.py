@@ -28,7 +28,7 @@ COMPILED = {
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop",
     "kvnode/scripting": "clock machine memory scripts source values",
-    "kvnode/store": "contents database effects evaluation expiries journal keyspace limits scan_order "
+    "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit scan_order "
     "script_sources slices table view watches",
     "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",
     "kvnode/store/types": "hashes interface registry strings tables",

@@ -10,7 +10,7 @@ Safety: a call moves on to another node only if that cannot apply a write twice.
     -LOADING, -CLUSTERDOWN                 not applied        try the next node
     -UNKNOWN, timeout or lost connection   a read             try the next node
                                            anything else      raise Unknown
-    -MISCONF                               not applied        raise NotApplied
+    -MISCONF, -OOM                         not applied        raise NotApplied
     any other error reply                  failed             raise CommandError
 
 Errors from scripts never reach this module (see `_frame` in calls.py).

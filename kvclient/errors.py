@@ -44,13 +44,16 @@ class Unknown(KVError):
     """The command was sent, but its outcome is unknown. It may have been applied, or may be applied later."""
 
 
-_KINDS = {"LOADING": NotApplied, "CLUSTERDOWN": NotApplied, "MISCONF": NotApplied, "UNKNOWN": Unknown}
+_KINDS = dict.fromkeys(("LOADING", "CLUSTERDOWN", "MISCONF", "OOM"), NotApplied) | {"UNKNOWN": Unknown}
+_DISCARDED_FOR_OOM = "EXECABORT Transaction discarded because of: OOM "
 FAILOVER_CODES = frozenset({"LOADING", "CLUSTERDOWN"})
 """Errors worth retrying on another node, which may have finished loading or may be able to reach a quorum."""
 
 
 def from_reply(text: str) -> KVError:
     """Return the exception for an error reply. `text` is the reply without its leading '-'."""
+    if text.startswith(_DISCARDED_FOR_OOM):
+        return NotApplied(text)
     return _KINDS.get(text.partition(" ")[0], from_result)(text)
 
 

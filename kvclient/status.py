@@ -79,7 +79,21 @@ def details(members: Sequence[Fields], main: Fields) -> list[str]:
     for fields in members:
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
-    return lines + usage_lines(main) + _restorable(main) + _clock_skew(members) + _versions(members)
+    lines += usage_lines(main) + _memory_limit(members, main)
+    return lines + _restorable(main) + _clock_skew(members) + _versions(members)
+
+
+def _memory_limit(members: Sequence[Fields], main: Fields) -> list[str]:
+    """Return the usage of `maxmemory`, if it is set, and a warning if a failover could change the limit."""
+    lines = []
+    if limit := int(main.get("maxmemory_bytes", 0)):
+        used = int(main["dataset_bytes"])
+        lines.append(f"Data: {size(used)} of {size(limit)} maxmemory ({used / limit:.0%}).")
+    limits = {fields["node"]: int(fields.get("maxmemory_bytes", 0)) for fields in members}
+    if len(set(limits.values())) > 1:
+        each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
+        lines.append(f"maxmemory differs between members, and only the leader's applies: {each}.")
+    return lines
 
 
 def _restorable(fields: Fields) -> list[str]:

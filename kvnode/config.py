@@ -19,7 +19,7 @@ import difflib
 import re
 import shlex
 import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import Field, dataclass, field, fields, replace
 from functools import partial
 from pathlib import Path
@@ -38,7 +38,7 @@ from kvnode.members import (
     parse_members,
     split_members,
 )
-from kvnode.parsing import COUNTS, KIB, MIB, REDIS_SETTING_HINTS, SIZES, TIMES, clean, decode_file, parse_number
+from kvnode.parsing import KIB, MIB, REDIS_SETTING_HINTS, clean, decode_file, parse_number, paste_hints, units_of
 
 __all__ = ["DEFAULT_CLUSTER", "KIB", "MIB", "PEER_PORT_OFFSET", "SETTINGS", "Config", "ConfigError", "Member", "load"]
 __all__ += ["load_members", "parse_address", "parse_members", "without_ignored"]
@@ -46,13 +46,6 @@ __all__ += ["load_members", "parse_address", "parse_members", "without_ignored"]
 ENVIRONMENT_PREFIX = "KVNODE_"
 LOG_FORMATS = ("auto", "text", "logfmt")
 LOG_LEVELS = ("debug", "info", "warning", "error")
-
-PASTE_ARTIFACTS: dict[str, Iterable[str]] = {
-    'curly quotes instead of "': "“”„‘’",
-    "a no-break space (U+00A0) instead of a normal space": "\u00a0",
-    "a Markdown code fence (```)": ("```",),
-}
-"""Common copy-and-paste artifacts, which are named in the error for an invalid TOML file."""
 
 # This limit is part of the log format, not a setting: lowering it would make existing records look corrupt, and members
 # with different limits could not replicate. A record can hold the largest request (64 MiB, up to 7/6 of that as
@@ -102,6 +95,8 @@ class Config:
     cpu_stay_ms: int = _setting(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
+    maxmemory: int = _setting(0, "data size above which the leader refuses to add data; 0 disables it", 0, 2**30 * MIB)
+    maxmemory_policy: str = _setting("noeviction", "action at maxmemory; only noeviction is supported")
     key_bytes_max: int = _setting(64 * KIB, "maximum size of a key", 1, 16 * MIB)
     value_bytes_max: int = _setting(16 * MIB, "maximum size of a value", 1, 64 * MIB)
     request_bytes_max: int = _setting(32 * MIB, "maximum size of a request", KIB, 64 * MIB)
@@ -213,6 +208,8 @@ def load(
 
 CHANGEABLE: Final = (
     "checkpoint_min_bytes",
+    "maxmemory",
+    "maxmemory_policy",
     "partial_request_ms",
     "partial_requests_bytes_max",
     "request_timeout_ms",
@@ -298,10 +295,7 @@ class _Sources:
         except OSError as error:
             fault = f"cannot read the config file {file}: {error.strerror}"
         except tomllib.TOMLDecodeError as error:
-            fault = f"the config file {file} is not valid TOML: {error}"
-            fault += "".join(
-                f"; it contains {what}" for what, signs in PASTE_ARTIFACTS.items() if any(map(text.count, signs))
-            )
+            fault = f"the config file {file} is not valid TOML: {error}{paste_hints(text)}"
         except ValueError as error:
             fault = f"cannot read the config file {file}: {error}"
         self.faults.append(fault)
@@ -385,8 +379,7 @@ class _Sources:
         value, source = self.given[name]
         try:
             if isinstance(key.default, int):
-                units = SIZES if "bytes" in name else TIMES if name.endswith("_ms") else COUNTS
-                return parse_number(value, key.metadata["minimum"], key.metadata["maximum"], units)
+                return parse_number(value, key.metadata["minimum"], key.metadata["maximum"], units_of(name))
             return _TEXTS[name](clean(value) if isinstance(value, str) else value)
         except ValueError as error:
             self.faults.append(f"{source}: {error}")
@@ -420,11 +413,18 @@ def _one_of(names: tuple[str, ...], value: object) -> str:
     return name
 
 
+def _policy(value: object) -> str:
+    if str(value).lower() != "noeviction":
+        raise ValueError(f"{value!r} is not supported: kvnode never evicts keys, so the only policy is noeviction")
+    return "noeviction"
+
+
 _TEXTS: dict[str, Callable[[object], str]] = {
     "cluster_name": _cluster_name,
     "listen": _listen,
     "log_level": partial(_one_of, LOG_LEVELS),
     "log_format": partial(_one_of, LOG_FORMATS),
+    "maxmemory_policy": _policy,
 }
 
 

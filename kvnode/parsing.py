@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 KIB: Final = 1024
@@ -24,11 +25,15 @@ REDIS_SETTING_HINTS: Final = {
     "bind": "use listen",
     "dir": "use data",
     "maxclients": "use clients_max",
-    "maxmemory": "kvnode has no memory limit yet",
     "port": "ports are part of the cluster setting",
     "requirepass": "kvnode has no authentication yet",
 }
 """Advice for settings that are carried over from redis.conf."""
+_PASTE_ARTIFACTS: Final[dict[str, Iterable[str]]] = {
+    'curly quotes instead of "': "“”„‘’",
+    "a no-break space (U+00A0) instead of a normal space": "\u00a0",
+    "a Markdown code fence (```)": ("```",),
+}
 _SWITCHES: Final = {"true": 1, "yes": 1, "on": 1, "false": 0, "no": 0, "off": 0}
 _EXAMPLES: Final = {id(SIZES): "size (like 65536, 64KiB, 16MB)", id(TIMES): "time (like 100, 100ms, 5s)"}
 
@@ -39,6 +44,16 @@ def clean(text: str) -> str:
     while len(text) >= 2 and _QUOTES.get(text[0]) == text[-1] and not {text[0], text[-1]} & set(text[1:-1]):
         text = text[1:-1].strip()
     return text
+
+
+def paste_hints(text: str) -> str:
+    """Name the common copy-and-paste artifacts in a file that could not be parsed."""
+    return "".join(f"; it contains {what}" for what, signs in _PASTE_ARTIFACTS.items() if any(map(text.count, signs)))
+
+
+def units_of(setting: str) -> dict[str, int]:
+    """Return the units that a numeric setting accepts."""
+    return SIZES if "bytes" in setting or setting == "maxmemory" else TIMES if setting.endswith("_ms") else COUNTS
 
 
 def parse_number(value: object, minimum: int, maximum: int, units: dict[str, int] = COUNTS) -> int:

@@ -57,14 +57,21 @@ def clients(config: Config, connected: int, waiting: int) -> Fields:
     yield "blocked_clients", waiting
 
 
-def memory() -> Fields:
+def memory(config: Config) -> Fields:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     used = resident_bytes() or usage.ru_maxrss * 1024
     yield "used_memory", used
     yield "used_memory_rss", used
     yield "used_memory_peak", usage.ru_maxrss * 1024
-    yield "maxmemory", 0
-    yield "maxmemory_policy", "noeviction"
+    yield "maxmemory", config.maxmemory
+    yield "maxmemory_human", _human(config.maxmemory)
+    yield "maxmemory_policy", config.maxmemory_policy
+
+
+def _human(size: int) -> str:
+    """Format a number of bytes as Redis does."""
+    power = min(max(size.bit_length() - 1, 0) // 10, 5)
+    return f"{size / 1024**power:.2f}{'BKMGTP'[power]}" if power else f"{size}B"
 
 
 def resident_bytes() -> int:
@@ -152,8 +159,7 @@ def settings(config: Config) -> dict[bytes, bytes]:
         "appendonly": "yes",
         "appendfsync": "always",
         "databases": "1",
-        "maxmemory": "0",
-        "maxmemory-policy": "noeviction",
+        "maxmemory-policy": config.maxmemory_policy,
         "slowlog-log-slower-than": SLOW_US,
         "slowlog-max-len": ENTRIES_MAX,
         "maxclients": config.clients_max,

@@ -98,7 +98,8 @@ class NodeStatus:
 
     def _memory(self) -> Fields:
         scripts = self._applier.keyspace.scripts
-        yield from info.memory()
+        yield from info.memory(self.config)
+        yield "used_memory_dataset", self._applier.keyspace.db.memory
         yield "loaded_scripts", scripts.count
         yield "loaded_scripts_bytes", source_bytes(scripts)
 
@@ -164,6 +165,8 @@ class NodeStatus:
         yield from self.checkpoints.retention_fields()
         yield "keys", len(self._applier.keyspace)
         yield "memory_bytes", info.resident_bytes()
+        yield "dataset_bytes", self._applier.keyspace.db.memory
+        yield "maxmemory_bytes", self.config.maxmemory
         yield "members", info.members(self.config)
         yield "catch_up_entries_received", self._catch_up.entries_received
         yield "catch_up_bytes_received", self._catch_up.bytes_received
@@ -339,6 +342,8 @@ class NodeStatus:
             return f"the leader {raft.id} has no quorum: {', '.join(lacking)} may be unreachable, behind or non-voting"
         if disk.uncommitted_ms > raft.options.election_timeout_ms:
             return f"nothing has been committed for {disk.uncommitted_ms / 1000:.1f} s: check the nodes for slow disks"
+        if self._applier.evaluation.memory_limit.is_exceeded():
+            return f"the data exceeds maxmemory on the leader {raft.id}: delete keys or raise the limit"
         return ""
 
     def _conflicts(self) -> str:

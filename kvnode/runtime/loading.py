@@ -168,7 +168,7 @@ class LoadingClient(SessionCommands):
         return {
             "Server": info.server(self.config, 1000 * (time.monotonic() - PROGRESS.started_s)),
             "Clients": info.clients(self.config, len(self.all), 0),
-            "Memory": info.memory(),
+            "Memory": info.memory(self.config),
             "Persistence": [*PROGRESS.fields(), *about],
             "Replication": info.replication(info.ReplicationInfo()),
             "CPU": info.cpu(),

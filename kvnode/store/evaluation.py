@@ -15,6 +15,7 @@ from kvnode.reply import CommandAborted
 from kvnode.store.effects import Entry
 from kvnode.store.journal import OPEN, STEP, Batch
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.memory_limit import MemoryLimit
 from kvnode.store.script_sources import RecentScripts
 from kvnode.store.view import View
 
@@ -45,6 +46,7 @@ class Evaluation(View):
         self.effects = []
         self.bytes = 0
         self.expired_keys = 0
+        self.memory_limit = MemoryLimit(keyspace)
         self.is_partial = False
         """Whether a command that runs in slices has started and not finished."""
         self.why_not_version_1: Callable[[], str] = str
@@ -54,6 +56,8 @@ class Evaluation(View):
         """Keeps heartbeats going during work that cannot yield."""
         self.run: Any = None
         """Runs a command inside a transaction or script (commands/running.py)."""
+        self.grows: Callable[[list[bytes]], bool] = bool
+        """Tells whether such a command may add data (commands/running.py)."""
         self.scripts: Any = None
         """Compiles and runs scripts (scripting/scripts.py)."""
         self.caller_scripts = RecentScripts()

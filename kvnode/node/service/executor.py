@@ -36,6 +36,7 @@ class Executor:
         self._turn = sessions.turn
         self._stats = sessions.stats
         self._evaluation = sessions.applier.evaluation
+        self._memory_limit = self._evaluation.memory_limit
         self._batches = batches
         self._batch_bytes_max = sessions.config.batch_bytes_max
         self._reply_bytes_max = REPLY_BYTES_MAX
@@ -132,6 +133,8 @@ class Executor:
 
     def _write(self, spec: CommandSpec, command: Command) -> Reply:
         evaluation = self._evaluation
+        if self._memory_limit.bytes_max:
+            self._memory_limit.admit(spec.grows)
         first = len(evaluation.effects)
         try:
             reply: Reply = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore

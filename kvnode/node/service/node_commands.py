@@ -34,6 +34,7 @@ class NodeCommands(SessionCommands):
         config, evaluation = sessions.config, sessions.applier.evaluation
         clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
         self._scripts = evaluation.scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, *clocks)
+        evaluation.memory_limit.bytes_max = config.maxmemory
         sessions.applier.keyspace.on_script_flush = self._scripts.flush
         self.script_commands = ScriptCommands(sessions)
 
@@ -93,15 +94,17 @@ class NodeCommands(SessionCommands):
     def _config_set(self, session: Session, args: Command) -> Reply:
         reply = super()._config_set(session, args)
         self._scripts.set_time_max(self._sessions.config.script_time_max_ms)
+        self._sessions.applier.evaluation.memory_limit.bytes_max = self._sessions.config.maxmemory
         return reply
 
     def _memory_stats(self, session: Session, args: Command) -> Reply:
         """MEMORY STATS, with the subset of Redis's fields that kvnode tracks."""
-        memory: dict[str, Any] = dict(info.memory())
+        memory: dict[str, Any] = dict(info.memory(self._sessions.config))
         return {
             "peak.allocated": memory["used_memory_peak"],
             "total.allocated": memory["used_memory"],
             "keys.count": len(self._sessions.applier.keyspace),
+            "dataset.bytes": self._sessions.applier.keyspace.db.memory,
         }
 
     def _reset_statistics(self, session: Session, args: Command) -> Reply:

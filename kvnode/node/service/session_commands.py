@@ -230,14 +230,14 @@ class SessionCommands(ABC):
         wanted: dict[str, str] = {}
         for name, value in zip(args[2::2], args[3::2], strict=True):
             key = printable(name).lower()
-            if key in wanted:
+            if key.replace("-", "_") in wanted:
                 raise CommandError(
                     f"ERR CONFIG SET failed (possibly related to argument '{key}') - duplicate parameter"
                 )
             if key.encode() not in settings:
                 raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
-            if key in CHANGEABLE:
-                wanted[key] = printable(value)
+            if key.replace("-", "_") in CHANGEABLE:  # Redis spells maxmemory-policy with a hyphen.
+                wanted[key.replace("-", "_")] = printable(value)
             elif value != settings[key.encode()]:
                 reason = "can't set immutable config"
                 raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")

@@ -28,6 +28,7 @@ def evaluation_of(keyspace: KeySpace) -> Evaluation:
     """Return an evaluation that can run transactions and scripts."""
     evaluation = Evaluation(keyspace)
     evaluation.run = run
+    evaluation.grows = grows
     return evaluation
 
 
@@ -38,6 +39,8 @@ def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: boo
         evaluate = spec.evaluate or SIMPLE.get(spec.name)
         if evaluate is None:
             raise CommandError(f"ERR {spec.name.lower()} is not allowed in a transaction or script")
+        if store.memory_limit.bytes_max and is_script and spec.kind is WRITE:
+            store.memory_limit.admit_script_write(spec.grows)
         if spec.is_wide(command):
             return _all_or_nothing(store, _expire_and_evaluate(store, command))
         if store.keyspace.db.expiries.count:
@@ -48,11 +51,20 @@ def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: boo
         if not is_scalar(reply) and isinstance(reply, Generator):
             return _all_or_nothing(store, _expire_all_and_read(store, reply) if spec.lists_keys else reply)
         _check_changes(store)
+        _check_overshoot(store, spec)
     except CommandAborted:
         raise
     except CommandError as error:
         return error
     return reply
+
+
+def grows(command: list[bytes]) -> bool:
+    """Whether a nested command may add data. An invalid command does not."""
+    try:
+        return resolve(command).grows
+    except CommandError:
+        return False
 
 
 def _expire_all_and_read(store: Evaluation, reading: Reading) -> Reading:
@@ -89,6 +101,7 @@ def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
 
     Safety: time stands still meanwhile, and its expired keys are deleted first. Otherwise it could write into a value
     that has expired."""
+    store.memory_limit.admit(resolve(command).grows)
     keyspace = store.keyspace
     began_ms = keyspace.now_ms
     with closing(_expire_and_evaluate(store, command)) as slices:
@@ -110,7 +123,22 @@ def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
     for start in range(0, len(keys), WORDS_AT_ONCE):
         store.expire(keys[start : start + WORDS_AT_ONCE])
         yield
-    return (yield from spec.in_slices(store, command))
+    with closing(spec.in_slices(store, command)) as slices:
+        while True:
+            try:
+                next(slices)
+            except StopIteration as stop:
+                reply: Reply = stop.value
+                break
+            _check_overshoot(store, spec)
+            yield
+    _check_overshoot(store, spec)
+    return reply
+
+
+def _check_overshoot(store: Evaluation, spec: CommandSpec) -> None:
+    if spec.grows and store.memory_limit.bytes_max:
+        store.memory_limit.check_overshoot()
 
 
 def _resolve_for_script(command: list[bytes], may_write: bool) -> CommandSpec:

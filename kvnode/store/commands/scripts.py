@@ -27,6 +27,7 @@ SHA_BYTES: Final = 40
 LOADED_SCRIPTS_MAX: Final = 10_000
 LOADED_BYTES_MAX: Final = 16 * 1024 * 1024
 NO_WRITES: Final = b"no-writes"
+ALLOW_OOM: Final = b"allow-oom"
 BY_SOURCE: Final = (b"EVAL", b"EVAL_RO")
 BY_SHA: Final = (b"EVALSHA", b"EVALSHA_RO")
 
@@ -70,6 +71,8 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     scripts = store.scripts
     sha = _compile_by_sha(store, args[1].lower()) if is_by_sha else remember(store, store.caller_scripts, args[1])
     may_write = not args[0].upper().endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
+    if store.memory_limit.bytes_max:
+        store.memory_limit.refuses_script = store.memory_limit.was_exceeded and ALLOW_OOM not in scripts.flags_of(sha)
 
     def call(command: list[bytes]) -> Reply:
         found: Any = store.run(store, command, True, may_write)

@@ -17,6 +17,7 @@ from kvnode.reply import OK, CommandAborted, CommandError, Encoded, Members, Nul
 from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import WRITE, Reading, command, is_scalar
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
+from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 
 EXEC: Final = b"\0EXEC"
@@ -76,6 +77,9 @@ def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
         if not store.watches.take(args[1]):
             remember_scripts(store, store.caller_scripts, args)
             return NullArray()
+    limit = store.memory_limit
+    if limit.bytes_max and limit.was_exceeded and any(map(store.grows, _unpack(args))):
+        raise CommandError(f"EXECABORT Transaction discarded because of: {OOM}")
     replies: list[Reply] = []
     size = 0
     pace = _Pace(store.stopwatch)

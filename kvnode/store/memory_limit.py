@@ -1,0 +1,52 @@
+"""Enforces `maxmemory` on the leader, by refusing commands that add data. Nothing is evicted.
+
+Safety: only commands declared with `grows` are refused. Reads, deletes and expiry always work, so a full cluster can be
+emptied. Replay does not come here, so a member with a lower limit still applies everything that is committed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.reply import CommandAborted, CommandError
+from kvnode.store.contents import Contents
+
+OOM: Final = "OOM command not allowed when used memory > 'maxmemory'."
+OVERSHOOT_DIVISOR: Final = 8
+"""A command may exceed the limit by this fraction of it, or by one value of the maximum size if that is more."""
+
+
+class MemoryLimit:
+    """`bytes_max` is the limit, or 0 for none. Callers on the hot path test it before they call any method.
+
+    `was_exceeded`: the limit was exceeded when the client's current command began. `refuses_script`: that also applies
+    to the running script, because it has neither written yet nor declared `allow-oom`."""
+
+    def __init__(self, contents: Contents) -> None:
+        self.bytes_max = 0
+        self.was_exceeded = False
+        self.refuses_script = False
+        self._contents = contents
+        self._bytes_before = 0
+
+    def is_exceeded(self) -> bool:
+        return 0 < self.bytes_max < self._contents.db.memory
+
+    def admit(self, grows: bool) -> None:
+        """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""
+        self._bytes_before = self._contents.db.memory
+        self.was_exceeded = 0 < self.bytes_max < self._bytes_before
+        if grows and self.was_exceeded:
+            raise CommandError(OOM)
+
+    def admit_script_write(self, grows: bool) -> None:
+        """As in Redis, only a script's first write is refused, so that the script does not stop halfway."""
+        if grows and self.refuses_script:
+            raise CommandError(OOM)
+        self.refuses_script = False
+
+    def check_overshoot(self) -> None:
+        """Raise CommandAborted if the current command has added data and is now far above the limit."""
+        margin = max(self.bytes_max // OVERSHOOT_DIVISOR, self._contents.limits.value_bytes_max)
+        if self.bytes_max and self._contents.db.memory > max(self.bytes_max + margin, self._bytes_before):
+            raise CommandAborted(OOM)
