@@ -89,9 +89,10 @@ DIFFERENCES = (
     Difference("LCS", "Each value is limited to 64 KiB, and the product of their lengths to 16,777,216.", is_same=True),
     Difference("BITFIELD BITFIELD_RO", "At most 2,000 arguments.", is_same=True),
     Difference("BITOP", "At most 1,997 source keys and 64 MiB of input.", is_same=True),
+    Difference("HGETALL HKEYS HVALS", "Fields are sorted by name, not in insertion order.", is_same=True),
     Difference("HRANDFIELD", "A negative count is [limited](LIMITS.md#data).", is_same=True),
     Difference(
-        "COPY DUMP RENAME RENAMENX RESTORE",
+        "COPY DUMP RESTORE",
         "A large value blocks the node, and hashes have a [size limit](LIMITS.md#data).",
         is_same=True,
     ),
