@@ -12,9 +12,10 @@ from random import Random
 
 from kvnode.node import applying, cluster_version, tail, turn
 from kvnode.node.checkpoints import fold, runs
-from kvnode.node.service import batches, follower, leader, reads
+from kvnode.node.service import batches, executor, follower, leader, reads
 from kvnode.node.sessions import session, sessions
 from kvnode.raft import Options as RaftOptions
+from kvnode.store.commands import keys
 
 DAMAGE_NONE = 1e18
 """A mean time between faults that never comes."""
@@ -113,6 +114,8 @@ class Options:
             (follower, "FORWARD_BYTES_MAX", self.forward_bytes_max),
             (reads, "REPLY_BYTES_MAX", reply_bytes_max),
             (leader, "REPLY_BYTES_MAX", reply_bytes_max),
+            (executor, "REPLY_BYTES_MAX", reply_bytes_max),
+            (keys, "RENAME_COPIES_BYTES_MAX", 4),
             (sessions, "REPLY_BYTES_MAX", reply_bytes_max),
             (session, "OUTCOMES_BYTES_MAX", reply_bytes_max),
             (sessions, "SESSION_QUEUE_BYTES_MAX", self.session_queue_bytes_max),

@@ -139,6 +139,14 @@ class History:
             elif verb == "HDEL":
                 fields -= set(operands[1:])
             self._put(seq, operands[0], b"" if fields or verb == "SETRANGE" else None)
+        elif verb == "RENAME":
+            source, target = operands
+            if source not in self._now:
+                raise Violation(f"the log renames a missing key, at seq {seq}")
+            value, fields = self._now[source], self._fields[source]
+            self._put(seq, source, None)
+            self._put(seq, target, value)
+            self._fields[target] = fields
         elif verb == "NOOP":
             self._terms.append(seq)
         elif verb not in ("CHECKPOINT", "LEVEL", "VERSION", "EXPIREAT", "PERSIST", "SCRIPTLOAD", "SCRIPTFLUSH"):

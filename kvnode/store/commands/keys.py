@@ -16,7 +16,7 @@ from kvnode.store.view import View
 
 INT32: Final = 2**31
 COPY_OPTIONS_MAX: Final = 16
-RENAME_COPIES_BYTES_MAX: Final = 112 * 1024
+RENAME_COPIES_BYTES_MAX = 112 * 1024
 """RENAME logs a copy of a value that takes less memory, which is at most 1,000 elements. Checkpoints fold copies more
 cheaply than RENAME entries."""
 
