@@ -115,10 +115,14 @@ class Reads:
                     self._sessions.run_again(pending)
 
     def restart(self) -> None:
-        """Retry all deferred reads, because writes that they have seen, or that precede them, are being rolled back."""
+        """Retry the deferred reads, because writes that they have seen, or that precede them, are being rolled back.
+
+        A long read of a committed snapshot continues. Otherwise repeated rollbacks on a full disk could starve it."""
         for session in self._sessions.all():
             if session.is_blocked and (last := session.pending_replies[-1]).is_deferred and last.conditions:
-                self._sessions.run_again(last)
+                is_unaffected = last.is_detached and last.read_seq <= self._sessions.raft.commit_seq
+                if not is_unaffected:
+                    self._sessions.run_again(last)
 
     # Evaluating
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kvnode.node.disk_health import FREE_SPACE_STABLE_MS
+from kvnode.node.sessions.session import SLICE_COST
 from kvnode.raft import messages as m
 from kvnode.store.commands.keys import RENAME_COPIES_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
@@ -65,6 +66,11 @@ def replace_leader(cluster: Cluster) -> None:
     cluster.crash("B", "C")
     cluster.start("B", "C")
     cluster.elect("B")
+
+
+def add_slow_key(client: Client) -> None:
+    """Create a hash whose digest takes several turns."""
+    assert client.ask([b"HSET", b"k", *(b"%d" % (number // 2) for number in range(60_000))]) == 30_000
 
 
 def turn_until(cluster: Cluster, condition: Callable[[], object]) -> None:
@@ -211,6 +217,27 @@ def test_a_read_that_ran_again_reports_the_committed_seq(read: str) -> None:
     assert before[0] == cluster["A"].raft.commit_seq
 
 
+def test_a_long_read_of_a_committed_snapshot_continues_through_a_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = led_by("A", "A")
+    reader, writer, host = connect(cluster), connect(cluster), cluster.hosts["A"]
+    add_slow_key(writer)
+    assert writer.ask([b"HSET", b"z", *LARGE_HASH[2:]]) == len(FIELDS)
+    before = reader.ask("DEBUG DIGEST")
+    snapshots = host.up.applier.keyspace.db.snapshots
+    monkeypatch.setattr("kvnode.node.turn.COMMANDS_PER_TURN", SLICE_COST)
+    cluster.fill_disk("A")
+    reader.send("DEBUG DIGEST")
+    turn_until(cluster, lambda: snapshots)
+    (snapshot,) = snapshots
+    writer.send("HSET z 0 new")
+    turn_until(cluster, lambda: host.ops)
+    host.work_on_disk()
+    turn_until(cluster, lambda: not host.up.applier.led_term)
+    assert snapshots == [snapshot]
+    cluster.settle()
+    assert reader.take() == [before]
+
+
 def test_a_rewound_leader_evaluates_again_only_after_applying_its_whole_log() -> None:
     cluster = led_by("A")
     cluster.fill_disk("A", "B", "C")
@@ -245,6 +272,17 @@ def test_nothing_reads_a_half_evaluated_command(read: str) -> None:
     assert reader.take() == [reader.ask(read)]
 
 
+def test_a_long_read_takes_no_snapshot_of_a_half_evaluated_command() -> None:
+    cluster = led_by("A")
+    reader = connect(cluster)
+    cluster.client("A").send([b"HSET", b"h", *(b"%d" % number for number in range(20 * WORDS_AT_ONCE))])
+    turn_until(cluster, lambda: len(cluster["A"].applier.keyspace))
+    assert cluster["A"].leader_service.large_write is not None
+    reader.send("DEBUG DIGEST")
+    cluster.run(20)
+    assert reader.take() == [reader.ask("DEBUG DIGEST")]
+
+
 # The journal
 
 
@@ -252,7 +290,8 @@ def test_nothing_reads_a_half_evaluated_command(read: str) -> None:
 def test_undo_runs_newest_first(is_logged: bool) -> None:
     cluster = with_data()
     writer = connect(cluster)
-    assert writer.ask([b"MSET", b"k", b"0", b"long", LONG]) == b"OK"
+    assert writer.ask("SET k 0") == b"OK"
+    assert writer.ask([b"SETRANGE", b"long", b"0", LONG]) == len(LONG)
     before = writer.ask("DEBUG DIGEST")
     cluster.stop_disk("B", "C")
     writer.send("SET k 1", "HSET h 0 1", "APPEND long 1")
@@ -275,8 +314,7 @@ def test_undo_runs_newest_first(is_logged: bool) -> None:
 def test_a_snapshot_copies_a_value_before_its_first_change(write: str) -> None:
     cluster = led_by("A")
     reader, writer = connect(cluster), connect(cluster)
-    slow = [b"%d" % (number // 2) for number in range(60_000)]  # Hashing this key takes several turns.
-    assert writer.ask([b"HSET", b"k", *slow]) == len(slow) // 2
+    add_slow_key(writer)
     assert writer.ask([b"HSET", b"z", *LARGE_HASH[2:]]) == len(FIELDS)
     assert writer.ask([b"SETRANGE", b"zz", b"1", LONG]) == len(LONG) + 1
     before = reader.ask("DEBUG DIGEST")
