@@ -7,15 +7,14 @@ from itertools import pairwise
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kvnode.store.committed import Committed
 
 from kvnode.invariant import InvariantError
 from kvnode.node.checkpoints.changes import Changes, Preamble, fold
 from kvnode.store.digest import digest, digest_of_log
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.types.hashes import Hash
-from tests.key_space import content
+from kvnode.store.view import View
+from tests.key_space import content, plain
 from tests.unit.store.test_store_scans import finish
 
 KEYS = st.sampled_from([b"", b"a", b"ab", b"b", b"\xff"])
@@ -43,7 +42,7 @@ def history(wanted: list[tuple[str, bytes, bytes]]) -> list[Entry]:
 
 def entry_of(keyspace: KeySpace, verb: str, key: bytes, value: bytes) -> Entry:
     """One of this verb, or like it, where it can happen."""
-    there = keyspace.values.get(key)
+    there = plain(keyspace.lookup(key))
     match verb, there:
         case ("TX", _):
             return "TX", (("SET", key, value), ("APPEND", key, b"!"), ("EXPIREAT", key, 7), ("SET", b"b", value))
@@ -51,17 +50,17 @@ def entry_of(keyspace: KeySpace, verb: str, key: bytes, value: bytes) -> Entry:
             return (verb,)
         case ("LEVEL", _):
             return "LEVEL", 1
-        case ("HSET", Hash() | None):
+        case ("HSET", dict() | None):
             return "HSET", key, value, b"1", b"f", value
-        case ("HDEL", Hash()):
-            return "HDEL", key, next(iter(there.dicts()[0]))
+        case ("HDEL", dict()):
+            return "HDEL", key, next(iter(there))
         case ("SET", _) | ("HSET" | "HDEL", _) | (_, None):
             return "SET", key, value
         case ("EXPIREAT", _):
             return "EXPIREAT", key, 5 + len(value)
         case ("DEL" | "PERSIST", _):
             return verb, key
-        case (_, Hash()):
+        case (_, dict()):
             return "DEL", key
         case ("SETRANGE", _):
             return "SETRANGE", key, 2, value + b"."
@@ -94,7 +93,7 @@ def test_any_steps_lead_to_the_same(wanted: list[tuple[str, bytes, bytes]], cuts
     keys = [entry[1] for entry in at_once]
     assert keys == sorted(keys)
     assert content(loaded) == content(replayed)
-    assert digest_of_log(at_once) == (len(loaded), finish(digest(Committed(replayed))))
+    assert digest_of_log(at_once) == (len(loaded), finish(digest(View(replayed))))
 
 
 def test_an_unknown_entry_is_not_passed_over() -> None:
