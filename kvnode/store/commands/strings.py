@@ -8,6 +8,7 @@ from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
 from kvnode.store.commands.expiry import OPTIONS_MAX, UNIT_MS, parse_expiry, set_expiry
 from kvnode.store.commands.floats import add_floats, format_float, parse_float
+from kvnode.store.commands.ranges import string_at
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.view import View
@@ -89,10 +90,10 @@ def _set_with_options(store: Evaluation, args: list[bytes]) -> Reply:
     unit, number = options.get("expiry", _NONE)
     expires_ms = _parse_expiry(store, unit, number, "set")
     returns_old = "get" in options
-    old = store.get(key) if returns_old or condition == b"IFEQ" else None
+    old = store.get(key) if returns_old else None
     exists = bool(condition or unit == b"KEEPTTL") and store.lookup(key) is not None
     if condition == b"IFEQ":
-        condition_holds = exists and old == expected
+        condition_holds = string_at(store, key) == expected
     else:
         condition_holds = not condition or exists == (condition == b"XX")
     if condition_holds:
@@ -117,7 +118,7 @@ def _set_with_options(store: Evaluation, args: list[bytes]) -> Reply:
 def upd(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, value = args
     store.limits.check(key, value)
-    if store.get(key) is None:
+    if string_at(store, key) is None:
         raise CommandError("ERR no such key")
     store.upd(key, value)
     return OK
@@ -183,7 +184,7 @@ def getdel(store: Evaluation, args: list[bytes]) -> Reply:
 def delifeq(store: Evaluation, args: list[bytes]) -> Reply:
     """This command comes from Valkey 9."""
     _, key, expected = args
-    return _delete_if(store, key, store.get(key) == expected)
+    return _delete_if(store, key, string_at(store, key) == expected)
 
 
 @command(
@@ -201,7 +202,7 @@ def delex(store: Evaluation, args: list[bytes]) -> Reply:
     condition = args[2].upper()
     if condition not in (b"IFEQ", b"IFNE"):
         raise CommandError("ERR Invalid condition. Use IFEQ or IFNE")
-    return _delete_if(store, key, (store.get(key) == args[3]) == (condition == b"IFEQ"))
+    return _delete_if(store, key, (string_at(store, key) == args[3]) == (condition == b"IFEQ"))
 
 
 def _delete_if(store: Evaluation, key: bytes, condition_holds: bool) -> int:
