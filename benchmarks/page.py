@@ -51,6 +51,14 @@ WORKLOADS = (  # label, benchmark, workload
     ("MULTI/EXEC with 5 SETs", "commands", "exec of 5 SET"),
     ("Lock acquire or release", "commands", "lock taken or released"),
 )
+STORE_COSTS = {  # workload: what is measured, and its baseline
+    "rollback": ("Rolling back a transaction of 250,000 SETs", "Running it"),
+    "expiry": ("Expiring 800,000 keys with one expiry time, 100 per record", "Times spread over 20 s"),
+    "hgetall": ("HGETALL of 1,001 fields beside 1,500,000 new keys", "No new keys"),
+    "hashes": ("Memory for 2,000,000 hashes of five fields", "Redis"),
+    "setbit counted": ("Counted memory after reloading 40 keys, each with one bit set at 14 MiB", "Before reloading"),
+    "setbit resident": ("RSS for the same keys", "Before reloading"),
+}
 
 
 def write(parts: Parts, directory: Path) -> Path:
@@ -236,6 +244,35 @@ def failover(parts: Parts) -> Iterator[str]:
     yield from table(["Signal", "p50 (s)", "p95 (s)", "Max (s)", "Succeeded", "Rejected", "Outcome unknown"], rows)
 
 
+def scaling(parts: Parts) -> Iterator[str]:
+    """Summarize each dimension, and name its offenders."""
+    samples = _part(parts, "scaling").samples
+    rows = []
+    for summary in [sample for sample in samples if sample.work == "all"]:
+        offenders = [
+            f"{sample.work}: {sample.figures['ratio']:.1f} instead of {sample.figures['allowed']:.0f}"
+            for sample in samples
+            if sample.system == summary.system and sample is not summary
+        ]
+        figures = f"{summary.figures['comparisons']:,.0f}", f"{summary.figures['worst']:.1f}"
+        rows.append([summary.system, "; ".join(offenders) or "none", *figures])
+    yield from table(["Dimension", "Offenders", "Comparisons", "Highest ratio / allowed"], rows, text_columns=2)
+
+
+def store_costs(parts: Parts) -> Iterator[str]:
+    rows = []
+    for work, labels in STORE_COSTS.items():
+        pair = [sample for sample in _part(parts, "store_costs").samples if sample.work == work]
+        if pair:
+            ((figure, measured),), ((_, baseline),) = (sample.figures.items() for sample in pair)
+            cells = [
+                f"{_mebibytes(value)} MiB" if figure == "bytes" else f"{1000 * value:,.1f} ms"
+                for value in (measured, baseline)
+            ]
+            rows.append([*labels, *cells, f"{measured / baseline:.2f}"])
+    yield from table(["Case", "Compared with", "Cost", "Baseline", "Ratio"], rows, text_columns=2)
+
+
 def durability(parts: Parts) -> Iterator[str]:
     """Report the total. A run stores no results if an acknowledged write is missing (see proof.py)."""
     total = sum(part.proof.get("acknowledged", 0) for part in parts.values())
@@ -303,6 +340,8 @@ BLOCKS: dict[str, Block] = {
     "checkpoints": checkpoint_cost,
     "growth": by_size("growth", "Keys", GROWTH_COLUMNS, ".1f"),
     "soak": soak,
+    "scaling": scaling,
+    "store_costs": store_costs,
 }
 """The generated blocks of the page, by the name in their opening comment."""
 
@@ -311,6 +350,8 @@ SOURCES: dict[str, tuple[str, ...]] = {
         name: (name,)
         for name in ("valkey", "throughput", "failover", "start", "missed", "checkpoints", "growth", "soak")
     },
+    "scaling": ("scaling",),
+    "store_costs": ("store_costs",),
     "latency": ("throughput",),
     "workloads": ("throughput", "commands"),
     "memory": ("start",),

@@ -5,7 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from benchmarks.bench import Bench, Measured
-from benchmarks.cases import catch_up, checkpoints, expiry, failover, growth, missed, soak, start, throughput
+from benchmarks.cases import (
+    catch_up,
+    checkpoints,
+    expiry,
+    failover,
+    growth,
+    missed,
+    scaling,
+    soak,
+    start,
+    store_costs,
+    throughput,
+)
 
 CASES: dict[str, Callable[[Bench], Measured]] = {
     "valkey": throughput.measure_valkey,
@@ -19,4 +31,6 @@ CASES: dict[str, Callable[[Bench], Measured]] = {
     "soak": soak.measure,
     "growth": growth.measure,
     "failover": failover.measure,
+    "scaling": scaling.measure,
+    "store_costs": store_costs.measure,
 }
