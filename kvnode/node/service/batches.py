@@ -157,6 +157,17 @@ class Batches:
             session.reported_seq = min(session.reported_seq, newest_seq)
             session.last_write_seq = min(session.last_write_seq, newest_seq)
 
+    def retry_reads(self) -> None:
+        """Requeue the reads that wait for a logged record, unless a logged command of their session follows them."""
+        for waiters in self._logged:
+            for pending in waiters.pending_replies:
+                if pending.conditions and not pending.session.is_gone:
+                    in_flight = pending.session.pending_replies
+                    rest = in_flight[in_flight.index(pending) :]
+                    if not any(each.is_logged for each in rest):
+                        for each in reversed(rest):
+                            self._sessions.run_again(each)
+
     def propose_alone(self, entry: Entry) -> None:
         """Propose `entry` in a record of its own, with no replies waiting for it.
 

@@ -307,6 +307,7 @@ class LeaderService:
         The leader then applies its own records like a follower, once they commit."""
         if self._sessions.disk.refusal is not None and self.evaluation.journal.batches:
             self.roll_back()
+            self._batches.retry_reads()
             self._sessions.applier.follow(self.raft.commit_seq)
 
     def maybe_resume(self) -> None:

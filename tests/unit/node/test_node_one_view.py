@@ -199,6 +199,14 @@ def test_a_deferred_read_runs_again_when_the_disks_fill_up(mode: str, read: str)
     assert reader.ask(read) == before
 
 
+def test_reads_that_were_evaluated_on_arrival_run_again_when_the_disks_fill_up() -> None:
+    cluster = with_data()
+    reader = connect(cluster)
+    before = reader.ask("HLEN h")
+    read_then_fill_disks(cluster, reader, "HLEN h", "ECHO between", "HLEN h")
+    assert reader.take() == [before, b"between", before]
+
+
 @pytest.mark.parametrize("read", ["DBSIZE", "KEYS *", "HGETALL h"])
 def test_a_skipped_reply_is_skipped_again_after_a_rollback(read: str) -> None:
     cluster = with_data()
