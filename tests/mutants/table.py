@@ -620,4 +620,7 @@ TABLE = {
     "M256": Row(_in(ONE_VIEW, "test_a_reply_does_not_change_with_the_value_that_it_came_from"), unseen=TESTS_ONLY),
     "M257": Row(_in(ONE_VIEW, "test_a_large_hash_is_read_as_of_one_moment"), unseen=TESTS_ONLY),
     "M258": Row(_in(ONE_VIEW, "test_rename_is_logged_only_from_cluster_version_2"), unseen=TESTS_ONLY),
+    "M260": Row(
+        _in("unit/node/test_node_maxmemory", "test_reads_deletes_and_expiry_are_never_refused"), unseen=TESTS_ONLY
+    ),
 }
