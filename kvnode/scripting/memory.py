@@ -11,8 +11,8 @@ GARBAGE_BYTES_MAX: Final = 2 * 1024 * 1024  # More than this is collected betwee
 class LuaMemory:
     """Sets the allocator's hard limit: twice `limit`, plus the baseline that no script is charged for.
 
-    Safety: lupa allocates outside Lua's protected calls, where a failure would exit the process or unwind Python's
-    frames. Check `has_space` before passing any string or table to Lua.
+    Safety: lupa allocates outside Lua's protected calls, where a failure would exit the process or deadlock it.
+    Check `has_space` before passing any string or table to Lua.
     """
 
     def __init__(self, lua: Any, limit: int) -> None:

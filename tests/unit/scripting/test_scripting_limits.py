@@ -142,13 +142,14 @@ def test_converting_a_large_reply_obeys_the_limits(shape: str) -> None:
         "map": Pairs(strings, is_map=True),
     }
     source = b"redis.setresp(3) coroutine.wrap(function() redis.call('X') end)()"
-    scripts = Scripts(40, 4 * MIB, lambda: 0.0)
-    with pytest.raises(CommandError, match="bytes of memory"):
-        scripts.run(scripts.load(source), [], [], lambda _command: replies[shape])
-    assert next_script_works(scripts)
     scripts = Scripts(40, 256 * MIB, TickingClock())
     with pytest.raises(CommandError, match="ran for more than"):
         scripts.run(scripts.load(source), [], [], lambda _command: replies["strings" if shape == "integers" else shape])
+    assert next_script_works(scripts)
+    # This comes last, because lupa deadlocks if it runs out of memory while it builds a table.
+    scripts = Scripts(40, 4 * MIB, lambda: 0.0)
+    with pytest.raises(CommandError, match="bytes of memory"):
+        scripts.run(scripts.load(source), [], [], lambda _command: replies[shape])
     assert next_script_works(scripts)
 
 
