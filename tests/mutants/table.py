@@ -594,33 +594,33 @@ TABLE = {
         _in("unit/runtime/test_runtime_long_turns", "test_the_links_are_read_before_the_turn_that_follows_a_long_one"),
         unseen=TESTS_ONLY,
     ),
-    "M240": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
-    "M241": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
-    "M242": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
-    "M243": Row(_in(ONE_VIEW, "test_a_deferred_read_runs_again_when_the_disks_fill_up"), unseen=TESTS_ONLY),
-    "M244": Row(_in(ONE_VIEW, "test_a_skipped_reply_is_skipped_again_after_a_rollback"), unseen=TESTS_ONLY),
-    "M245": Row(_in(ONE_VIEW, "test_a_deferred_read_reports_the_seq_of_the_state_that_it_saw"), unseen=TESTS_ONLY),
-    "M246": Row(
+    "M231": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
+    "M232": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
+    "M233": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
+    "M234": Row(_in(ONE_VIEW, "test_a_deferred_read_runs_again_when_the_disks_fill_up"), unseen=TESTS_ONLY),
+    "M235": Row(_in(ONE_VIEW, "test_a_skipped_reply_is_skipped_again_after_a_rollback"), unseen=TESTS_ONLY),
+    "M236": Row(_in(ONE_VIEW, "test_a_deferred_read_reports_the_seq_of_the_state_that_it_saw"), unseen=TESTS_ONLY),
+    "M237": Row(
         _in(ONE_VIEW, "test_a_read_that_is_confirmed_in_the_turn_that_ends_leadership_sees_no_lost_write"),
         unseen=TESTS_ONLY,
     ),
-    "M247": Row(_in(ONE_VIEW, "test_nothing_reads_a_half_evaluated_command"), unseen=TESTS_ONLY),
-    "M248": Row(_in(ONE_VIEW, "test_a_long_read_takes_no_snapshot_of_a_half_evaluated_command"), unseen=TESTS_ONLY),
-    "M249": Row(_in(ONE_VIEW, "test_a_deferred_read_runs_again_when_the_disks_fill_up"), unseen=TESTS_ONLY),
+    "M238": Row(_in(ONE_VIEW, "test_nothing_reads_a_half_evaluated_command"), unseen=TESTS_ONLY),
+    "M239": Row(_in(ONE_VIEW, "test_a_long_read_takes_no_snapshot_of_a_half_evaluated_command"), unseen=TESTS_ONLY),
+    "M240": Row(_in(ONE_VIEW, "test_a_deferred_read_runs_again_when_the_disks_fill_up"), unseen=TESTS_ONLY),
+    "M241": Row(
+        _in(ONE_VIEW, "test_a_rewound_leader_evaluates_again_only_after_applying_its_whole_log"), unseen=TESTS_ONLY
+    ),
+    "M242": Row(
+        _in(ONE_VIEW, "test_a_rewound_leader_evaluates_again_only_after_applying_its_whole_log"), unseen=TESTS_ONLY
+    ),
+    "M243": Row(_in(ONE_VIEW, "test_undo_runs_newest_first"), unseen=TESTS_ONLY),
+    "M244": Row(_in(ONE_VIEW, "test_undo_runs_newest_first"), unseen=TESTS_ONLY),
+    "M245": Row(_in(ONE_VIEW, "test_undo_runs_newest_first"), unseen=TESTS_ONLY),
+    "M246": Row(_in(ONE_VIEW, "test_a_snapshot_copies_a_value_before_its_first_change"), unseen=TESTS_ONLY),
+    "M247": Row(_in(ONE_VIEW, "test_a_reply_does_not_change_with_the_value_that_it_came_from"), unseen=TESTS_ONLY),
+    "M248": Row(_in(ONE_VIEW, "test_a_large_hash_is_read_as_of_one_moment"), unseen=TESTS_ONLY),
+    "M249": Row(_in(ONE_VIEW, "test_rename_is_logged_only_from_cluster_version_2"), unseen=TESTS_ONLY),
     "M250": Row(
-        _in(ONE_VIEW, "test_a_rewound_leader_evaluates_again_only_after_applying_its_whole_log"), unseen=TESTS_ONLY
-    ),
-    "M251": Row(
-        _in(ONE_VIEW, "test_a_rewound_leader_evaluates_again_only_after_applying_its_whole_log"), unseen=TESTS_ONLY
-    ),
-    "M252": Row(_in(ONE_VIEW, "test_undo_runs_newest_first"), unseen=TESTS_ONLY),
-    "M253": Row(_in(ONE_VIEW, "test_undo_runs_newest_first"), unseen=TESTS_ONLY),
-    "M254": Row(_in(ONE_VIEW, "test_undo_runs_newest_first"), unseen=TESTS_ONLY),
-    "M255": Row(_in(ONE_VIEW, "test_a_snapshot_copies_a_value_before_its_first_change"), unseen=TESTS_ONLY),
-    "M256": Row(_in(ONE_VIEW, "test_a_reply_does_not_change_with_the_value_that_it_came_from"), unseen=TESTS_ONLY),
-    "M257": Row(_in(ONE_VIEW, "test_a_large_hash_is_read_as_of_one_moment"), unseen=TESTS_ONLY),
-    "M258": Row(_in(ONE_VIEW, "test_rename_is_logged_only_from_cluster_version_2"), unseen=TESTS_ONLY),
-    "M260": Row(
         _in("unit/node/test_node_maxmemory", "test_reads_deletes_and_expiry_are_never_refused"), unseen=TESTS_ONLY
     ),
 }

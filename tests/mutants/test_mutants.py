@@ -16,16 +16,12 @@ from tests.simulation import test_simulation
 
 TRIED_HERE = ("M01", "M04", "M05", "M07", "M09", "M12", "M14", "M26", "M63", "M69")
 """Each of these is caught by a single test that takes less than a second."""
-SPARE_NUMBERS = range(231, 240)
-"""These may be unused. Any other gap in the numbers means that a mutant was lost."""
 
 MUTANTS = read_patches()
 
 
 def test_each_mutant_has_tests_and_a_description() -> None:
-    numbers = range(1, max(patch.number for patch in MUTANTS.values()) + 1)
-    ids = [f"M{number:02}" for number in numbers if number not in SPARE_NUMBERS or f"M{number}" in TABLE]
-    assert list(MUTANTS) == list(TABLE) == ids
+    assert list(MUTANTS) == list(TABLE) == [f"M{number:02}" for number in range(1, len(TABLE) + 1)]
     assert len(list(PATCHES.iterdir())) == len(MUTANTS)
     for patch in MUTANTS.values():
         assert patch.why.endswith("."), patch.id
