@@ -21,6 +21,8 @@ from kvnode.store.view import View
 
 UNDO_SLICE: Final = 2_000  # steps
 EFFECT_BYTES: Final = 24  # the most that the log needs for an effect, besides its key and values
+PADDING_SHIFT: Final = 4
+"""Padding counts toward the size of a batch at 1/16, so that a transaction can still create several large bitmaps."""
 
 Savepoint = tuple[int, int, int]
 """A position in the open batch: the length of its journal, its number of effects and their size."""
@@ -113,6 +115,13 @@ class Evaluation(View):
             self.upd(key, value)
         else:
             self.set(key, value)
+
+    def add_padding(self, size: int) -> None:
+        """Account for the zeros that the last effect added to a string."""
+        self.bytes += size >> PADDING_SHIFT
+        self.memory_limit.padding += size
+        if self.journal.open is not None:
+            self.journal.open.padding += size
 
     def expire(self, keys: Iterable[bytes]) -> None:
         """Safety: an expired key is deleted by a logged effect before any command accesses it."""

@@ -15,13 +15,15 @@ class Batch:
     """The changes of one record.
 
     `steps` is a flat list with STEP items per change: the target, the name or position in it, and the old contents.
-    `changed` has the keys that changed, and `changes_all` is set if the whole database was replaced."""
+    `changed` has the keys that changed, and `changes_all` is set if the whole database was replaced. `padding`
+    counts the zeros added to strings, which are not in the log but stay in memory until the batch is dropped."""
 
     def __init__(self) -> None:
         self.last_seq = OPEN
         self.steps: list[Any] = []
         self.changed: set[bytes | str] = set()
         self.changes_all = False
+        self.padding = 0
 
     def add(self, target: Any, where: Any, old: Any) -> None:
         self.steps.append(target)
@@ -71,6 +73,13 @@ class Journal:
             if batch.changes_all or key in batch.changed:
                 return batch.last_seq
         return 0
+
+    def padding_after(self, seq: int) -> int:
+        padding = 0
+        for batch in self.batches:
+            if batch.last_seq > seq:
+                padding += batch.padding
+        return padding
 
     @property
     def last_seq(self) -> int:

@@ -26,6 +26,8 @@ class MemoryLimit:
         self.bytes_max = 0
         self.was_exceeded = False
         self.refuses_script = False
+        self.padding = 0
+        """The zeros that the current command has added to strings. The journal holds them even if it deletes those."""
         self._contents = contents
         self._bytes_before = 0
 
@@ -34,7 +36,7 @@ class MemoryLimit:
 
     def admit(self, grows: bool) -> None:
         """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""
-        self._bytes_before = self._contents.db.memory
+        self._bytes_before, self.padding = self._contents.db.memory, 0
         self.was_exceeded = 0 < self.bytes_max < self._bytes_before
         if grows and self.was_exceeded:
             raise CommandError(OOM)
@@ -48,5 +50,6 @@ class MemoryLimit:
     def check_overshoot(self) -> None:
         """Raise CommandAborted if the current command has added data and is now far above the limit."""
         margin = max(self.bytes_max // OVERSHOOT_DIVISOR, self._contents.limits.value_bytes_max)
-        if self.bytes_max and self._contents.db.memory > max(self.bytes_max + margin, self._bytes_before):
+        used = max(self._contents.db.memory, self._bytes_before + self.padding)
+        if self.bytes_max and used > max(self.bytes_max + margin, self._bytes_before):
             raise CommandAborted(OOM)

@@ -181,6 +181,7 @@ class Batches:
         """Update `below_uncommitted_limit`. While it is False, writes wait and are refused when they time out."""
         index = self._raft.index
         uncommitted = index.bytes_until(index.last_seq) - index.bytes_until(self._raft.commit_seq)
+        uncommitted += self._evaluation.journal.padding_after(self._raft.commit_seq)
         was_below_limit, self.below_uncommitted_limit = (
             self.below_uncommitted_limit,
             uncommitted < self._uncommitted_bytes_max,

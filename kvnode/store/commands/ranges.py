@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64
@@ -10,9 +10,6 @@ from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.types.interface import WRONG_TYPE
 from kvnode.store.view import View
-
-PADDING_SHIFT: Final = 4
-"""Padding is not logged, but the journal may hold it until the commit. Every 16 bytes add one to the batch's size."""
 
 
 def string_at(view: View, key: bytes) -> Any:
@@ -38,8 +35,9 @@ def write(store: Evaluation, key: bytes, offset: int, data: bytes) -> None:
     end = offset + len(data)
     if read(value, offset, end) != data:
         allow(store, key, end)
-        store.bytes += max(0, offset - size_of(value)) >> PADDING_SHIFT
+        padding = max(0, offset - size_of(value))
         store.do("SETRANGE", key, offset, data)
+        store.add_padding(padding)
 
 
 def allow(store: Evaluation, key: bytes, end: int) -> None:

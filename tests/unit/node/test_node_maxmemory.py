@@ -112,14 +112,27 @@ def test_a_script_is_checked_at_its_first_write():
         [script(f"for i = 1, 40 do redis.pcall('SETBIT', 'k' .. i, {LAST_BIT}, 1) end")],
         [script("redis.call('SETBIT', 'k', 4e7, 1) for i = 1, 1000 do redis.call('COPY', 'k', 'k' .. i) end")],
         [wide_mset(3_000, b"x" * 7_000)],
+        [script(f"for i = 1, 40 do redis.call('SETBIT', 'k', {LAST_BIT}, 1) redis.call('DEL', 'k') end")],
     ],
-    ids=["transaction", "script", "copy", "wide"],
+    ids=["transaction", "script", "copy", "wide", "deleted"],
 )
 def test_a_command_that_goes_far_beyond_the_limit_is_rolled_back(commands):
     client = led_by("A", maxmemory=MIB, script_time_max_ms=10_000).client("A")
     assert last_reply(client, *commands) == OOM
     assert client.ask("DBSIZE") == 0
     assert info(client, "memory")["used_memory_dataset"] == "0"
+
+
+def test_padding_that_the_journal_holds_counts_as_uncommitted_data():
+    cluster = led_by("A")
+    cluster.hold("A>B A>C")
+    client = cluster.client("A").send(*[f"SETBIT k {LAST_BIT} 1", "DEL k"] * 10)
+    cluster.run(100)
+    held = cluster["A"].applier.keyspace.journal.padding_after(0)
+    assert 0 < held <= cluster["A"].config.uncommitted_bytes_max + 16 * MIB
+    cluster.let_go("A>B A>C")
+    cluster.run(500)
+    assert client.take() == [0, 1] * 10
 
 
 def test_far_above_the_limit_a_script_may_write_only_if_it_frees_more():
