@@ -29,8 +29,10 @@ Resend = Callable[[dict[int, bytes]], None]
 
 
 def extra_wait_ms(config: Config) -> float:
-    """Return how much longer than with the default limit a script may keep the leader from reading its links."""
-    return elapsed_limit_ms(config.script_time_max_ms) - ELAPSED_MS_MIN
+    """Return how much longer than with the default limit a script may keep the leader from reading its links.
+
+    Rolling a script back may take as long as running it."""
+    return 2 * (elapsed_limit_ms(config.script_time_max_ms) - ELAPSED_MS_MIN)
 
 
 class LongTurns:

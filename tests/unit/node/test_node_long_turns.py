@@ -156,7 +156,7 @@ def test_a_partitioned_leader_that_runs_scripts_steps_down(cluster: Cluster) -> 
     assert all(client.take()[0].startswith("-CLUSTERDOWN") for client in clients)
 
 
-@pytest.mark.parametrize(("limit_ms", "wait_ms"), [(800, 4_000), (3_000, 9_500)])
+@pytest.mark.parametrize(("limit_ms", "wait_ms"), [(800, 4_000), (3_000, 15_000)])
 def test_a_follower_waits_longer_for_a_live_leader_if_scripts_may_run_longer(limit_ms: int, wait_ms: int) -> None:
     cluster = led_by("A", script_time_max_ms=limit_ms)
     cluster.hold_link(cluster.links["A", "B", wire.DATA])

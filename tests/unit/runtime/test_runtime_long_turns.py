@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -18,28 +20,33 @@ from kvnode.runtime.loop import Runtime
 HEARTBEAT_MS = 5
 
 
-async def connected_runtime(sock: socket.socket) -> tuple[Runtime, LinkConnection]:
-    """Return a runtime with one link, on `sock`. It has no state machine yet."""
+@asynccontextmanager
+async def connected_runtime(sock: socket.socket) -> AsyncIterator[tuple[Runtime, LinkConnection]]:
+    """Yield a runtime with one link, on `sock`. It has no state machine yet."""
     loop = asyncio.get_running_loop()
     runtime = Runtime(Config("A", Path("data"), (), heartbeat_ms=HEARTBEAT_MS), loop, None)
     link: Any = LinkConnection(runtime.hub)
     link.transport, _ = await loop.create_connection(asyncio.Protocol, sock=sock)
     link.transport.set_protocol(link)
     runtime.hub.links[link.id] = link
-    return runtime, link
+    try:
+        yield runtime, link
+    finally:
+        runtime.hub.machine = None
+        link.transport.abort()
+        await link.closed.wait()
 
 
 def test_a_heartbeat_is_sent_in_order_without_returning_to_the_event_loop() -> None:
     async def run(ours: socket.socket, theirs: socket.socket) -> None:
-        runtime, link = await connected_runtime(ours)
-        limits = link.transport.get_write_buffer_limits()
-        link.transport.write(b"buffered ")
-        runtime.resend({link.id: b"heartbeat", link.id + 1: b"for a closed link"})
-        assert theirs.recv(100, socket.MSG_DONTWAIT) == b"buffered heartbeat"
-        runtime.resend({link.id: b"heartbeat"})
-        assert theirs.recv(100, socket.MSG_DONTWAIT) == b"heartbeat"
-        assert link.transport.get_write_buffer_limits() == limits
-        link.transport.abort()
+        async with connected_runtime(ours) as (runtime, link):
+            limits = link.transport.get_write_buffer_limits()
+            link.transport.write(b"buffered ")
+            runtime.resend({link.id: b"heartbeat", link.id + 1: b"for a closed link"})
+            assert theirs.recv(100, socket.MSG_DONTWAIT) == b"buffered heartbeat"
+            runtime.resend({link.id: b"heartbeat"})
+            assert theirs.recv(100, socket.MSG_DONTWAIT) == b"heartbeat"
+            assert link.transport.get_write_buffer_limits() == limits
 
     ours, theirs = socket.socketpair()
     with ours, theirs:
@@ -60,14 +67,13 @@ def test_the_links_are_read_before_the_turn_that_follows_a_long_one() -> None:
             return outputs
 
     async def run() -> None:
-        runtime, link = await connected_runtime(ours)
-        runtime.hub.machine = Machine()  # type: ignore[assignment]
-        for _ in range(2):  # Two disk completions in one round of callbacks.
-            runtime.loop.call_soon(runtime._post_all, [])
-        while len(turns) < 2:  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(0)
-        assert turns[1] == [("on_link_bytes", (link.id, b"reply"))]
-        link.transport.abort()
+        async with connected_runtime(ours) as (runtime, link):
+            runtime.hub.machine = Machine()  # type: ignore[assignment]
+            for _ in range(2):  # Two disk completions in one round of callbacks.
+                runtime.loop.call_soon(runtime._post_all, [])
+            while len(turns) < 2:  # noqa: ASYNC110 - there is no event to wait for
+                await asyncio.sleep(0)
+            assert turns[1] == [("on_link_bytes", (link.id, b"reply"))]
 
     ours, theirs = socket.socketpair()
     with ours, theirs:
