@@ -69,7 +69,12 @@ def why_no_leader(members: Sequence[Fields], *, has_leader: bool) -> list[str]:
             f"Quorum is lost permanently: too few voters remain without {names}. Stop all members and create a new "
             "cluster with `kvnode restore`. If you have just restored, check that you restored a quorum of the members."
         ]
-    return list(dict.fromkeys(str(why) for fields in members if (why := fields.get("why_no_leader"))))
+    reasons = [str(why) for fields in members if (why := fields.get("why_no_leader"))]
+    followed = {str(fields["leader"]) for fields in members if fields.get("leader")}
+    if not has_leader:
+        silent = sorted(followed - {str(fields.get("node")) for fields in members})
+        reasons += [f"{name} still has followers but did not answer. It may be running a script." for name in silent]
+    return list(dict.fromkeys(reasons))
 
 
 def details(members: Sequence[Fields], main: Fields) -> list[str]:

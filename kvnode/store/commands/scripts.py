@@ -18,6 +18,7 @@ from kvnode.reply import OK, CommandAborted, CommandError, Reply
 from kvnode.store.commands.arguments import parse_int64
 from kvnode.store.commands.spec import READ, WRITE, command, finish, is_scalar
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 from kvnode.store.table import Table
 from kvnode.store.view import View
@@ -72,7 +73,7 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     sha = _compile_by_sha(store, args[1].lower()) if is_by_sha else remember(store, store.caller_scripts, args[1])
     may_write = not args[0].upper().endswith(b"_RO") and NO_WRITES not in scripts.flags_of(sha)
     if store.memory_limit.bytes_max:
-        store.memory_limit.refuses_script = store.memory_limit.was_exceeded and ALLOW_OOM not in scripts.flags_of(sha)
+        _check_memory(store, sha)
 
     def call(command: list[bytes]) -> Reply:
         found: Any = store.run(store, command, True, may_write)
@@ -90,6 +91,14 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
     except CommandError as error:
         reply = error
     return reply
+
+
+def _check_memory(store: Evaluation, sha: bytes) -> None:
+    """As in Redis, a script with a shebang is refused before it starts, and any other at its first write."""
+    limit, flags = store.memory_limit, store.scripts.flags_of(sha)
+    limit.refuses_script = limit.was_exceeded and ALLOW_OOM not in flags
+    if limit.refuses_script and NO_WRITES not in flags and store.scripts.text_of(sha).startswith(b"#!"):
+        raise CommandError(OOM)
 
 
 def key_count(args: list[bytes]) -> int:

@@ -101,6 +101,8 @@ def test_a_script_is_checked_at_its_first_write():
     client = full_cluster().client("A")
     assert client.ask(script("return redis.call('STRLEN', 'large')")) == 20_000
     assert client.ask(script("redis.call('GET', 'small') return redis.call('INCR', 'n')")).startswith(OOM)
+    assert client.ask(script("#!lua\nredis.call('DEL', 'small') return redis.call('INCR', 'n')")) == OOM
+    assert client.ask(script("#!lua flags=no-writes\nreturn redis.call('GET', 'small')")) == b"1"
     assert client.ask(script("redis.call('DEL', 'small') return redis.call('INCR', 'n')")) == 1
     assert client.ask(script("#!lua flags=allow-oom\nreturn redis.call('INCR', 'n')")) == 2
 
