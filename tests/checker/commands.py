@@ -36,7 +36,7 @@ RIGHT = {
     "index": (b"0",),
     "limit": (b"0", b"2"),
     "numreplicas": (b"0", b"1", b"2"),
-    "parameter": (b"*", b"maxmemory", b"heartbeat_ms"),
+    "parameter": (b"*", b"maxclients", b"heartbeat_ms"),  # CONFIG SET must not be able to change these.
     "protover": (b"2", b"3"),
     "script": (b"return 1", b"return redis.call('DBSIZE') >= 0", b"return {err = 'none'}"),
     "section": (b"server", b"replication", b"nonsense"),

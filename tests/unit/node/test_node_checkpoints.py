@@ -113,7 +113,7 @@ def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
     assert host.life == 3, "the log was opened anew"
     assert host.up.raft.may_vote
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
-    assert host.up.applier.keyspace.get(b"key3") == cluster["A"].applier.keyspace.get(b"key3")
+    assert host.up.applier.keyspace.lookup(b"key3") == cluster["A"].applier.keyspace.lookup(b"key3")
     assert "installed" not in str([event for event in host.log_events if event[0] == "error"]).lower()
 
 

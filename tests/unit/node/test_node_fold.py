@@ -18,6 +18,7 @@ from kvnode.node.checkpoints.fold import FoldError, make_checkpoint
 from kvnode.store.keyspace import KeySpace
 from tests.crash.log_maker import DIRECTORY, make_log, open_memory, segment_paths
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
+from tests.key_space import plain
 
 
 def history(seed: int, count: int = 60, *, flushes: bool = True) -> list[Record]:
@@ -92,7 +93,7 @@ def test_any_steps_give_the_same_bytes(seed: int, run_bytes: int, monkeypatch: p
         if record.last_seq <= seqs[-1]:
             replayed.apply(record.entries)
     found = contents(in_steps, seqs[-1])
-    assert found == {key: replayed.get(key) for key in found}
+    assert found == {key: plain(replayed.lookup(key)) for key in found}
     assert len(found) == len(replayed)
 
 
