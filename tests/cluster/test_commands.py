@@ -187,7 +187,7 @@ SERVER = [
     step([], "latency_history", "fsync"),
     step(0, "latency_reset"),
     step(None, "memory_usage", "nothing"),
-    step(lambda got: len(got) == 3, "memory_stats"),
+    step(lambda got: len(got) == 4, "memory_stats"),
     step(True, "set", "waited", "for"),
     step(lambda got: got in (1, 2), "wait", 1, 2000),
     step(lambda got: got in (0, 1, 2), "wait", 0, 100),

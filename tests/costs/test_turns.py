@@ -63,30 +63,28 @@ COSTS = (
         "SET 16", LEADER, "log_bytes", 16 * (VALUE_AND_KEY_BYTES + 10) + 40, "verb and lengths; header, chain and time"
     ),
     Cost("SET 16", LEADER, "peer_bytes", 2 * (16 * (VALUE_AND_KEY_BYTES + 10) + 80), "the record to two followers"),
-    Cost(
-        "SET 16", LEADER, "calls", 964, "about 54 for each command: 8 put its entry together, compiled without a call"
-    ),
+    Cost("SET 16", LEADER, "calls", 1180, "about 42 for each command, most of them native calls once compiled"),
     Cost("SET 16", FOLLOWER, "events", 2, "the Append, the completion of the disk"),
     Cost("SET 16", FOLLOWER, "turns", 2, "one for each of these"),
     Cost("SET 16", FOLLOWER, "appends", 1, "the leader's batch is written as it is"),
     Cost("SET 16", FOLLOWER, "records", 1, "the same record"),
     Cost("SET 16", FOLLOWER, "peer_writes", 1, "AppendReply"),
     Cost("SET 16", FOLLOWER, "peer_bytes", 16, "a term and a position"),
-    Cost("SET 16", FOLLOWER, "calls", 342, "for each command three: its entry's length, its key's hash and dict"),
+    Cost("SET 16", FOLLOWER, "calls", 510, "about 15 for each command, to put its key and count its memory"),
     Cost("SET", LEADER, "turns", 3, "as for sixteen"),
     Cost("SET", LEADER, "appends", 1, "as for sixteen"),
     Cost("SET", LEADER, "log_bytes", VALUE_AND_KEY_BYTES + 10 + 40, "header, chain and time for one command"),
-    Cost("SET", LEADER, "calls", 509, "what a record costs, whatever is in it"),
-    Cost("SET", FOLLOWER, "calls", 257, "as for sixteen"),
+    Cost("SET", LEADER, "calls", 540, "what a record costs, whatever is in it"),
+    Cost("SET", FOLLOWER, "calls", 288, "as for sixteen"),
     Cost("GET 16", LEADER, "appends", 0, "a read is not logged"),
     Cost("GET 16", LEADER, "turns", 2, "one that asks, one that answers"),
     Cost("GET 16", LEADER, "events", 3, "one for the client, one for each follower"),
     Cost("GET 16", LEADER, "peer_writes", 2, "one round for all reads of a turn"),
     Cost("GET 16", LEADER, "peer_bytes", 46, "a heartbeat each"),
     Cost("GET 16", LEADER, "client_writes", 1, "the replies of one turn leave together"),
-    Cost("GET 16", LEADER, "calls", 530, "about 15 for each command beside what a round costs"),
-    Cost("GET 16", FOLLOWER, "calls", 113, "a heartbeat, answered on receipt"),
-    Cost("GET", LEADER, "calls", 325, "what a round costs"),
+    Cost("GET 16", LEADER, "calls", 630, "about 18 for each command beside what a round costs"),
+    Cost("GET 16", FOLLOWER, "calls", 127, "a heartbeat, answered on receipt"),
+    Cost("GET", LEADER, "calls", 357, "what a round costs"),
     Cost("forwarded 16", FOLLOWER, "client_writes", 1, "all replies together"),
     Cost("forwarded 16", LEADER, "records", 1, "commands that were forwarded together stay so"),
     Cost("asked at follower 16", FOLLOWER, "peer_writes", 1, "one question for all"),
@@ -127,7 +125,8 @@ def test_it_is_the_same_each_time() -> None:
 def test_memory_that_a_command_leaves_behind(first: int, blocks: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tail, "TAIL_BYTES_MAX", 0)  # the newest records are kept for followers: a fixed amount
     cluster = led_by(LEADER)
-    pipelines = [set_pipeline(number * 16, 16) for number in range(PIPELINES)]
+    # Start above SPREAD_MIN keys, so that the dicts of the key space already exist.
+    pipelines = [set_pipeline(number * 16, 16) for number in range(2 * PIPELINES)]
     count_pipelines(cluster, pipelines, 16)
     kept = kept_blocks(cluster, [set_pipeline(first + number * 16, 16) for number in range(PIPELINES)], 16)
     commands_at_nodes = PIPELINES * 16 * len(cluster.hosts)
