@@ -597,7 +597,7 @@ TABLE = {
     "M231": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
     "M232": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
     "M233": Row(_in(ONE_VIEW, "test_a_deferred_read_is_held_until_what_it_saw_is_committed"), unseen=TESTS_ONLY),
-    "M234": Row(_in(ONE_VIEW, "test_a_deferred_read_runs_again_when_the_disks_fill_up"), unseen=TESTS_ONLY),
+    "M234": Row(_in(ONE_VIEW, "test_a_long_read_of_an_uncommitted_write_restarts_after_a_rollback"), unseen=TESTS_ONLY),
     "M235": Row(_in(ONE_VIEW, "test_a_skipped_reply_is_skipped_again_after_a_rollback"), unseen=TESTS_ONLY),
     "M236": Row(_in(ONE_VIEW, "test_a_deferred_read_reports_the_seq_of_the_state_that_it_saw"), unseen=TESTS_ONLY),
     "M237": Row(

@@ -246,6 +246,24 @@ def test_a_long_read_of_a_committed_snapshot_continues_through_a_rollback(monkey
     assert reader.take() == [before]
 
 
+def test_a_long_read_of_an_uncommitted_write_restarts_after_a_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = led_by("A", "A")
+    reader, writer, host = connect(cluster), connect(cluster), cluster.hosts["A"]
+    add_slow_key(writer)
+    before = reader.ask("DEBUG DIGEST")
+    monkeypatch.setattr("kvnode.node.turn.COMMANDS_PER_TURN", SLICE_COST)
+    cluster.fill_disk("A")
+    writer.send("SET z new")
+    turn_until(cluster, lambda: host.ops)
+    reader.send("DEBUG DIGEST")
+    turn_until(cluster, lambda: host.up.applier.keyspace.db.snapshots)
+    host.work_on_disk()
+    turn_until(cluster, lambda: not host.up.applier.led_term)
+    assert reader.replies == []
+    cluster.run(100)
+    assert reader.take() == [before]
+
+
 def test_a_rewound_leader_evaluates_again_only_after_applying_its_whole_log() -> None:
     cluster = led_by("A")
     cluster.fill_disk("A", "B", "C")
