@@ -287,7 +287,10 @@ class Reads:
         pending.reading = None
         pending.conditions = 0
         self._batches.add(pending, OPEN if pending.read_seq > self._sessions.raft.index.last_seq else pending.read_seq)
-        self._sessions.release(pending.session)
+        if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
+            self._sessions.answer_refused(pending)  # Waiting for the next sweep would delay each read of a pipeline.
+        else:
+            self._sessions.release(pending.session)
 
     def run_long(self) -> None:
         """Run slices of the long reads in round-robin order, at least one slice even if the budget is spent.

@@ -119,6 +119,15 @@ def test_a_deferred_read_runs_again_after_leadership_is_lost(mode: str, read: st
     assert reader.take() == [before]
 
 
+def test_pipelined_local_reads_time_out_together_while_a_write_cannot_commit() -> None:
+    cluster = with_data()
+    reader = connect(cluster, "READONLY")
+    write_without_commit(cluster)
+    reader.send(*["DBSIZE", "PING"] * 50)
+    cluster.run(cluster["A"].sessions.config.request_timeout_ms + 200)
+    assert [str(reply).split()[0] for reply in reader.take()[::2]] == ["-CLUSTERDOWN"] * 50
+
+
 def test_a_read_that_is_confirmed_in_the_turn_that_ends_leadership_sees_no_lost_write() -> None:
     """The new leader's commit seq covers the seq of the lost write before A has rolled that write back."""
     cluster = with_data()
