@@ -1,7 +1,7 @@
 """Keeps the cluster stable when a script blocks the event loop for longer than a heartbeat interval.
 
 During such a long turn, `pulse` resends the node's last heartbeats, or a follower's last heartbeat reply. The script
-itself calls `pulse`, so a frozen process sends nothing and is replaced as usual.
+calls `pulse`, and so does a thread of the runtime. A frozen process sends nothing and is replaced as usual.
 
 A long turn also delays its own records, messages and replies until it ends. The leader therefore follows it with a
 cooldown, in which it runs no commands and times nothing out. The cooldown ends when that work is durable, committed and
@@ -50,6 +50,7 @@ class LongTurns:
         self._resend = resend
         self._timed_turn = self._long_turn = -1  # the last turns in which `pulse` was called, and in which it sent
         self._began_s = self._due_s = 0.0
+        self._heartbeats: dict[int, bytes] = {}
         self._leader: Leader | None = None  # the leadership to which the cooldown belongs
         self._ticket = 0  # the read round that ends the cooldown
 
@@ -64,12 +65,18 @@ class LongTurns:
         now_s, config = self._stopwatch(), self._config
         if self._timed_turn != self._turn.number:
             self._timed_turn, self._began_s = self._turn.number, now_s
+            self._heartbeats = self._peers.sent_heartbeats.copy()  # `end_turn` adds some that are not sent yet.
             self._due_s = now_s + config.heartbeat_ms / 2000  # The last heartbeat is half an interval old on average.
         elif now_s >= self._due_s:
             self._due_s = now_s + config.heartbeat_ms / 1000
             self._long_turn = self._turn.number
             if (now_s - self._began_s) * 1000 <= SCRIPT_PHASES * elapsed_limit_ms(config.script_time_max_ms):
-                self._resend(self._peers.sent_heartbeats)
+                self._resend(self._heartbeats)
+
+    @property
+    def has_run_script(self) -> bool:
+        """Whether `pulse` has been called in this turn. Only then may another thread call it."""
+        return self._timed_turn == self._turn.number
 
     @property
     def is_cooling_down(self) -> bool:

@@ -25,6 +25,7 @@ from kvnode.runtime.disk import Worker
 from kvnode.runtime.garbage import collect_garbage
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
 from kvnode.runtime.log_writer import LogReader, LogWriter
+from kvnode.runtime.pulse import PulseThread
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.watchdog import Watchdog
 
@@ -52,6 +53,8 @@ class Runtime:
         self.hub = Hub(config, loop, logger, self._turn)
         self.client_servers: list[asyncio.Server] = []
         self.watchdog = Watchdog(logger, lambda: self.hub.machine is not None)
+        self.pulse_thread = PulseThread(config.heartbeat_ms / 2, lambda: self.hub.node, self._fail_from_thread)
+        self._links_lock = self.pulse_thread.links_lock
         self.stopped: asyncio.Future[None] = loop.create_future()
         self.over: asyncio.Future[None] = loop.create_future()
         self._writer: Worker
@@ -172,7 +175,11 @@ class Runtime:
             affinity = self._affinity
             if affinity is not None and now_ms >= affinity.leave_ms:
                 affinity.leave(now_ms)
-            outputs = machine.turn(now_ms, _wall() * 1000, events)
+            self._links_lock.release()
+            try:
+                outputs = machine.turn(now_ms, _wall() * 1000, events)
+            finally:
+                self._links_lock.acquire()
             if _monotonic() * 1000 - now_ms >= self.config.heartbeat_ms:
                 self._poll_before_next_turn()
             if affinity is not None and outputs.disk:
@@ -200,10 +207,11 @@ class Runtime:
     def resend(self, heartbeats: dict[int, bytes]) -> None:
         """Send heartbeats in the middle of a long turn, and reset the watchdog (see node/long_turns.py)."""
         self.watchdog.wind_up()
-        for link_id, data in heartbeats.items():
-            link = self.hub.links.get(link_id)
-            if link is not None:
-                link.write_now(data)
+        with self._links_lock:
+            for link_id, data in heartbeats.items():
+                link = self.hub.links.get(link_id)
+                if link is not None:
+                    link.write_now(data)
 
     def _perform_outputs(self, outputs: Outputs) -> None:
         for op in outputs.disk:

@@ -134,6 +134,7 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
     runtime = Runtime(config, loop, logger)
     loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
     runtime.every_second()
+    runtime.pulse_thread.start()
     if google_crc32c.implementation == "c":
         runtime.watchdog.start()
     else:  # The pure-Python checksum of a large value could trigger the watchdog.

@@ -20,8 +20,8 @@ class ScriptClock:
     """Measures CPU time, so that a busy machine does not abort a script that fits its limit on an idle one.
 
     Elapsed time is capped as well, because every other client waits for the script. `cpu_time` and `stopwatch` return
-    seconds. Reading the CPU time takes a system call, so a reading is reused for READING_AGE_MAX_S. Each new reading
-    calls `pulse`, which keeps the node's heartbeats going while the event loop is blocked.
+    seconds. Reading the CPU time takes a system call, so a reading is reused for READING_AGE_MAX_S. `start` and each
+    new reading call `pulse`, which keeps the node's heartbeats going while the event loop is blocked.
     """
 
     def __init__(
@@ -42,6 +42,7 @@ class ScriptClock:
         elapsed = self._stopwatch()
         self._elapsed_deadline = elapsed + elapsed_limit_ms(limit_ms) / 1000
         self._refresh(elapsed)
+        self._pulse()
         return self._reading + limit_ms / 1000
 
     def now(self) -> float:

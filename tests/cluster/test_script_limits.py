@@ -174,6 +174,15 @@ def test_an_endless_script_is_aborted_without_an_election(make_cluster: MakeClus
     calm.check()
 
 
+def test_slow_instructions_between_two_clock_checks_cause_no_election(make_cluster: MakeCluster) -> None:
+    """Lua compares strings with a C call per NUL byte. These comparisons reach the hook about once a second."""
+    calm = Undisturbed(make_cluster, 3_000)
+    source = "local s = ARGV[1] while true do " + "if s < s then end " * 1_000 + "end"
+    with pytest.raises(redis.ResponseError, match=TIME):
+        calm.client("leader").eval(source, 0, bytes(1_000_000))
+    calm.check()
+
+
 @pytest.mark.parametrize("limit_ms", LIMITS_MS)
 def test_other_clients_wait_for_endless_scripts_or_get_accurate_errors(
     make_cluster: MakeCluster, limit_ms: int
