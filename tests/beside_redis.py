@@ -9,6 +9,7 @@ from typing import Any
 
 import redis
 
+import kvnode.node.commands.table  # noqa: F401 - This adds the session commands to the table.
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands.table import resolve
 from kvnode.store.evaluation import Evaluation

@@ -14,6 +14,7 @@ import hiredis
 import msgpack
 import pytest
 
+import kvnode.node.commands.table  # noqa: F401 - This adds the session commands to the table.
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store.commands.table import resolve
 from kvnode.store.evaluation import Evaluation

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from benchmarks.store.leader import NOW_MS, Leader, Request
+from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.syntax import Arg
-from kvnode.store.commands.table import COMMANDS
 from kvnode.store.effects import Entry
 from kvnode.store.script_sources import sha_of
 from kvnode.store.types.registry import TYPES

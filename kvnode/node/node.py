@@ -149,7 +149,7 @@ class Node:
         self.batches = Batches(self.sessions, self.time)
         self.reads = Reads(self.sessions, self.batches, self.late_applier, self.slow_log, self.time)
         commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status)
-        around = self.reads, self.waits, commands, Transactions(self.sessions, commands, first_request)
+        around = self.reads, self.waits, commands, Transactions(self.sessions, commands.host, first_request)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
         self.leader_service = LeaderService(self.sessions, self.batches, self.time, self.slow_log, *around)
         self.follower_service = FollowerService(

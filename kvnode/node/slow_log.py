@@ -1,4 +1,4 @@
-"""Implements SLOWLOG and LATENCY for this node.
+"""Records slow commands and latency events, for SLOWLOG and LATENCY.
 
 Single-key commands take microseconds and are not timed individually (command_stats.py). This module times the commands
 that can be slow, such as those that touch the whole keyspace, many keys or all connections. It measures CPU time, and
@@ -15,8 +15,7 @@ from typing import Any, Final, TypeVar
 from kvnode.node.command_stats import CommandStats
 from kvnode.node.sessions.session import Command, Session
 from kvnode.node.turn import Turn
-from kvnode.reply import OK, CommandError, Reply, Verbatim
-from kvnode.store.commands.arguments import parse_int64
+from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.table import resolve
 
 T = TypeVar("T")
@@ -24,25 +23,19 @@ T = TypeVar("T")
 SLOW_US: Final = 10_000
 """The threshold for a SLOWLOG entry, which is the same as Redis's default."""
 ENTRIES_MAX: Final = 128
-SHOWN: Final = 10
 WORDS_MAX: Final = 32
 WORD_BYTES_MAX: Final = 128
 EVENTS_MAX: Final = 160
-
-ADVICE: Final = {
-    "command": "SLOWLOG GET shows the commands",
-    "fsync": "every write waits for an fsync, so check what else is using this disk",
-}
 
 
 class SlowLog:
     def __init__(self, turn: Turn, stats: CommandStats) -> None:
         self._turn = turn
         self._stats = stats
-        self._entries: deque[list[Reply]] = deque(maxlen=ENTRIES_MAX)
+        self.entries: deque[list[Reply]] = deque(maxlen=ENTRIES_MAX)
         self._last_id = -1
-        self._events: dict[str, deque[tuple[int, int]]] = {}  # event name -> samples of (Unix time, latency in ms)
-        self._max_ms: dict[str, int] = {}
+        self.events: dict[str, deque[tuple[int, int]]] = {}  # event name -> samples of (Unix time, latency in ms)
+        self.max_ms: dict[str, int] = {}
 
     def timed(self, session: Session, command: Command, work: Generator[Any, None, T]) -> Generator[Any, None, T]:
         """Wrap an incremental command, yielding whenever it does, and record its total time when it ends."""
@@ -72,55 +65,12 @@ class SlowLog:
         self._last_id += 1
         words: list[Reply] = list(_shown(command))
         at_s = int(self._turn.wall_ms / 1000)
-        self._entries.appendleft([self._last_id, at_s, took_us, words, session.address, session.name])
+        self.entries.appendleft([self._last_id, at_s, took_us, words, session.address, session.name])
         self.event("command", took_us // 1000)
 
     def event(self, name: str, took_ms: int) -> None:
-        self._events.setdefault(name, deque(maxlen=EVENTS_MAX)).append((int(self._turn.wall_ms / 1000), took_ms))
-        self._max_ms[name] = max(took_ms, self._max_ms.get(name, 0))
-
-    # SLOWLOG
-
-    def get(self, args: Command) -> Reply:
-        """SLOWLOG GET [count]. A count of -1 returns all entries."""
-        count = parse_int64(args[2]) if len(args) > 2 else SHOWN
-        if count < -1 or len(args) > 3:
-            raise CommandError("ERR count should be greater than or equal to -1")
-        entries: list[Reply] = list(self._entries)
-        return entries if count == -1 else entries[:count]
-
-    def length(self) -> Reply:
-        return len(self._entries)
-
-    def reset(self) -> Reply:
-        self._entries.clear()
-        return OK
-
-    # LATENCY
-
-    def latest(self) -> Reply:
-        """LATENCY LATEST. Return the name, latest timestamp, latest latency and maximum latency of each event."""
-        return [[name, *events[-1], self._max_ms[name]] for name, events in self._events.items()]
-
-    def history(self, args: Command) -> Reply:
-        events: Any = self._events.get(args[2].decode("utf-8", "replace"), ())
-        return [list(event) for event in events]
-
-    def forget(self, args: Command) -> Reply:
-        """LATENCY RESET [event …]. Return the number of events that were reset."""
-        wanted = {name.decode("utf-8", "replace") for name in args[2:]} or set(self._events)
-        gone = [name for name in wanted if self._events.pop(name, None)]
-        for name in gone:
-            del self._max_ms[name]
-        return len(gone)
-
-    def doctor(self) -> Reply:
-        lines = [
-            f"{name}: {len(events)} recorded, latest {events[-1][1]:,} ms, maximum {self._max_ms[name]:,} ms; "
-            f"{ADVICE[name]}.\n"
-            for name, events in self._events.items()
-        ]
-        return Verbatim("".join(lines) or "No latency spikes since startup or the last LATENCY RESET.\n")
+        self.events.setdefault(name, deque(maxlen=EVENTS_MAX)).append((int(self._turn.wall_ms / 1000), took_ms))
+        self.max_ms[name] = max(took_ms, self.max_ms.get(name, 0))
 
 
 def _shown(command: Command) -> Command:

@@ -15,7 +15,9 @@ from kvnode.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
 from kvnode.node import info
-from kvnode.node.service.session_commands import NOTHING, CommandContext, SessionCommands
+from kvnode.node.commands.connection import NOTHING
+from kvnode.node.commands.host import CommandContext, Host
+from kvnode.node.commands.table import answer
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
@@ -74,7 +76,7 @@ class Progress:
 PROGRESS: Final = Progress()
 
 
-class LoadingClient(SessionCommands):
+class LoadingClient(Host):
     """Answers one connection's commands while there is no node.
 
     The node later takes over `session`, including any partial command in its parser. `all` maps client ids to all
@@ -123,7 +125,7 @@ class LoadingClient(SessionCommands):
                 return self._transact(queue, spec.name, refusal)
             if not spec.loading:
                 return refusal
-            reply = self.reply(self.session, spec, command)
+            reply = answer(self, self.session, spec, command)
             return finish(reply) if isinstance(reply, Generator) else reply
         except CommandError as error:
             if queue is not None:
@@ -147,18 +149,21 @@ class LoadingClient(SessionCommands):
         session.queue = None
         return OK if name == "DISCARD" else CommandError(queue.fault) if queue.fault else refusal
 
-    # Methods required by SessionCommands
+    # Methods required by Host
 
     def context(self) -> CommandContext:
         return CommandContext(self.config, _now_ms(), time.time() * 1000, info.ReplicationInfo())
 
-    def sessions(self) -> Mapping[int, Session]:
+    def clients(self) -> Mapping[int, Session]:
         return {id: client.session for id, client in self.all.items()}
 
     def close_when_answered(self, session: Session) -> None:
         session.is_ending = True
         if session is not self.session:
             self.all[session.id].transport.abort()  # close() would wait for a client that does not read.
+
+    def apply_settings(self) -> None:
+        """The node reads the settings when it starts."""
 
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
         if wanted & UNAVAILABLE_SECTIONS:

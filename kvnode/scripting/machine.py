@@ -211,7 +211,8 @@ class Machine:
                 f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)"
             )
         return CommandAborted(
-            f"ERR script aborted: it needed more than {self._memory_max} bytes of memory (script_memory_bytes_max)"
+            f"ERR script aborted: it needed more than {self._memory_max // 2} bytes of memory "
+            "(half of script_memory_bytes_max)"
         )
 
     def _get_runtime(self) -> _Runtime:

@@ -54,7 +54,7 @@ class Scripts:
             self._evict(next(iter(self._scripts)))
         return sha
 
-    def text_of(self, sha: bytes) -> bytes | None:
+    def source_of(self, sha: bytes) -> bytes | None:
         """Return the source of a cached script."""
         script = self._find(sha)
         return None if script is None else script.source

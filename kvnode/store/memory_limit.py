@@ -51,5 +51,5 @@ class MemoryLimit:
         """Raise CommandAborted if the current command has added data and is now far above the limit."""
         margin = max(self.bytes_max // OVERSHOOT_DIVISOR, self._contents.limits.value_bytes_max)
         used = max(self._contents.db.memory, self._bytes_before + self.padding)
-        if self.bytes_max and used > max(self.bytes_max + margin, self._bytes_before):
+        if used > max(self.bytes_max + margin, self._bytes_before):
             raise CommandAborted(OOM)

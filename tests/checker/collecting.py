@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import kvnode.node.commands.table  # noqa: F401 - This adds the session commands to the table.
 from kvnode.net.refused import Refused
 from kvnode.node.service.transactions import QUEUED
 from kvnode.reply import OK, CommandError

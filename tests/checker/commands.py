@@ -17,9 +17,9 @@ from random import Random
 
 from hiredis import pack_command
 
+from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.syntax import Arg
-from kvnode.store.commands.table import COMMANDS
 
 ROWS = tuple(row for command in COMMANDS for row in (command.subcommands or (command,))) + tuple(
     command for command in COMMANDS if command.subcommands and command.arity == -1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from kvnode.store.commands.table import COMMANDS
+from kvnode.node.commands.table import COMMANDS
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import ROOT
 

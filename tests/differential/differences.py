@@ -11,9 +11,9 @@ from itertools import takewhile
 from math import isclose
 from pathlib import Path
 
+from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.syntax import Arg
-from kvnode.store.commands.table import COMMANDS
 from tests.differential.replies import Typed
 
 Explains = Callable[[list[bytes], Typed, Typed], bool]

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.syntax import Arg
-from kvnode.store.commands.table import COMMANDS
 from tests.differential.differences import ALL, DIFFERENCES, redis_commands
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "COMMANDS.md"

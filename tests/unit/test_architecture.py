@@ -9,7 +9,7 @@ import ast
 import importlib
 import pkgutil
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -20,11 +20,9 @@ import kvnode
 from kvclient.cli import main as kvclient_main
 from kvclient.requests import READS
 from kvnode.cli import main as kvnode_main
-from kvnode.node.service.node_commands import NodeCommands
+from kvnode.node.commands.table import COMMANDS
 from kvnode.reply import CommandError
-from kvnode.store.commands import command_docs
 from kvnode.store.commands.spec import CommandSpec, Kind
-from kvnode.store.commands.table import COMMANDS
 
 ROOT = Path(__file__).parents[2]
 MANUAL = [ROOT / "README.md", ROOT / "tests" / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -171,7 +169,7 @@ def test_a_circle_is_noticed() -> None:
 # The command table
 
 
-def rows(commands: tuple[CommandSpec, ...] = COMMANDS) -> Iterator[CommandSpec]:
+def rows(commands: Iterable[CommandSpec] = COMMANDS) -> Iterator[CommandSpec]:
     for command in commands:
         yield command
         yield from rows(command.subcommands)
@@ -186,18 +184,22 @@ def needs_subcommand(row: CommandSpec) -> bool:
 
 
 def test_the_node_handles_the_session_commands_of_the_table_and_no_others() -> None:
-    handlers = NodeCommands.handlers
+    handlers = {row.name for row in rows() if row.answer is not None}
     session_rows = {row.name for row in rows() if row.kind is Kind.SESSION and not needs_subcommand(row)}
-    documentation = {row.name for row in rows() if is_documentation(row)}
     elsewhere = {row.name for row in rows() if row.waits_for_replicas or row.controls_transaction} - {"UNWATCH"}
-    assert set(handlers) | documentation | elsewhere == session_rows
-    assert not set(handlers) & documentation
+    assert handlers == session_rows - elsewhere
+
+
+def test_a_command_that_runs_while_loading_needs_no_node() -> None:
+    for row in rows():
+        if row.answer is not None:
+            assert not row.loading or row.answer.__annotations__["host"] == "Host", row.name
 
 
 @pytest.mark.parametrize("row", [row for row in rows() if is_documentation(row)], ids=lambda row: row.name)
 def test_rows_about_the_table_are_answered_from_it(row: CommandSpec) -> None:
     of_another = [b"GET", b"key"] if row.name == "COMMAND|GETKEYS" else []
-    reply = command_docs.answer(row, [*(part.encode() for part in row.name.split("|")), *of_another])
+    reply = row.answer(None, None, [*(part.encode() for part in row.name.split("|")), *of_another])
     assert reply
     assert not isinstance(reply, CommandError)
 

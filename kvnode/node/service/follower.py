@@ -19,6 +19,7 @@ from math import inf
 from typing import Any, Final
 
 from kvnode.net.refused import Refused
+from kvnode.node.commands.scripts import replicated
 from kvnode.node.forwarded_scripts import ForwardedScripts
 from kvnode.node.long_turns import extra_wait_ms
 from kvnode.node.peers import Peers
@@ -184,7 +185,7 @@ class FollowerService:
             if inlined_bytes >= FORWARD_BYTES_MAX:
                 return False
             if spec.kind is Kind.SESSION and spec.name == "SCRIPT|LOAD":  # A pipeline of these takes one round trip.
-                command[:] = self._session_commands.script_commands.replicated(session, spec.name, command) or command
+                command[:] = replicated(self._session_commands.host.store, session, spec.name, command) or command
                 return command[0] == scripts.LOAD
             if spec.group == "scripting" or spec.name == "EXEC":
                 may_run_scripts = True

@@ -15,7 +15,9 @@ from typing import Final
 
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode
-from kvnode.node.service.node_commands import NodeCommands
+from kvnode.node.commands.host import NodeHost
+from kvnode.node.commands.scripts import replicated
+from kvnode.node.commands.table import answer
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
@@ -73,10 +75,10 @@ class Queue:
 
 
 class Transactions:
-    def __init__(self, sessions: Sessions, session_commands: NodeCommands, nonce: int) -> None:
+    def __init__(self, sessions: Sessions, host: NodeHost, nonce: int) -> None:
         """`nonce` differs on every start, so that watch ids never collide with those of an earlier run."""
         self._sessions = sessions
-        self._session_commands = session_commands
+        self._host = host
         self._prefix = f"{sessions.config.id}.{nonce}.".encode()
         self._last_watch = 0
         self._store = sessions.applier.evaluation
@@ -206,12 +208,11 @@ class Transactions:
 
     def _run_locally(self, session: Session, spec: CommandSpec, command: Command, follows_flush: bool) -> Command:
         """Return an internal command that stands for a session command. Most carry only this node's reply."""
-        script_commands = self._session_commands.script_commands
-        replicated = script_commands.replicated(session, spec.name, command, follows_flush=follows_flush)
-        if replicated is not None:
-            return replicated
+        internal = replicated(self._store, session, spec.name, command, follows_flush=follows_flush)
+        if internal is not None:
+            return internal
         try:
-            reply = self._session_commands.reply(session, spec, command)
+            reply = answer(self._host, session, spec, command)
             reply = finish(reply) if isinstance(reply, Generator) else reply
         except CommandError as error:
             reply = error

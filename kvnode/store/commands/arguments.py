@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container, Iterator
 from typing import Final
 
 from kvnode.reply import CommandError
@@ -9,12 +10,32 @@ from kvnode.reply import CommandError
 INT64_MIN: Final = -(2**63)
 INT64_MAX: Final = 2**63 - 1
 INT64_DIGITS_MAX: Final = 20  # including the sign
+OPTIONS_MAX: Final = 16  # arguments; enough to give every option twice
+KEYWORD_BYTES_MAX: Final = 32
 
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
 
 def syntax_error() -> CommandError:
     return CommandError("ERR syntax error")
+
+
+def keyword(arg: bytes) -> bytes:
+    """Return an argument in upper case. Overlong input is truncated to a length that still matches no keyword."""
+    return arg[: KEYWORD_BYTES_MAX + 1].upper()
+
+
+def each_option(args: list[bytes], flags: Container[bytes], valued: Container[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield each option with its value, which is b"" for a flag. As in Redis, errors surface from left to right."""
+    if len(args) > OPTIONS_MAX:
+        raise syntax_error()
+    rest = iter(args)
+    for arg in rest:
+        name = keyword(arg)
+        value = next(rest, None) if name in valued else b"" if name in flags else None
+        if value is None:
+            raise syntax_error()
+        yield name, value
 
 
 def parse_int64(data: bytes, error: str = NOT_AN_INTEGER) -> int:

@@ -12,7 +12,7 @@ import google_crc32c
 import msgpack
 
 from kvnode.reply import OK, CommandError, Reply
-from kvnode.store.commands.arguments import parse_int64, syntax_error
+from kvnode.store.commands.arguments import each_option, parse_int64, syntax_error
 from kvnode.store.commands.expiry import parse_expiry
 from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.effects import Entry
@@ -23,8 +23,6 @@ from kvnode.store.view import View
 
 HEAD: Final = b"KVN\x01"
 CRC_BYTES: Final = 4
-OPTIONS: Final = frozenset((b"REPLACE", b"ABSTTL", b"IDLETIME", b"FREQ"))
-RESTORE_OPTIONS_MAX: Final = 16
 ELEMENTS_MAX: Final = 100_000
 """The limit for commands that copy a whole value. They block the node for about a microsecond per element."""
 
@@ -100,20 +98,14 @@ def restore(store: Evaluation, args: list[bytes]) -> Reply:
 
 def _parse(options: list[bytes]) -> tuple[bool, bool]:
     """Return whether REPLACE and ABSTTL are given. IDLETIME and FREQ are checked and ignored."""
-    if len(options) > RESTORE_OPTIONS_MAX:
-        raise syntax_error()
     found = set()
-    words = iter(options)
-    for word in words:
-        option = word[:9].upper()
-        number = next(words, None) if option in (b"IDLETIME", b"FREQ") else b"0"
+    for option, number in each_option(options, [b"REPLACE", b"ABSTTL"], [b"IDLETIME", b"FREQ"]):
         found.add(option)
-        if not found <= OPTIONS or found >= {b"IDLETIME", b"FREQ"} or number is None:
+        if found >= {b"IDLETIME", b"FREQ"}:
             raise syntax_error()
-        amount = parse_int64(number)
-        if option == b"IDLETIME" and amount < 0:
+        if option == b"IDLETIME" and parse_int64(number) < 0:
             raise CommandError("ERR Invalid IDLETIME value, must be >= 0")
-        if option == b"FREQ" and not 0 <= amount <= 255:
+        if option == b"FREQ" and not 0 <= parse_int64(number) <= 255:
             raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
     return b"REPLACE" in found, b"ABSTTL" in found
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvnode.reply import Reply
 from kvnode.store.commands.arguments import syntax_error
 from kvnode.store.commands.scans import Page, parse_cursor, parse_scan_options, scan_pages
-from kvnode.store.commands.spec import WORDS_AT_ONCE, Reading
+from kvnode.store.commands.spec import WORDS_AT_ONCE, Reading, Slices
 from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.tables import TableType
@@ -77,9 +77,5 @@ def scan_elements(view: View, type_: TableType, args: list[bytes]) -> Reply | Re
         return None
 
     reading = scan_pages(view, read_page, place, count, pattern)
-    try:
-        next(reading)
-    except StopIteration as stop:  # Most pages take a single slice.
-        reply: Reply = stop.value
-        return reply
-    return reading
+    slices = Slices(reading)
+    return reading if slices.run_next() else slices.reply  # Most pages take a single slice.

@@ -5,7 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, printable, syntax_error
+from kvnode.store.commands.arguments import (
+    INT64_MAX,
+    INT64_MIN,
+    OPTIONS_MAX,
+    keyword,
+    parse_int64,
+    printable,
+    syntax_error,
+)
 from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.view import View
@@ -13,7 +21,6 @@ from kvnode.store.view import View
 UNIT_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 """The expiry options of SET and GETEX, with the length of their unit in milliseconds."""
 CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
-OPTIONS_MAX: Final = 16  # arguments; enough to give every option twice
 
 
 def parse_expiry(now_ms: int, unit: bytes, number: bytes, name: str, least: int = INT64_MIN) -> int:
@@ -77,7 +84,7 @@ def _parse_conditions(args: list[bytes]) -> set[bytes]:
         raise syntax_error()
     found = set()
     for arg in args:
-        condition = arg[:3].upper()  # The slice avoids copying a huge argument.
+        condition = keyword(arg)
         if condition not in CONDITIONS:
             raise CommandError(f"ERR Unsupported option {printable(arg)}")
         found.add(condition)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import OK, CommandError, Pairs, Reply
-from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
+from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
 from kvnode.store.commands.elements import PICKS_MAX, collect, random_slices, scan_elements
 from kvnode.store.commands.floats import add_floats, format_float, parse_float
 from kvnode.store.commands.spec import READ, WRITE, Reading, command, finish
@@ -37,7 +37,6 @@ def _get(view: View, args: list[bytes]) -> bytes | None:
     READ,
     "Read several hash fields atomically, with null for each missing one",
     splits=True,
-    complexity="O(N) for N fields",
 )
 def hmget(view: View, args: list[bytes]) -> Reply:
     fields = _fields(view, args)
@@ -73,7 +72,6 @@ def hlen(view: View, args: list[bytes]) -> Reply:
     "Set hash fields and return how many were added",
     grows=True,
     splits=True,
-    complexity="O(N) for N fields",
 )
 def hset(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) % 2:
@@ -87,7 +85,6 @@ def hset(store: Evaluation, args: list[bytes]) -> Reply:
     "Set hash fields like HSET, but return OK",
     grows=True,
     splits=True,
-    complexity="O(N) for N fields",
 )
 def hmset(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) % 2:
@@ -127,7 +124,6 @@ def _put(store: Evaluation, args: list[bytes]) -> int:
     "Delete hash fields and return how many existed; an empty hash is deleted",
     frees=True,
     splits=True,
-    complexity="O(N) for N fields",
 )
 def hdel(store: Evaluation, args: list[bytes]) -> Reply:
     fields = _fields(store, args)
@@ -238,7 +234,7 @@ def _parse_count(args: list[bytes]) -> int:
     count = parse_int64(args[2])
     if count == INT64_MIN:
         raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
-    if len(args) > 4 or (len(args) == 4 and args[3][:11].upper() != b"WITHVALUES"):
+    if len(args) > 4 or (len(args) == 4 and keyword(args[3]) != b"WITHVALUES"):
         raise syntax_error()
     if len(args) == 4 and abs(count) > INT64_MAX // 2:
         raise CommandError("ERR value is out of range")

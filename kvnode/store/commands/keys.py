@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply, Status
-from kvnode.store.commands.arguments import parse_int64, syntax_error
+from kvnode.store.commands.arguments import each_option, parse_int64, syntax_error
 from kvnode.store.commands.dumps import check_size, replace
 from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.evaluation import Evaluation
@@ -15,24 +15,13 @@ from kvnode.store.types.registry import effects_of, type_name
 from kvnode.store.view import View
 
 INT32: Final = 2**31
-COPY_OPTIONS_MAX: Final = 16
 RENAME_COPIES_BYTES_MAX = 112 * 1024
 """RENAME logs a copy of a value that takes less memory, which is at most 1,000 elements. Checkpoints fold copies more
 cheaply than RENAME entries."""
 
 
-@command(
-    "DEL key [key ...]",
-    WRITE,
-    "Delete keys and return how many existed",
-    frees=True,
-    splits=True,
-    since="0.1.0",
-    complexity="O(N) for N keys",
-)
-@command(
-    "UNLINK key [key ...]", WRITE, "Delete keys; the same as DEL", frees=True, splits=True, complexity="O(N) for N keys"
-)
+@command("DEL key [key ...]", WRITE, "Delete keys and return how many existed", frees=True, splits=True)
+@command("UNLINK key [key ...]", WRITE, "Delete keys; the same as DEL", frees=True, splits=True)
 def delete(store: Evaluation, args: list[bytes]) -> int:
     count = 0
     for key in args[1:]:
@@ -42,38 +31,20 @@ def delete(store: Evaluation, args: list[bytes]) -> int:
     return count
 
 
-@command(
-    "EXISTS key [key ...]",
-    READ,
-    "Count how many of the keys exist; a repeated key counts each time",
-    splits=True,
-    since="0.1.0",
-    complexity="O(N) for N keys",
-)
-@command(
-    "TOUCH key [key ...]",
-    READ,
-    "Count how many of the keys exist; the same as EXISTS",
-    splits=True,
-    complexity="O(N) for N keys",
-)
+@command("EXISTS key [key ...]", READ, "Count how many of the keys exist; a repeated key counts each time", splits=True)
+@command("TOUCH key [key ...]", READ, "Count how many of the keys exist; the same as EXISTS", splits=True)
 def exists(view: View, args: list[bytes]) -> Reply:
     return sum([view.lookup(key) is not None for key in args[1:]])
 
 
-@command("TYPE key", READ, "Return a key's type: string, hash, or none if the key is missing", since="0.1.0")
+@command("TYPE key", READ, "Return a key's type: string, hash, or none if the key is missing")
 def type_(view: View, args: list[bytes]) -> Reply:
     return Status(type_name(view.lookup(args[1])))
 
 
-@command("FLUSHALL [ASYNC|SYNC]", WRITE, "Delete every key in the cluster", frees=True, group="server", since="0.1.0")
+@command("FLUSHALL [ASYNC|SYNC]", WRITE, "Delete every key in the cluster", frees=True, group="server")
 @command(
-    "FLUSHDB [ASYNC|SYNC]",
-    WRITE,
-    "Delete every key in the cluster; the same as FLUSHALL",
-    frees=True,
-    group="server",
-    since="0.1.0",
+    "FLUSHDB [ASYNC|SYNC]", WRITE, "Delete every key in the cluster; the same as FLUSHALL", frees=True, group="server"
 )
 def flush(store: Evaluation, args: list[bytes]) -> Reply:
     """ASYNC and SYNC make no difference, because memory is always freed incrementally."""
@@ -119,17 +90,12 @@ def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) 
 )
 def copy(store: Evaluation, args: list[bytes]) -> Reply:
     _, source, target, *options = args
-    if len(options) > COPY_OPTIONS_MAX:
-        raise syntax_error()
     replaces = False
-    words = iter(options)
-    for word in words:
-        option = word[:8].upper()
-        number = next(words, None) if option == b"DB" else b"0"
-        if option not in (b"DB", b"REPLACE") or number is None:
-            raise syntax_error()
-        _check_database(number)
-        replaces = replaces or option == b"REPLACE"
+    for option, number in each_option(options, [b"REPLACE"], [b"DB"]):
+        if option == b"DB":
+            _check_database(number)
+        else:
+            replaces = True
     if source == target:
         raise _same_object()
     value = store.lookup(source)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import parse_int64, syntax_error
+from kvnode.store.commands.arguments import each_option, parse_int64
 from kvnode.store.commands.spec import READ, command
 from kvnode.store.limits import KIB, MIB
 from kvnode.store.types.interface import WRONG_TYPE
@@ -36,15 +36,10 @@ def lcs(view: View, args: list[bytes]) -> Reply:
         raise CommandError("ERR The specified keys must contain string values") from error
     options: set[bytes] = set()
     length_min = 0
-    rest = iter(args[3:])
-    for arg in rest:
-        option = arg.upper()
-        if option == b"MINMATCHLEN" and (number := next(rest, None)) is not None:
+    for option, number in each_option(args[3:], [b"LEN", b"IDX", b"WITHMATCHLEN"], [b"MINMATCHLEN"]):
+        options.add(option)
+        if option == b"MINMATCHLEN":
             length_min = parse_int64(number)
-        elif option in (b"LEN", b"IDX", b"WITHMATCHLEN"):
-            options.add(option)
-        else:
-            raise syntax_error()
     if options >= {b"LEN", b"IDX"}:
         raise CommandError("ERR If you want both the length and indexes, please just use IDX.")
     if max(len(one), len(other)) > BYTES_MAX or len(one) * len(other) > PAIRS_MAX:

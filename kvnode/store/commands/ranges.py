@@ -62,7 +62,7 @@ def positions(size: int, start: int, end: int) -> tuple[int, int]:
     return first, min(last + 1, size)
 
 
-@command("STRLEN key", READ, "Return a string's length in bytes, or 0 if the key is missing", since="0.1.0")
+@command("STRLEN key", READ, "Return a string's length in bytes, or 0 if the key is missing")
 def strlen(view: View, args: list[bytes]) -> Reply:
     return size_of(string_at(view, args[1]))
 
@@ -90,7 +90,6 @@ def getrange(view: View, args: list[bytes]) -> Reply:
     WRITE,
     "Append to a string and return its new length",
     grows=True,
-    since="0.1.0",
     complexity="O(N) for N bytes appended",
 )
 def append(store: Evaluation, args: list[bytes]) -> Reply:

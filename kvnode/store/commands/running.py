@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import closing
 from typing import Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status
-from kvnode.store.commands.spec import WORDS_AT_ONCE, WRITE, CommandSpec, Reading, is_scalar
+from kvnode.store.commands.spec import WORDS_AT_ONCE, WRITE, CommandSpec, Reading, Slices, is_scalar
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
@@ -104,14 +103,12 @@ def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
     store.memory_limit.admit(resolve(command).grows)
     keyspace = store.keyspace
     began_ms = keyspace.now_ms
-    with closing(_expire_and_evaluate(store, command)) as slices:
+    with Slices(_expire_and_evaluate(store, command)) as slices:
         while True:
             now_ms, keyspace.now_ms = keyspace.now_ms, began_ms
             try:
-                next(slices)
-            except StopIteration as stop:
-                reply: Reply = stop.value
-                return reply
+                if not slices.run_next():
+                    return slices.reply
             finally:
                 keyspace.now_ms = now_ms
             yield
@@ -123,17 +120,12 @@ def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
     for start in range(0, len(keys), WORDS_AT_ONCE):
         store.expire(keys[start : start + WORDS_AT_ONCE])
         yield
-    with closing(spec.in_slices(store, command)) as slices:
-        while True:
-            try:
-                next(slices)
-            except StopIteration as stop:
-                reply: Reply = stop.value
-                break
+    with Slices(spec.in_slices(store, command)) as slices:
+        while slices.run_next():
             _check_overshoot(store, spec)
             yield
     _check_overshoot(store, spec)
-    return reply
+    return slices.reply
 
 
 def _check_overshoot(store: Evaluation, spec: CommandSpec) -> None:

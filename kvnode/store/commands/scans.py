@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import INT64_MAX, parse_int64, syntax_error
+from kvnode.store.commands.arguments import INT64_MAX, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.commands.spec import READ, Reading, command
 from kvnode.store.glob import Pattern
 from kvnode.store.limits import Limits
@@ -20,7 +20,6 @@ from kvnode.store.view import DETACHED, READ_SLICE, View, indexed
 
 DRAWS_MAX: Final = 100
 SCAN_COUNT: Final = 10
-SCAN_OPTIONS_MAX: Final = 16
 SCAN_SLICE: Final = 10_000  # names
 SCAN_SLICES_MAX: Final = 100
 """After this many slices, about a second, a scan returns what it has found, which may be nothing yet."""
@@ -28,7 +27,7 @@ CURSOR_OF_PLACE_0: Final = 1 << 51
 """Cursors stay below 2**52, because some clients parse them as floats. Lower ones are from 0.1.0 and are refused."""
 
 
-@command("DBSIZE", READ, "Count all keys", whole=True, group="server", since="0.1.0")
+@command("DBSIZE", READ, "Count all keys", whole=True, group="server")
 def dbsize(view: View, args: list[bytes]) -> Reply:
     return len(view.keyspace)
 
@@ -39,7 +38,6 @@ def dbsize(view: View, args: list[bytes]) -> Reply:
     "List the keys that match a glob pattern, in sorted order",
     whole=True,
     lists_keys=True,
-    since="0.1.0",
     complexity="O(N) for N keys in the store",
 )
 def keys(view: View, args: list[bytes]) -> Reading:
@@ -66,12 +64,11 @@ def _keys(view: View, pattern: Pattern) -> Reading:
     "Return the keys in [start, end) and their values, sorted; use - and + for no bound",
     whole=True,
     lists_keys=True,
-    since="0.1.0",
     complexity="O(log(M)+N) for M keys in the store and N in the reply",
 )
 def range_(view: View, args: list[bytes]) -> Reading:
     limit = INT64_MAX
-    if len(args) == 5 and args[3][:6].upper() == b"LIMIT":
+    if len(args) == 5 and keyword(args[3]) == b"LIMIT":
         limit = parse_int64(args[4])
         if limit < 0:
             raise CommandError("ERR value is out of range, must be positive")
@@ -117,7 +114,6 @@ def randomkey(view: View, args: list[bytes]) -> Reading:
     "Return a batch of keys and the next cursor, valid on any node; a scan starts and ends at 0",
     whole=True,
     lists_keys=True,
-    since="0.1.0",
     complexity="O(N) for N keys scanned (COUNT, default 10)",
 )
 def scan(view: View, args: list[bytes]) -> Reading:
@@ -142,23 +138,14 @@ def parse_scan_options(limits: Limits, options: list[bytes]) -> tuple[Pattern, i
     pattern = b"*"
     count = SCAN_COUNT
     type_ = b""
-    if len(options) > SCAN_OPTIONS_MAX:
-        raise syntax_error()
-    if len(options) % 2:
-        options[-1:] = [b"", b""]  # This is a syntax error, but Redis reports earlier errors first.
-    for option, value in zip(options[::2], options[1::2], strict=True):
-        match option[:6].upper():
-            case b"MATCH":
-                limits.check_pattern(value)
-                pattern = value
-            case b"COUNT":
-                count = parse_int64(value)
-                if count < 1:
-                    raise syntax_error()
-            case b"TYPE":
-                type_ = value[:16].lower() or b"none"
-            case _:
-                raise syntax_error()
+    for option, value in each_option(options, [], [b"MATCH", b"COUNT", b"TYPE"]):
+        if option == b"MATCH":
+            limits.check_pattern(value)
+            pattern = value
+        elif option == b"TYPE":
+            type_ = keyword(value).lower() or b"none"
+        elif (count := parse_int64(value)) < 1:
+            raise syntax_error()
     return Pattern(pattern), count, type_
 
 

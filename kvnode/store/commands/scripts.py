@@ -97,7 +97,7 @@ def _check_memory(store: Evaluation, sha: bytes) -> None:
     """As in Redis, a script with a shebang is refused before it starts, and any other at its first write."""
     limit, flags = store.memory_limit, store.scripts.flags_of(sha)
     limit.refuses_script = limit.was_exceeded and ALLOW_OOM not in flags
-    if limit.refuses_script and NO_WRITES not in flags and store.scripts.text_of(sha).startswith(b"#!"):
+    if limit.refuses_script and NO_WRITES not in flags and store.scripts.source_of(sha).startswith(b"#!"):
         raise CommandError(OOM)
 
 
@@ -123,7 +123,7 @@ def _compile_by_sha(store: Evaluation, sha: bytes) -> bytes:
 def remember(store: Evaluation, used: RecentScripts, source: bytes) -> bytes:
     """Compile a script, keep it for a connection and return its SHA1. Raises CommandError if it does not compile."""
     sha: bytes = store.scripts.load(source)
-    used.add(sha, store.scripts.text_of(sha))  # Connections share the cache's copy of the source.
+    used.add(sha, store.scripts.source_of(sha))  # Connections share the cache's copy of the source.
     return sha
 
 
@@ -143,7 +143,7 @@ def find_source(store: Evaluation, used: RecentScripts, sha: bytes) -> bytes | N
     Replicated scripts are left to `loaded_scripts`, which orders the lookup with SCRIPT FLUSH."""
     source = used.get(sha)
     if source is None and store.keyspace.scripts.get(sha) is None:
-        source = store.scripts.text_of(sha)
+        source = store.scripts.source_of(sha)
         if source is not None:
             used.add(sha, source)
     return source

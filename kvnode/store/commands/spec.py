@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
+from types import ModuleType
 from typing import Any, Final, TypeVar
 
 from kvnode.reply import OK, Reply
@@ -16,7 +16,7 @@ Reading = Generator[Any, None, Reply]
 """A long command. It yields after each slice of a few milliseconds and returns the reply."""
 
 Evaluate = Callable[[Any, list[bytes]], Reply | Reading]
-Handler = TypeVar("Handler", bound=Evaluate)
+Handler = TypeVar("Handler", bound=Callable[..., Reply | Reading])
 
 WORDS_AT_ONCE: Final = 2_000
 """Arguments in one slice of a wide command, which takes 1 to 2 ms."""
@@ -27,16 +27,35 @@ def is_scalar(reply: object) -> bool:
     return reply is OK or reply is None or isinstance(reply, (bytes, int))
 
 
+class Slices:
+    """Runs a Reading step by step. Use it in a `with` statement, which closes a Reading that has not ended."""
+
+    def __init__(self, reading: Reading) -> None:
+        self._reading = reading
+        self.reply: Reply = None
+
+    def __enter__(self) -> Slices:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self._reading.close()
+
+    def run_next(self) -> bool:
+        """Run one slice and return whether more follow. If not, `reply` is set."""
+        try:
+            next(self._reading)
+        except StopIteration as stop:
+            self.reply = stop.value
+            return False
+        return True
+
+
 def finish(reading: Reading, between: Callable[[], None] = lambda: None) -> Reply:
     """Run all slices at once and return the reply. `between` is called after each slice and may raise."""
-    with closing(reading):
-        while True:
-            try:
-                next(reading)
-            except StopIteration as stop:
-                reply: Reply = stop.value
-                return reply
+    with Slices(reading) as slices:
+        while slices.run_next():
             between()
+    return slices.reply
 
 
 class Kind(Enum):
@@ -45,6 +64,7 @@ class Kind(Enum):
     WRITE = "write"
 
 
+SESSION: Final = Kind.SESSION
 READ: Final = Kind.READ
 WRITE: Final = Kind.WRITE
 
@@ -65,10 +85,10 @@ class CommandSpec:
     evaluate: Evaluate | None = None
     """The handler, or None for a session command. It takes a View (an Evaluation for a write) and arguments that match
     the arity. A long read returns a Reading. A handler that raises CommandError must not have changed anything."""
+    answer: Any = None  # the handler of a session command (see node/commands/)
 
     # Options of any command
-    since: str = "0.2.0"  # the release that added it
-    complexity: str = "O(1)"
+    complexity: str = "O(1)"  # For a command that `splits`, the default is linear in its repeated argument.
 
     # Options of data commands
     internal_name: bytes = b""  # Only nodes send the command, under this name.
@@ -132,12 +152,14 @@ def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: An
     least, is_open = count(arguments)
     arity = arity or (-(start + least) if is_open else start + least)
     keys = key_positions(arguments, start)
+    if options.get("splits"):
+        options.setdefault("complexity", f"O(N) for N {arguments[-1].name.partition('_')[0]}s")
     return CommandSpec(
         name, arity, kind, summary, usage=without_types(usage), arguments=arguments, keys=keys, **options
     )
 
 
-DECLARED: Final[dict[str, list[CommandSpec]]] = {}
+_DECLARED: Final[dict[str, list[CommandSpec]]] = {}
 """The declarations by the name of their handler's module."""
 
 
@@ -147,8 +169,14 @@ def command(syntax: str, kind: Kind, summary: str, **options: Any) -> Callable[[
     mypyc calls a decorated function through Python, so code on the hot path should call an undecorated helper."""
 
     def register(handler: Handler) -> Handler:
-        spec = declare(syntax, kind, summary, evaluate=handler, **options)
-        DECLARED.setdefault(handler.__module__, []).append(spec)
+        options["answer" if kind is SESSION else "evaluate"] = handler
+        _DECLARED.setdefault(handler.__module__, []).append(declare(syntax, kind, summary, **options))
         return handler
 
     return register
+
+
+def declared_in(group: str, *modules: ModuleType) -> list[CommandSpec]:
+    """Return the modules' commands, with `group` as the default group. Internal commands have no group."""
+    specs = [spec for module in modules for spec in _DECLARED[module.__name__]]
+    return [spec if spec.group or spec.internal_name else replace(spec, group=group) for spec in specs]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import OK, CommandError, Reply
-from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64, syntax_error
-from kvnode.store.commands.expiry import OPTIONS_MAX, UNIT_MS, parse_expiry, set_expiry
+from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, OPTIONS_MAX, keyword, parse_int64, syntax_error
+from kvnode.store.commands.expiry import UNIT_MS, parse_expiry, set_expiry
 from kvnode.store.commands.floats import add_floats, format_float, parse_float
 from kvnode.store.commands.ranges import string_at
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
@@ -31,7 +31,7 @@ def _parse_options(args: list[bytes], categories: dict[bytes, str]) -> dict[str,
         raise syntax_error()
     rest = iter(args)
     for arg in rest:
-        name = arg.upper()
+        name = keyword(arg)
         category = categories.get(name)
         argument = next(rest, None) if name in _WITH_ARGUMENT else b""
         if category is None or argument is None or found.get(category, (name,))[0] != name:
@@ -55,7 +55,7 @@ def _set_until(store: Evaluation, key: bytes, value: bytes, expires_ms: int) -> 
         store.watches.changed(key)  # Redis creates the key and then expires it, which aborts watchers.
 
 
-@command("GET key", READ, "Return a key's string value, or null if the key is missing", since="0.1.0")
+@command("GET key", READ, "Return a key's string value, or null if the key is missing")
 def get(view: View, args: list[bytes]) -> Reply:
     return view.get(args[1])
 
@@ -65,7 +65,6 @@ def get(view: View, args: list[bytes]) -> Reply:
     WRITE,
     "Store a string; NX only creates, XX only replaces, IFEQ compares first, GET returns the old value",
     grows=True,
-    since="0.1.0",
 )
 def _set(store: Evaluation, args: list[bytes]) -> Reply:
     return set_(store, args)
@@ -108,13 +107,7 @@ def _set_with_options(store: Evaluation, args: list[bytes]) -> Reply:
     return OK if condition_holds else None
 
 
-@command(
-    "UPD key value",
-    WRITE,
-    "Replace the value of an existing key; fail if the key is missing",
-    grows=True,
-    since="0.1.0",
-)
+@command("UPD key value", WRITE, "Replace the value of an existing key; fail if the key is missing", grows=True)
 def upd(store: Evaluation, args: list[bytes]) -> Reply:
     _, key, value = args
     store.limits.check(key, value)
@@ -125,11 +118,7 @@ def upd(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 @command(
-    "SETNX key value",
-    WRITE,
-    "Store a string unless the key exists; return 1 if it was stored, 0 otherwise",
-    grows=True,
-    since="0.1.0",
+    "SETNX key value", WRITE, "Store a string unless the key exists; return 1 if it was stored, 0 otherwise", grows=True
 )
 def setnx(store: Evaluation, args: list[bytes]) -> Reply:
     return int(set_(store, [*args, b"NX"]) is OK)
@@ -152,7 +141,7 @@ def _setex(store: Evaluation, args: list[bytes], unit: bytes, name: str) -> Repl
     return OK
 
 
-@command("GETSET key value", WRITE, "Store a string and return the previous value", grows=True, since="0.1.0")
+@command("GETSET key value", WRITE, "Store a string and return the previous value", grows=True)
 def getset(store: Evaluation, args: list[bytes]) -> Reply:
     return set_(store, [*args, b"GET"])
 
@@ -172,7 +161,7 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
     return value
 
 
-@command("GETDEL key", WRITE, "Delete a key and return its value", since="0.1.0")
+@command("GETDEL key", WRITE, "Delete a key and return its value")
 def getdel(store: Evaluation, args: list[bytes]) -> Reply:
     old = store.get(args[1])
     if old is not None:
@@ -212,14 +201,7 @@ def _delete_if(store: Evaluation, key: bytes, condition_holds: bool) -> int:
     return 1
 
 
-@command(
-    "MGET key [key ...]",
-    READ,
-    "Read several keys atomically, with null for each missing one",
-    splits=True,
-    since="0.1.0",
-    complexity="O(N) for N keys",
-)
+@command("MGET key [key ...]", READ, "Read several keys atomically, with null for each missing one", splits=True)
 def mget(view: View, args: list[bytes]) -> Reply:
     """A key of another type also gives null."""
     values: list[Reply] = []
@@ -236,15 +218,7 @@ def mget(view: View, args: list[bytes]) -> Reply:
     return values
 
 
-@command(
-    "MSET key value [key value ...]",
-    WRITE,
-    "Store several strings atomically",
-    grows=True,
-    splits=True,
-    since="0.1.0",
-    complexity="O(N) for N keys",
-)
+@command("MSET key value [key value ...]", WRITE, "Store several strings atomically", grows=True, splits=True)
 def mset(store: Evaluation, args: list[bytes]) -> Reply:
     _set_pairs(store, args, "mset")
     return OK
@@ -279,7 +253,6 @@ def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
     "Store several strings atomically unless any of the keys exists; return 1 if stored, 0 otherwise",
     grows=True,
     splits=msetnx_in_slices,
-    complexity="O(N) for N keys",
 )
 def msetnx(store: Evaluation, args: list[bytes]) -> Reply:
     if len(args) % 2 and any(store.lookup(key) is not None for key in args[1::2]):
@@ -288,30 +261,22 @@ def msetnx(store: Evaluation, args: list[bytes]) -> Reply:
     return 1
 
 
-@command("INCR key", WRITE, "Add 1 to an integer value; a missing key counts as 0", grows=True, since="0.1.0")
+@command("INCR key", WRITE, "Add 1 to an integer value; a missing key counts as 0", grows=True)
 def incr(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], 1)
 
 
-@command("DECR key", WRITE, "Subtract 1 from an integer value; a missing key counts as 0", grows=True, since="0.1.0")
+@command("DECR key", WRITE, "Subtract 1 from an integer value; a missing key counts as 0", grows=True)
 def decr(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], -1)
 
 
-@command(
-    "INCRBY key increment:int", WRITE, "Add an integer to a value; a missing key counts as 0", grows=True, since="0.1.0"
-)
+@command("INCRBY key increment:int", WRITE, "Add an integer to a value; a missing key counts as 0", grows=True)
 def incrby(store: Evaluation, args: list[bytes]) -> Reply:
     return _add(store, args[1], parse_int64(args[2]))
 
 
-@command(
-    "DECRBY key decrement:int",
-    WRITE,
-    "Subtract an integer from a value; a missing key counts as 0",
-    grows=True,
-    since="0.1.0",
-)
+@command("DECRBY key decrement:int", WRITE, "Subtract an integer from a value; a missing key counts as 0", grows=True)
 def decrby(store: Evaluation, args: list[bytes]) -> Reply:
     amount = parse_int64(args[2])
     if amount == INT64_MIN:  # Its negation does not fit in 64 bits.

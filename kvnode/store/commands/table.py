@@ -1,4 +1,4 @@
-"""The command table: collects all declarations and finds the one for a request."""
+"""The command table, which finds the declaration for a request. node/commands/table.py adds the session commands."""
 
 from __future__ import annotations
 
@@ -22,50 +22,26 @@ from kvnode.store.commands import (
     transactions,
 )
 from kvnode.store.commands.arguments import printable
-from kvnode.store.commands.session_commands import SESSION_COMMANDS
-from kvnode.store.commands.spec import DECLARED, CommandSpec, Kind, declare
+from kvnode.store.commands.spec import CommandSpec, declared_in
 
-_MODULES: Final = {
-    "string": [strings, ranges, lcs],
-    "bitmap": [bits, bitfield],
-    "hash": [hashes],
-    "generic": [keys, expiry, dumps, scans, inspection],
-    "scripting": [scripts],
-    "transactions": [transactions],
-}
-"""The modules that declare commands, by the default group of those commands."""
-
-
-def _collect() -> list[CommandSpec]:
-    """Return all declarations with their groups. Internal commands have no group."""
-    found = [replace(spec, group=group) for group, specs in SESSION_COMMANDS.items() for spec in specs]
-    for group, modules in _MODULES.items():
-        for module in modules:
-            for spec in DECLARED[module.__name__]:
-                found.append(spec if spec.group or spec.internal_name else replace(spec, group=group))
-    return found
-
-
-def _with_subcommands(command: CommandSpec, public: list[CommandSpec]) -> CommandSpec:
-    name = command.name
-    subcommands = [spec for spec in public if spec.name.startswith(f"{name}|")]
-    if not subcommands:
-        return command
-    help_ = declare(f"{name}|HELP", Kind.SESSION, f"List the subcommands of {name}", loading=True)
-    return replace(command, subcommands=(*subcommands, replace(help_, group=command.group, since=command.since)))
-
-
-_SPECS: Final = _collect()
-_PUBLIC: Final = [spec for spec in _SPECS if not spec.internal_name]
-COMMANDS: Final[tuple[CommandSpec, ...]] = tuple(
-    sorted([_with_subcommands(spec, _PUBLIC) for spec in _PUBLIC if "|" not in spec.name], key=lambda spec: spec.name)
-)
-CONTAINERS: Final = {command.name: command for command in COMMANDS if command.subcommands}
-_ROWS: Final = {row.name.encode(): row for command in COMMANDS for row in (command, *command.subcommands)} | {
-    spec.internal_name: spec for spec in _SPECS if spec.internal_name
-}
+_ROWS: Final[dict[bytes, CommandSpec]] = {}
 _BAR: Final = ord("|")  # `b"|" in name` is slow, because it raises and catches an exception internally
 _NAME_BYTES_MAX: Final = 64  # longer than any name, so longer input is not converted to upper case
+
+
+def register(*specs: CommandSpec) -> None:
+    """Add commands to the table, and attach subcommands to their containers."""
+    _ROWS.update({spec.internal_name or spec.name.encode(): spec for spec in specs})
+    nested = [spec for spec in _ROWS.values() if "|" in spec.name and not spec.internal_name]
+    nested.sort(key=lambda spec: (spec.name.endswith("|HELP"), spec.name))
+    for command in all_commands():
+        if subcommands := tuple([spec for spec in nested if spec.name.startswith(f"{command.name}|")]):
+            _ROWS[command.name.encode()] = replace(command, subcommands=subcommands)
+
+
+def all_commands() -> list[CommandSpec]:
+    """Return the commands that clients may send, sorted by name."""
+    return [_ROWS[name] for name in sorted(_ROWS) if _BAR not in name and not _ROWS[name].internal_name]
 
 
 def find_full(name: bytes) -> CommandSpec | None:
@@ -78,6 +54,15 @@ def find(name: bytes) -> CommandSpec | None:
     """Look up the first argument of a request, which cannot name a subcommand."""
     return None if _BAR in name else find_full(name)
 
+
+register(
+    *declared_in("string", strings, ranges, lcs),
+    *declared_in("bitmap", bits, bitfield),
+    *declared_in("hash", hashes),
+    *declared_in("generic", keys, expiry, dumps, scans, inspection),
+    *declared_in("scripting", scripts),
+    *declared_in("transactions", transactions),
+)
 
 # The node calls the handlers of these frequent commands directly.
 GET: Final = find(b"GET")

@@ -10,12 +10,12 @@ As in Redis, a command that fails does not keep the others from taking effect.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value
 from kvnode.store.commands import scripts
-from kvnode.store.commands.spec import WRITE, Reading, command, is_scalar
+from kvnode.store.commands.spec import WRITE, Reading, Slices, command, is_scalar
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
@@ -67,7 +67,7 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
     for each in commands_in(command):
         if scripts.is_eval(each):
             sha = sha_of(each[1])
-            used.add(sha, store.scripts.text_of(sha) or each[1])
+            used.add(sha, store.scripts.source_of(sha) or each[1])
 
 
 def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
@@ -145,15 +145,11 @@ class _Pace:
 
     def through(self, reading: Reading) -> Reading:
         """Run a long command, yielding only when a pause is due."""
-        with closing(reading):
-            while True:
-                try:
-                    next(reading)
-                except StopIteration as stop:
-                    reply: Reply = stop.value
-                    return reply
+        with Slices(reading) as slices:
+            while slices.run_next():
                 if self.is_due():
                     yield from self.pause()
+        return slices.reply
 
 
 def size_of(reply: Reply) -> int:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvclient.render import quoted
 from kvclient.words import COMMANDS, SplitError, command_start_lines, lines, look_alikes, split, typed
-from kvnode.store.commands.table import COMMANDS as TABLE
+from kvnode.node.commands.table import COMMANDS as TABLE
 
 
 @pytest.mark.parametrize(

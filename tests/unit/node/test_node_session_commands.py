@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.node.service import session_commands
-from kvnode.node.service.session_commands import WORDS_MAX
+from kvnode.node.commands import clients
+from kvnode.node.commands.table import WORDS_MAX
 from kvnode.store.keyspace import KeySpace
 from tests.unit.node.small_cluster import Client, Cluster, led_by
 
@@ -192,7 +192,7 @@ def test_refusals_in_the_words_of_redis(request_: str, refusal: str) -> None:
 
 def test_very_many_connections_are_listed_and_ended_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """What others ask meanwhile is answered before it."""
-    monkeypatch.setattr(session_commands, "SESSIONS_PER_SLICE", 5)
+    monkeypatch.setattr(clients, "SESSIONS_PER_SLICE", 5)
     cluster = led_by("A")
     client, other = cluster.client("A"), cluster.client("A")
     crowd = [cluster.client("A") for _ in range(200)]
@@ -236,7 +236,7 @@ def test_one_that_does_not_read_is_ended_at_once() -> None:
 
 
 def test_a_long_list_of_connections_waits_for_no_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_commands, "SESSIONS_PER_SLICE", 5)
+    monkeypatch.setattr(clients, "SESSIONS_PER_SLICE", 5)
     cluster = led_by("A")
     client = cluster.client("A")
     crowd = [cluster.client("A") for _ in range(20)]

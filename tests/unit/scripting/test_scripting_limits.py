@@ -93,7 +93,7 @@ def test_a_script_is_aborted_at_the_memory_limit(text: str) -> None:
     call.data[b"big"] = bytes(MIB)
     with pytest.raises(CommandError) as caught:
         run(text, scripts=scripts, call=call)
-    assert re.match(r"ERR script aborted: it needed more than 16777216 bytes of memory", caught.value.text)
+    assert re.match(r"ERR script aborted: it needed more than 8388608 bytes of memory", caught.value.text)
     assert next_script_works(scripts)
 
 

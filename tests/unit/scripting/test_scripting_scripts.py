@@ -24,10 +24,10 @@ def test_a_script_is_cached_by_the_sha1_of_its_source(scripts: Scripts) -> None:
     sha = scripts.load(b"return 1")
     assert sha == hashlib.sha1(b"return 1").hexdigest().encode()
     assert scripts.load(b"return 1") == sha
-    assert scripts.text_of(sha.upper()) == b"return 1"
+    assert scripts.source_of(sha.upper()) == b"return 1"
     assert scripts.run(sha.upper(), [], [], Commands()) == 1
     scripts.flush()
-    assert scripts.text_of(sha) is None
+    assert scripts.source_of(sha) is None
     with pytest.raises(CommandError) as caught:
         scripts.run(sha, [], [], Commands())
     assert caught.value.text == "NOSCRIPT No matching script. Please use EVAL."
@@ -39,13 +39,13 @@ def test_the_least_recently_used_script_is_evicted_first(scripts: Scripts) -> No
         scripts.load(b"return %d" % number)
     scripts.run(first, [], [], Commands())
     scripts.load(b"return 'one too many'")
-    assert scripts.text_of(first)
-    assert not scripts.text_of(second)
+    assert scripts.source_of(first)
+    assert not scripts.source_of(second)
 
 
 def test_the_total_size_of_cached_scripts_is_limited(scripts: Scripts) -> None:
     shas = [scripts.load(b"return %d --" % number + b"x" * 900_000) for number in range(4)]
-    assert [scripts.text_of(sha) is not None for sha in shas] == [False, False, True, True]
+    assert [scripts.source_of(sha) is not None for sha in shas] == [False, False, True, True]
     with pytest.raises(CommandError, match="script is too long"):
         scripts.load(b"return 1 --" + b"x" * 2 * MIB)
 

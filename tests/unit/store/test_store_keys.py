@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.store.commands import command_docs
+from kvnode.node.commands import command_docs
 from kvnode.store.commands.dumps import ELEMENTS_MAX
 from kvnode.store.commands.scans import randomkey
 from kvnode.store.keyspace import KeySpace
@@ -399,5 +399,5 @@ def test_memory_of_values_with_many_elements() -> None:
                                             ("TOUCH", [1, -1, 1]), ("OBJECT|FREQ", [2, 2, 1]), ("RESTORE", [1, 1, 1]),
                                             ("RANDOMKEY", [0, 0, 0]), ("EXPIRE", [1, 1, 1])])  # fmt: skip
 def test_positions_of_keys(name: str, keys: list[int]) -> None:
-    ((*_, first, last, step, _, _, _, _),) = command_docs.info([name.encode()])
+    ((*_, first, last, step, _, _, _, _),) = command_docs.info(None, None, [b"COMMAND", b"INFO", name.encode()])
     assert [first, last, step] == keys

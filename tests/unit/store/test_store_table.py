@@ -7,12 +7,13 @@ from pkgutil import iter_modules
 
 import pytest
 
+from kvnode.node import commands as session_commands
+from kvnode.node.commands.table import COMMANDS
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store import commands
-from kvnode.store.commands import command_docs
-from kvnode.store.commands.spec import DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
+from kvnode.store.commands.spec import _DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
 from kvnode.store.commands.syntax import Arg
-from kvnode.store.commands.table import COMMANDS, CONTAINERS, find, find_full, resolve
+from kvnode.store.commands.table import find, find_full, resolve
 
 ROWS = [row for command in COMMANDS for row in (command, *command.subcommands)]
 
@@ -24,7 +25,8 @@ def refusal(*args: bytes) -> str:
 
 
 def ask(*args: bytes) -> Reply:
-    return command_docs.answer(resolve(list(args)), list(args))
+    """Answer a command about the table. Those use neither a node nor a session."""
+    return resolve(list(args)).answer(None, None, list(args))
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
@@ -42,7 +44,7 @@ def test_every_declaration_is_complete(row: CommandSpec) -> None:
     assert find_full(row.name.lower().encode()) is row
 
 
-@pytest.mark.parametrize("container", CONTAINERS.values(), ids=lambda row: row.name)
+@pytest.mark.parametrize("container", [row for row in COMMANDS if row.subcommands], ids=lambda row: row.name)
 def test_subcommands_are_session_commands_or_set_whole(container: CommandSpec) -> None:
     """The leader caches the last command by name and argument count, which would confuse subcommands."""
     assert all(row.kind is Kind.SESSION or row.whole for row in (container, *container.subcommands))
@@ -111,13 +113,14 @@ def test_errors_match_those_of_redis(args: tuple[bytes, ...], text: str) -> None
 
 
 def test_every_declaration_is_in_the_table_once() -> None:
-    for module in iter_modules(commands.__path__):
-        import_module(f"{commands.__name__}.{module.name}")
-    for specs in DECLARED.values():
+    for package in (commands, session_commands):
+        for module in iter_modules(package.__path__):
+            import_module(f"{package.__name__}.{module.name}")
+    for specs in _DECLARED.values():
         for spec in specs:
             found = find_full(spec.internal_name or spec.name.encode())
             assert found is not None, f"list the module of {spec.name} in table.py"
-            assert found.evaluate is spec.evaluate
+            assert (found.evaluate, found.answer) == (spec.evaluate, spec.answer)
     assert len({row.name for row in ROWS}) == len(ROWS)
 
 

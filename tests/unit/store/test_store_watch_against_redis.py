@@ -6,8 +6,8 @@ from itertools import product
 
 import pytest
 
+from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.spec import Kind
-from kvnode.store.commands.table import COMMANDS
 from tests.evaluating import Leader, running_redis
 
 FUTURE = 4_000_000_000

@@ -1,0 +1,140 @@
+"""Commands that list and close the connections of this node."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.node.commands.host import CommandContext, Host
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import OK, CommandError, Reply, Verbatim
+from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
+from kvnode.store.commands.spec import SESSION, Reading, command
+from kvnode.store.commands.table import resolve
+
+SESSIONS_PER_SLICE: Final = 500
+"""Connections to process in one slice, which takes 1 to 2 ms."""
+CLIENT_TYPES: Final = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
+
+
+@command("CLIENT|INFO", SESSION, "Describe this connection in one line", loading=True)
+def client_info(host: Host, session: Session, args: Command) -> Reply:
+    return Verbatim(_describe(session, host.context()))
+
+
+@command(
+    "CLIENT|LIST [TYPE <NORMAL|MASTER|REPLICA|SLAVE|PUBSUB>] [ID client-id:int [client-id:int ...]]",
+    SESSION,
+    "List this node's client connections, one per line",
+    loading=True,
+    complexity="O(N) for N connections",
+)
+def client_list(host: Host, session: Session, args: Command) -> Reading:
+    """Redis 7.0 accepts only one of the two filters."""
+    context, options = host.context(), args[2:]
+    chosen = list(host.clients().values())
+    if len(options) > 1 and keyword(options[0]) == b"TYPE":
+        chosen = chosen if _is_normal(options[1]) else []
+        options = options[2:]
+    if len(options) > 1 and keyword(options[0]) == b"ID":
+        ids = {parse_int64(value, "ERR Invalid client ID") for value in options[1:]}
+        chosen = [each for each in chosen if each.id in ids]
+    elif options:
+        raise syntax_error()
+    lines: list[str] = []
+    for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
+        lines += [_describe(each, context) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
+        yield
+    return Verbatim("".join(lines))
+
+
+@command(
+    "CLIENT|KILL [ip:port] [ID client-id:int] [TYPE <NORMAL|MASTER|REPLICA|SLAVE|PUBSUB>] "
+    "[ADDR address] [LADDR address] [USER username] [MAXAGE seconds:int] [SKIPME <YES|NO>]",
+    SESSION,
+    "Close the connection from an address, or all that match the filters",
+    arity=-3,
+    loading=True,
+    complexity="O(N) for N connections",
+)
+def client_kill(host: Host, session: Session, args: Command) -> Reading:
+    """The argument is an address, or pairs of a filter and its value. A client must match every filter."""
+    context, is_old = host.context(), len(args) == 3
+    options = [b"ADDR", args[2], b"SKIPME", b"NO"] if is_old else args[2:]
+    if len(options) % 2:
+        raise syntax_error()
+    wanted = {b"SKIPME": b"YES"}
+    wanted |= {keyword(option): value for option, value in zip(options[::2], options[1::2], strict=True)}
+    chosen = list(host.clients().values())
+    for option, value in wanted.items():
+        chosen = _chosen(chosen, option, value, session, context)
+    for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
+        for each in chosen[begin : begin + SESSIONS_PER_SLICE]:
+            host.close_when_answered(each)
+        yield
+    if not is_old:
+        return len(chosen)
+    if not chosen:
+        raise CommandError("ERR No such client")
+    return OK
+
+
+def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, context: CommandContext) -> list[Session]:
+    """Return the sessions in `among` that match one CLIENT KILL filter."""
+    match option:
+        case b"ID":
+            number = parse_int64(value, wrong := "ERR client-id should be greater than 0")
+            if number < 1:
+                raise CommandError(wrong)
+            return [each for each in among if each.id == number]
+        case b"TYPE":
+            return among if _is_normal(value) else []
+        case b"ADDR":
+            address = value.decode("utf-8", "surrogateescape")
+            return [each for each in among if each.address == address]
+        case b"LADDR":
+            return among if value == context.config.me.client_address.encode() else []
+        case b"USER":
+            if value != b"default":
+                raise CommandError(f"ERR No such user '{printable(value)}'")
+            return among
+        case b"MAXAGE":
+            age_s = parse_int64(value, "ERR maxage is not an integer or out of range")
+            if age_s < 1:
+                raise CommandError("ERR maxage should be greater than 0")
+            return [each for each in among if context.now_ms - each.started_ms >= age_s * 1000]
+        case b"SKIPME" if keyword(value) in (b"YES", b"NO"):
+            return [each for each in among if each is not me] if keyword(value) == b"YES" else among
+        case _:
+            raise syntax_error()
+
+
+def _describe(session: Session, context: CommandContext) -> str:
+    """Return one line of CLIENT LIST, with the supported Redis 7.0 fields in Redis's order."""
+    library = session.library
+    age_s, idle_s = (int((context.now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
+    unanswered = session.queued_bytes + session.requests.buffered_bytes
+    return (
+        f"id={session.id} addr={session.address} laddr={context.config.me.client_address} name={session.name.decode()} "
+        f"age={age_s} idle={idle_s} flags={'r' if session.is_readonly else 'N'} "
+        f"db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
+        f"omem=0 tot-mem={unanswered + session.pending_bytes} events={'w' if session.is_backed_up else 'r'} "
+        f"cmd={_command_under_way(session)} user=default redir=-1 resp={session.protocol} "
+        f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}\n"
+    )
+
+
+def _command_under_way(session: Session) -> str:
+    if not session.pending_replies:
+        return "NULL"
+    try:
+        return resolve(session.pending_replies[0].commands[0]).name.lower()
+    except CommandError:
+        return "NULL"
+
+
+def _is_normal(client_type: bytes) -> bool:
+    """Whether `client_type` is NORMAL, the only type that kvnode has. Raises CommandError if it is unknown."""
+    word = keyword(client_type)
+    if word not in CLIENT_TYPES:
+        raise CommandError(f"ERR Unknown client type '{printable(client_type)}'")
+    return word == b"NORMAL"

@@ -1,0 +1,170 @@
+"""Answers COMMAND, its subcommands and the HELP of each container from the command table.
+
+redis-cli builds its hints and help from COMMAND DOCS, and some clients take key positions from COMMAND.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode import __version__
+from kvnode.node.commands.host import Host
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import CommandError, Reply, Status
+from kvnode.store.commands.arguments import parse_int64, syntax_error
+from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, command, declare
+from kvnode.store.commands.syntax import Arg
+from kvnode.store.commands.table import all_commands, find_full, resolve
+from kvnode.store.glob import matcher
+from kvnode.store.limits import DEFAULT_LIMITS
+
+ROWS_MAX: Final = 512
+"""Limits the reply of COMMAND INFO. It exceeds the size of the table, so only repeated names can reach it."""
+EVERY_COMMAND: Final = "O(N) for N commands"
+
+_RELEASED: Final = {
+    "0.1.0": """APPEND CLIENT COMMAND CONFIG DBSIZE DEBUG DECR DECRBY DEL ECHO EXISTS FLUSHALL FLUSHDB GET GETDEL GETSET
+    HELLO INCR INCRBY INFO KEYS MGET MSET PING QUIT RANGE READONLY READWRITE RESET ROLE SCAN SELECT SET SETNX STRLEN
+    TIME TYPE UPD WAIT""",
+    "0.2.0": """AUTH BGSAVE BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS CLUSTER CONFIG|RESETSTAT CONFIG|SET COPY DELEX
+    DELIFEQ DISCARD DUMP EVAL EVALSHA EVALSHA_RO EVAL_RO EXEC EXPIRE EXPIREAT EXPIRETIME GETBIT GETEX GETRANGE HDEL
+    HEXISTS HGET HGETALL HINCRBY HINCRBYFLOAT HKEYS HLEN HMGET HMSET HRANDFIELD HSCAN HSET HSETNX HSTRLEN HVALS
+    INCRBYFLOAT LASTSAVE LATENCY LCS MEMORY MOVE MSETNX MULTI OBJECT PERSIST PEXPIRE PEXPIREAT PEXPIRETIME PSETEX PTTL
+    RANDOMKEY RENAME RENAMENX RESTORE SCRIPT SETBIT SETEX SETRANGE SLOWLOG SUBSTR TOUCH TTL UNLINK UNWATCH WATCH""",
+}
+"""The commands that earlier releases added. A subcommand that is not listed came with its container."""
+_SINCE: Final = {name: release for release, names in _RELEASED.items() for name in names.split()}
+
+
+@command("COMMAND|COUNT", SESSION, "Count the supported commands", loading=True)
+def count(host: Host, session: Session, args: Command) -> Reply:
+    return len(all_commands())
+
+
+@command(
+    "COMMAND|GETKEYS command [arg [arg ...]]", SESSION, "Return the arguments of a command that are keys", loading=True
+)
+def keys(host: Host, session: Session, args: Command) -> Reply:
+    request = args[2:]
+    if find_full(request[0]) is None:
+        raise CommandError("ERR Invalid command specified")
+    try:
+        spec = resolve(request)
+    except CommandError:
+        raise CommandError("ERR Invalid number of arguments specified for command") from None
+    if spec.group == "scripting":
+        found = request[3 : 3 + parse_int64(request[2])] if len(request) > 2 else []
+    else:
+        found = spec.keys_of(request)
+    if not found:
+        raise CommandError("ERR The command has no key arguments")
+    return list[Reply](found)
+
+
+@command(
+    "COMMAND|DOCS [command-name [command-name ...]]",
+    SESSION,
+    "Return the summary and syntax of commands",
+    loading=True,
+    complexity=EVERY_COMMAND,
+)
+def docs(host: Host, session: Session, args: Command) -> Reply:
+    """Unknown names are left out."""
+    wanted = args[2:]
+    specs = {spec.name: spec for name in wanted if (spec := find_full(name))}.values() if wanted else all_commands()
+    return {spec.name.lower(): _docs_of(spec) for spec in specs}
+
+
+def _docs_of(spec: CommandSpec) -> Reply:
+    reply: dict[Reply, Reply] = {
+        "summary": spec.summary,
+        "since": _SINCE.get(spec.name) or _SINCE.get(spec.name.partition("|")[0], __version__),
+        "group": spec.group,
+        "complexity": spec.complexity,
+    }
+    if spec.arguments:
+        reply["arguments"] = [_docs_of_argument(arg) for arg in spec.arguments]
+    if spec.subcommands:
+        reply["subcommands"] = {each.name.lower(): _docs_of(each) for each in spec.subcommands}
+    return reply
+
+
+def _docs_of_argument(arg: Arg) -> Reply:
+    reply: dict[Reply, Reply] = {"name": arg.name, "type": arg.type}
+    if arg.type == "key":
+        reply["key_spec_index"] = 0
+    if arg.token is not None:
+        reply["token"] = arg.token
+    if flags := _flags(optional=arg.optional, multiple=arg.multiple):
+        reply["flags"] = flags
+    if arg.arguments:
+        reply["arguments"] = [_docs_of_argument(inner) for inner in arg.arguments]
+    return reply
+
+
+@command("COMMAND", SESSION, "Describe the supported commands", arity=-1, loading=True)
+@command(
+    "COMMAND|INFO [command-name [command-name ...]]",
+    SESSION,
+    "Return the arity, flags and key positions of commands",
+    loading=True,
+    complexity=EVERY_COMMAND,
+)
+def info(host: Host, session: Session, args: Command) -> Reply:
+    """An unknown name gives null."""
+    specs = [find_full(name) for name in args[2:]] if args[2:] else all_commands()
+    if sum(1 + len(spec.subcommands) for spec in specs if spec is not None) > ROWS_MAX:
+        raise CommandError(f"ERR too many commands requested (the limit is {ROWS_MAX}, including subcommands)")
+    return [None if spec is None else _info_of(spec) for spec in specs]
+
+
+def _info_of(spec: CommandSpec) -> Reply:
+    """The three empty arrays are the ACL categories, the tips and the key specifications."""
+    flags = _flags(
+        readonly=spec.kind is READ,
+        write=spec.kind is WRITE,
+        denyoom=spec.grows,
+        loading=spec.loading,
+        stale=spec.loading,
+        fast=spec.complexity == "O(1)",
+    )
+    subcommands = [_info_of(each) for each in spec.subcommands]
+    return [spec.name.lower(), spec.arity, flags, *spec.keys, [], [], [], subcommands]
+
+
+def _flags(**flags: bool) -> Reply:
+    return [Status(flag) for flag, is_set in flags.items() if is_set]
+
+
+@command(
+    "COMMAND|LIST [FILTERBY PATTERN pattern]",
+    SESSION,
+    "List the names of the supported commands",
+    loading=True,
+    complexity=EVERY_COMMAND,
+)
+def names(host: Host, session: Session, args: Command) -> Reply:
+    options = args[2:]
+    every = [spec.name.lower() for each in all_commands() for spec in (each, *each.subcommands)]
+    if not options:
+        return list[Reply](every)
+    if [option.upper() for option in options[:2]] != [b"FILTERBY", b"PATTERN"] or len(options) != 3:
+        raise syntax_error()
+    DEFAULT_LIMITS.check_pattern(options[2])
+    matches = matcher(options[2].lower())
+    return [name for name in every if matches(name.encode())]
+
+
+def help_for(container: CommandSpec) -> CommandSpec:
+    """Declare a container's HELP, which lists the syntax and summary of each subcommand."""
+    name = container.name
+
+    def answer(host: Host, session: Session, args: Command) -> Reply:
+        lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
+        for spec in (*container.subcommands, help_):
+            lines += [f"{spec.name.partition('|')[2]} {spec.usage}".rstrip(), f"    {spec.summary}."]
+        return [Status(line) for line in lines]
+
+    summary = f"List the subcommands of {name}"
+    help_ = declare(f"{name}|HELP", SESSION, summary, group=container.group, loading=True, answer=answer)
+    return help_

@@ -1,0 +1,202 @@
+"""Commands about the caller's own connection."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.node import info
+from kvnode.node.commands.host import Host
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import OK, CommandError, Reply, Status
+from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
+from kvnode.store.commands.spec import SESSION, command
+
+PONG: Final = Status("PONG")
+NOTHING: Final = Status("reply suppressed by CLIENT REPLY")
+NAME_BYTES_MAX: Final = 256
+NO_AUTH: Final = "ERR AUTH is not supported: this server has no users and no passwords"
+
+
+@command("PING [message]", SESSION, "Return PONG, or the given message")
+def ping(host: Host, session: Session, args: Command) -> Reply:
+    """As in Redis, PING is refused while loading, because clients use it to check that data is available."""
+    if len(args) > 2:
+        raise CommandError("ERR wrong number of arguments for 'ping' command")
+    return args[1] if len(args) == 2 else PONG
+
+
+@command("ECHO message", SESSION, "Return the given message", loading=True)
+def echo(host: Host, session: Session, args: Command) -> Reply:
+    return args[1]
+
+
+@command("AUTH [username] password", SESSION, "Always fails, because kvnode has no authentication", loading=True)
+def auth(host: Host, session: Session, args: Command) -> Reply:
+    raise CommandError(NO_AUTH)
+
+
+@command(
+    "QUIT", SESSION, "Close the connection after sending any pending replies", arity=-1, loading=True, not_queued=True
+)
+def quit_(host: Host, session: Session, args: Command) -> Reply:
+    host.close_when_answered(session)
+    return OK
+
+
+@command("RESET", SESSION, "Restore the connection's initial state", loading=True, sets_mode=True, not_queued=True)
+def reset(host: Host, session: Session, args: Command) -> Reply:
+    session.reset()
+    session.name = b""
+    return Status("RESET")
+
+
+@command("SELECT index:int", SESSION, "Select a database; only database 0 exists", loading=True)
+def select(host: Host, session: Session, args: Command) -> Reply:
+    if parse_int64(args[1]) != 0:
+        raise CommandError("ERR DB index is out of range")
+    return OK
+
+
+@command(
+    "HELLO [protover:int [SETNAME clientname]]",
+    SESSION,
+    "Switch to RESP2 or RESP3 and return information about the server",
+    loading=True,
+    sets_mode=True,
+)
+def hello(host: Host, session: Session, args: Command) -> Reply:
+    protocol, options = session.protocol, args[2:]
+    if len(args) > 1:
+        if args[1] not in (b"2", b"3"):
+            if not keyword(args[1]).isdigit():
+                raise CommandError("ERR Protocol version is not an integer or out of range")
+            raise CommandError("NOPROTO unsupported protocol version")
+        protocol = int(args[1])
+    name = session.name
+    while options:
+        option = keyword(options[0])
+        if option == b"SETNAME" and len(options) >= 2:
+            name = _connection_name(options[1])
+            options = options[2:]
+        elif option == b"AUTH" and len(options) >= 3:
+            raise CommandError(NO_AUTH)
+        else:
+            raise CommandError(f"ERR Syntax error in HELLO option '{printable(options[0])}'")
+    session.protocol, session.name = protocol, name
+    return {
+        b"server": b"redis",
+        b"version": info.REDIS_VERSION.encode(),
+        b"proto": protocol,
+        b"id": session.id,
+        b"mode": b"standalone",
+        b"role": b"master" if host.context().replication_info.is_master else b"replica",
+        b"modules": [],
+    }
+
+
+@command(
+    "READONLY",
+    SESSION,
+    "Serve this connection's reads from this node's data, which may be stale",
+    group="cluster",
+    loading=True,
+    sets_mode=True,
+)
+@command(
+    "READWRITE",
+    SESSION,
+    "Make this connection's reads linearizable again",
+    group="cluster",
+    loading=True,
+    sets_mode=True,
+)
+def read_mode(host: Host, session: Session, args: Command) -> Reply:
+    session.is_readonly = keyword(args[0]) == b"READONLY"
+    return OK
+
+
+@command("UNWATCH", SESSION, "Stop watching all keys", group="transactions", loading=True, controls_transaction=True)
+def unwatch(host: Host, session: Session, args: Command) -> Reply:
+    """This runs only when there is no watch to end: inside EXEC, and while loading."""
+    return OK
+
+
+@command("CLIENT|ID", SESSION, "Return this connection's ID", loading=True)
+def client_id(host: Host, session: Session, args: Command) -> Reply:
+    return session.id
+
+
+@command("CLIENT|GETNAME", SESSION, "Return this connection's name", loading=True)
+def client_getname(host: Host, session: Session, args: Command) -> Reply:
+    return session.name or None
+
+
+@command("CLIENT|SETNAME connection-name", SESSION, "Give this connection a name", loading=True)
+def client_setname(host: Host, session: Session, args: Command) -> Reply:
+    session.name = _connection_name(args[2])
+    return OK
+
+
+@command("CLIENT|SETINFO attribute value", SESSION, "Record the client library's name or version", loading=True)
+def client_setinfo(host: Host, session: Session, args: Command) -> Reply:
+    attribute = keyword(args[2])
+    if attribute not in (b"LIB-NAME", b"LIB-VER"):
+        raise CommandError(f"ERR Unrecognized option '{printable(args[2])}'")
+    if not _is_name(args[3]):
+        name = attribute.decode().lower()
+        raise CommandError(f"ERR {name} cannot contain spaces, newlines or special characters.")
+    session.library[attribute] = args[3]
+    return OK
+
+
+@command("CLIENT|NO-EVICT <ON|OFF>", SESSION, "Accepted for compatibility, but has no effect", loading=True)
+@command("CLIENT|NO-TOUCH <ON|OFF>", SESSION, "Accepted for compatibility, but has no effect", loading=True)
+def accept_on_off(host: Host, session: Session, args: Command) -> Reply:
+    _on_off(args[2])
+    return OK
+
+
+@command(
+    "CLIENT|REPLY <ON|OFF|SKIP>", SESSION, "Turn replies on or off, or skip the next one", loading=True, sets_mode=True
+)
+def client_reply(host: Host, session: Session, args: Command) -> Reply:
+    mode = keyword(args[2])
+    if mode == b"ON":
+        session.is_silent = session.skips_reply = False
+        return OK
+    if mode == b"OFF":
+        session.is_silent = True
+    elif mode == b"SKIP":
+        session.skips_reply = True
+    else:
+        raise syntax_error()
+    return NOTHING
+
+
+@command(
+    "CLIENT|REPLYSEQ <ON|OFF>",
+    SESSION,
+    "Return each reply as [seq, reply], where seq is the log index at which the command took effect",
+    loading=True,
+    sets_mode=True,
+)
+def client_replyseq(host: Host, session: Session, args: Command) -> Reply:
+    session.tells_seq = _on_off(args[2])
+    return OK
+
+
+def _on_off(value: bytes) -> bool:
+    word = keyword(value)
+    if word not in (b"ON", b"OFF"):
+        raise syntax_error()
+    return word == b"ON"
+
+
+def _is_name(value: bytes) -> bool:
+    return len(value) <= NAME_BYTES_MAX and all(0x20 < byte < 0x7F for byte in value)
+
+
+def _connection_name(value: bytes) -> bytes:
+    if not _is_name(value):
+        raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
+    return value

@@ -1,0 +1,103 @@
+"""Commands that help to diagnose a running node: SLOWLOG, LATENCY, MEMORY STATS and DEBUG DIGEST."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvnode.node import info
+from kvnode.node.commands.host import NodeHost
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import OK, CommandError, Reply, Verbatim
+from kvnode.store.commands.arguments import parse_int64
+from kvnode.store.commands.spec import SESSION, Reading, command
+from kvnode.store.digest import digest
+from kvnode.store.view import View
+
+ENTRIES_SHOWN: Final = 10
+ADVICE: Final = {
+    "command": "SLOWLOG GET shows the commands",
+    "fsync": "every write waits for an fsync, so check what else is using this disk",
+}
+
+
+@command("SLOWLOG|GET [count]", SESSION, "Return the newest slow commands, 10 by default")
+def slowlog_get(host: NodeHost, session: Session, args: Command) -> Reply:
+    """A count of -1 returns all entries."""
+    count = parse_int64(args[2]) if len(args) > 2 else ENTRIES_SHOWN
+    if count < -1 or len(args) > 3:
+        raise CommandError("ERR count should be greater than or equal to -1")
+    entries: list[Reply] = list(host.slow_log.entries)
+    return entries if count == -1 else entries[:count]
+
+
+@command("SLOWLOG|LEN", SESSION, "Count the recorded slow commands")
+def slowlog_len(host: NodeHost, session: Session, args: Command) -> Reply:
+    return len(host.slow_log.entries)
+
+
+@command("SLOWLOG|RESET", SESSION, "Clear the recorded slow commands")
+def slowlog_reset(host: NodeHost, session: Session, args: Command) -> Reply:
+    host.slow_log.entries.clear()
+    return OK
+
+
+@command("LATENCY|LATEST", SESSION, "Return each event's latest time, latest duration and maximum duration")
+def latency_latest(host: NodeHost, session: Session, args: Command) -> Reply:
+    log = host.slow_log
+    return [[name, *samples[-1], log.max_ms[name]] for name, samples in log.events.items()]
+
+
+@command("LATENCY|HISTORY event", SESSION, "Return the time and duration in ms of each sample of an event")
+def latency_history(host: NodeHost, session: Session, args: Command) -> Reply:
+    return [list(sample) for sample in host.slow_log.events.get(args[2].decode("utf-8", "replace"), ())]
+
+
+@command("LATENCY|RESET [event [event ...]]", SESSION, "Clear the samples of the given events, or of all events")
+def latency_reset(host: NodeHost, session: Session, args: Command) -> Reply:
+    """Return the number of events that were reset."""
+    log = host.slow_log
+    names = {name.decode("utf-8", "replace") for name in args[2:]} & log.events.keys() if args[2:] else set(log.events)
+    for name in names:
+        del log.events[name], log.max_ms[name]
+    return len(names)
+
+
+@command("LATENCY|DOCTOR", SESSION, "Summarize the latency events, with advice")
+def latency_doctor(host: NodeHost, session: Session, args: Command) -> Reply:
+    log = host.slow_log
+    lines = [
+        f"{name}: {len(samples)} recorded, latest {samples[-1][1]:,} ms, maximum {log.max_ms[name]:,} ms; "
+        f"{ADVICE[name]}.\n"
+        for name, samples in log.events.items()
+    ]
+    return Verbatim("".join(lines) or "No latency spikes since startup or the last LATENCY RESET.\n")
+
+
+@command(
+    "LATENCY|HISTOGRAM [command [command ...]]", SESSION, "Return an empty reply, because kvnode keeps no histograms"
+)
+def latency_histogram(host: NodeHost, session: Session, args: Command) -> Reply:
+    return {}
+
+
+@command("MEMORY|STATS", SESSION, "Return this node's memory usage and key count")
+def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
+    """Return the subset of Redis's fields that kvnode tracks."""
+    memory: dict[str, Any] = dict(info.memory(host.sessions.config))
+    return {
+        "peak.allocated": memory["used_memory_peak"],
+        "total.allocated": memory["used_memory"],
+        "keys.count": len(host.store.keyspace),
+        "dataset.bytes": host.store.keyspace.db.memory,
+    }
+
+
+@command(
+    "DEBUG|DIGEST",
+    SESSION,
+    "Return a digest of all keys and values; nodes with the same data return the same digest",
+    no_multi=True,
+    complexity="O(N) for N keys in the store",
+)
+def debug_digest(host: NodeHost, session: Session, args: Command) -> Reading:
+    return digest(View(host.store.keyspace))

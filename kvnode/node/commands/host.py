@@ -1,0 +1,77 @@
+"""The state that the handlers of session commands may use."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from kvnode.config import Config
+from kvnode.node import info
+from kvnode.node.sessions.session import Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.slow_log import SlowLog
+from kvnode.node.status import NodeStatus
+
+
+@dataclass(frozen=True, slots=True)
+class CommandContext:
+    """`now_ms` is monotonic time, and `wall_ms` is wall-clock time."""
+
+    config: Config
+    now_ms: float
+    wall_ms: float
+    replication_info: info.ReplicationInfo
+
+
+class Host(ABC):
+    """What is available in every phase of the process. Commands that are declared with `loading` need no more.
+
+    runtime/loading.py implements it for the time in which there is no node."""
+
+    @abstractmethod
+    def context(self) -> CommandContext: ...
+
+    @abstractmethod
+    def clients(self) -> Mapping[int, Session]:
+        """Return all connections by id."""
+
+    @abstractmethod
+    def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
+        """Return the INFO sections by title. Raises CommandError if a section in `wanted` is not available yet."""
+
+    @abstractmethod
+    def close_when_answered(self, session: Session) -> None: ...
+
+    @abstractmethod
+    def apply_settings(self) -> None:
+        """Put the settings that CONFIG SET can change into effect."""
+
+
+class NodeHost(Host):
+    """A running node."""
+
+    def __init__(self, sessions: Sessions, slow_log: SlowLog, status: NodeStatus) -> None:
+        self.sessions = sessions
+        self.store = sessions.applier.evaluation
+        self.slow_log = slow_log
+        self.status = status
+
+    def context(self) -> CommandContext:
+        turn = self.sessions.turn
+        return CommandContext(self.sessions.config, turn.now_ms, turn.wall_ms, self.status.replication_info())
+
+    def clients(self) -> Mapping[int, Session]:
+        return self.sessions.clients
+
+    def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
+        return self.status.sections()
+
+    def close_when_answered(self, session: Session) -> None:
+        self.sessions.close_when_answered(session)
+        if session.is_backed_up:
+            self.sessions.turn.outputs.client_aborts += (session.id,)
+
+    def apply_settings(self) -> None:
+        self.store.scripts.set_time_max(self.sessions.config.script_time_max_ms)
+        self.store.memory_limit.bytes_max = self.sessions.config.maxmemory

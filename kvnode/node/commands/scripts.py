@@ -1,0 +1,62 @@
+"""SCRIPT LOAD, EXISTS and FLUSH at the client's node.
+
+Below cluster version 2 they affect only this node. From version 2 on, `replicated` turns them into commands on the
+replicated state, which take the same path as other reads and writes.
+"""
+
+from __future__ import annotations
+
+from kvnode import versions
+from kvnode.node.commands.host import NodeHost
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.commands import scripts
+from kvnode.store.commands.spec import SESSION, command
+from kvnode.store.evaluation import Evaluation
+
+
+@command("SCRIPT|LOAD script", SESSION, "Store a script on every node and return its SHA1")
+def load(host: NodeHost, session: Session, args: Command) -> Reply:
+    host.sessions.turn.has_time()  # Compiling counts toward the length of the turn.
+    return scripts.remember(host.store, session.scripts, args[2])
+
+
+@command("SCRIPT|EXISTS sha1 [sha1 ...]", SESSION, "Check which scripts EVALSHA can run")
+def exists(host: NodeHost, session: Session, args: Command) -> Reply:
+    return list(_found(host.store, session, args[2:]))
+
+
+@command("SCRIPT|FLUSH [ASYNC|SYNC]", SESSION, "Remove all loaded scripts and this connection's cached scripts")
+def flush(host: NodeHost, session: Session, args: Command) -> Reply:
+    if not _is_valid_flush(args):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    host.store.scripts.flush()
+    for client in host.clients().values():
+        client.scripts.clear()
+    return OK
+
+
+def replicated(
+    store: Evaluation, session: Session, name: str, args: Command, *, follows_flush: bool = False
+) -> Command | None:
+    """Return the internal command that replaces a session command, or None if this node answers it alone.
+
+    `follows_flush`: an earlier command of the same transaction is SCRIPT FLUSH, which has not run yet."""
+    if store.keyspace.level < versions.SHARED_SCRIPTS:
+        return None
+    if name == "SCRIPT|LOAD":
+        return [scripts.LOAD, args[2]]
+    if name == "SCRIPT|EXISTS":
+        found = bytes(len(args) - 2) if follows_flush else _found(store, session, args[2:])
+        return None if all(found) else [scripts.EXISTS, found, *args[2:]]
+    if name == "SCRIPT|FLUSH" and _is_valid_flush(args):
+        return [scripts.FLUSH]  # Safety: nothing is removed before the leader runs it, because it may be refused.
+    return None
+
+
+def _found(store: Evaluation, session: Session, shas: list[bytes]) -> bytes:
+    return bytes(scripts.find_source(store, session.scripts, sha.lower()) is not None for sha in shas)
+
+
+def _is_valid_flush(args: Command) -> bool:
+    return [arg.upper() for arg in args[2:]] in ([], [b"ASYNC"], [b"SYNC"])

@@ -1,0 +1,113 @@
+"""Commands that report or change the state of this node."""
+
+from __future__ import annotations
+
+from kvnode.config import CHANGEABLE, ConfigError, change
+from kvnode.node import info
+from kvnode.node.commands.host import Host, NodeHost
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
+from kvnode.store.commands.arguments import keyword, printable, syntax_error
+from kvnode.store.commands.spec import SESSION, command
+from kvnode.store.glob import matcher
+
+
+@command(
+    "CONFIG|GET parameter [parameter ...]", SESSION, "Return the settings whose names match a pattern", loading=True
+)
+def config_get(host: Host, session: Session, args: Command) -> Reply:
+    context = host.context()
+    size, limit = sum(map(len, args[2:])), context.config.pattern_bytes_max
+    if size > limit:
+        text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
+        raise CommandError(text)
+    settings = info.settings(context.config)
+    wanted = {pattern.lower() for pattern in args[2:]}
+    matches = [matcher(pattern) for pattern in wanted - settings.keys()]
+    return {name: value for name, value in settings.items() if name in wanted or any(match(name) for match in matches)}
+
+
+@command(
+    "CONFIG|SET parameter value [parameter value ...]",
+    SESSION,
+    "Change settings on this node until it restarts",
+    loading=True,
+)
+def config_set(host: Host, session: Session, args: Command) -> Reply:
+    """An immutable setting is accepted only if the new value equals its current value."""
+    if len(args) % 2:
+        raise CommandError("ERR wrong number of arguments for 'config|set' command")
+    config = host.context().config
+    settings = info.settings(config)
+    wanted: dict[str, str] = {}
+    for name, value in zip(args[2::2], args[3::2], strict=True):
+        key = printable(name).lower()
+        if key.replace("-", "_") in wanted:
+            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - duplicate parameter")
+        if key.encode() not in settings:
+            raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
+        if key.replace("-", "_") in CHANGEABLE:  # Redis spells maxmemory-policy with a hyphen.
+            wanted[key.replace("-", "_")] = printable(value)
+        elif value != settings[key.encode()]:
+            reason = "can't set immutable config"
+            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
+    try:
+        change(config, wanted)
+    except ConfigError as error:
+        raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
+    host.apply_settings()
+    return OK
+
+
+@command("CONFIG|RESETSTAT", SESSION, "Reset this node's command statistics")
+def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
+    host.sessions.stats.reset()
+    return OK
+
+
+@command(
+    "CLUSTER subcommand [arg [arg ...]]",
+    SESSION,
+    "Always fails, because kvnode does not implement Redis Cluster",
+    group="cluster",
+    loading=True,
+)
+def cluster(host: Host, session: Session, args: Command) -> Reply:
+    raise CommandError("ERR This instance has cluster support disabled")
+
+
+@command("INFO [section [section ...]]", SESSION, "Report this node's state and statistics as text", loading=True)
+def info_(host: Host, session: Session, args: Command) -> Reply:
+    wanted = {printable(name).lower() for name in args[1:]}
+    return Verbatim(info.text(host.sections(wanted), wanted))
+
+
+@command("TIME", SESSION, "Return this node's Unix time as seconds and microseconds", loading=True)
+def time(host: Host, session: Session, args: Command) -> Reply:
+    seconds, microseconds = divmod(int(host.context().wall_ms * 1000), 1_000_000)
+    return [b"%d" % seconds, b"%d" % microseconds]
+
+
+@command(
+    "ROLE",
+    SESSION,
+    "Return this node's role (master on the leader, otherwise slave) and replication position",
+    loading=True,
+)
+def role(host: Host, session: Session, args: Command) -> Reply:
+    return info.role(host.context().replication_info)
+
+
+@command("BGSAVE [SCHEDULE]", SESSION, "Start a checkpoint (snapshot) on every node in the background", no_multi=True)
+def bgsave(host: NodeHost, session: Session, args: Command) -> Reply:
+    if args[1:] and (len(args) > 2 or keyword(args[1]) != b"SCHEDULE"):
+        raise syntax_error()
+    reason = host.status.checkpoints.want()
+    if reason is not None:
+        raise CommandError(f"CLUSTERDOWN {reason}; no checkpoint was created")
+    return Status("Background saving started")
+
+
+@command("LASTSAVE", SESSION, "Return the Unix time of this node's latest checkpoint")
+def lastsave(host: NodeHost, session: Session, args: Command) -> Reply:
+    return int(host.status.checkpoints.folded_wall_ms / 1000)

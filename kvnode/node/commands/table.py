@@ -1,0 +1,66 @@
+"""Adds the session commands to the command table, and dispatches them to their handlers."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvnode.node.commands import clients, command_docs, connection, diagnostics, scripts, server
+from kvnode.node.commands.host import Host
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.spec import SESSION, CommandSpec, Reading, declare, declared_in
+from kvnode.store.commands.table import all_commands, register
+
+WORDS_MAX: Final = 256
+"""Maximum arguments of a session command. It exceeds the number of commands or settings that a client could ask for."""
+
+
+def _container(name: str, group: str, summary: str) -> CommandSpec:
+    return declare(name, SESSION, summary, arity=-2, group=group, loading=True)
+
+
+def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
+    return declare(
+        syntax, SESSION, summary, group="transactions", not_queued=True, controls_transaction=True, **options
+    )
+
+
+register(
+    *declared_in("connection", connection, clients),
+    *declared_in("server", server, diagnostics, command_docs),
+    *declared_in("scripting", scripts),
+    # The remaining commands have no handler of their own.
+    _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
+    _container("CONFIG", "server", "Read or change this node's settings"),
+    _container("DEBUG", "server", "Inspect this node for testing and debugging"),
+    _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node"),
+    _container("MEMORY", "server", "Inspect this node's memory usage"),
+    _container("OBJECT", "generic", "Inspect a key's metadata, for compatibility with Redis"),
+    _container("SCRIPT", "scripting", "Manage Lua scripts"),
+    _container("SLOWLOG", "server", "Inspect the commands that took 10 ms or more on this node"),
+    _transaction("MULTI", "Start a transaction; later commands are queued until EXEC", loading=True),
+    _transaction("EXEC", "Run the queued commands atomically, unless a watched key has changed", loading=True),
+    _transaction("DISCARD", "Abort the transaction and drop its queued commands", loading=True),
+    _transaction("WATCH key [key ...]", "Make the next EXEC abort if any of these keys changes"),
+    declare(
+        "WAIT numreplicas:int timeout:int",
+        SESSION,
+        "Wait until numreplicas other nodes have fsynced this connection's last write",
+        group="generic",
+        no_multi=True,
+        waits_for_replicas=True,
+    ),
+)
+register(*[command_docs.help_for(command) for command in all_commands() if command.subcommands])
+
+COMMANDS: Final = all_commands()
+"""The complete table, sorted by name."""
+
+
+def answer(host: Host, session: Session, spec: CommandSpec, command: Command) -> Reply | Reading:
+    """Run a session command and return its reply, or `connection.NOTHING` if none is sent. Raises CommandError."""
+    if len(command) > WORDS_MAX:
+        name = spec.name.lower()
+        raise CommandError(f"ERR too many arguments for '{name}' command ({len(command)}, the limit is {WORDS_MAX})")
+    reply: Reply | Reading = spec.answer(host, session, command)
+    return reply
