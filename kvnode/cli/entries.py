@@ -3,9 +3,10 @@
     Text:   seq  term  time (UTC)  verb  key  value          (for APPEND, the value is the appended part)
     JSON:   {"seq": 42, "term": 3, "time_ms": 1700000000000, "verb": "SET", "key": "k", "value": "v"}
 
-A hash's fields and values follow its key, and are a list of pairs in JSON. An expiry time is a UTC timestamp in text
-and Unix milliseconds in JSON. An operand is double-quoted if it is empty or contains a space, a quote or a semicolon:
-`SET "a b" c`. Bytes that are not UTF-8 appear as `\\xff` in text and as `{"base64": "…"}` in JSON.
+The store's `Effect` names each operand for JSON. Repeated operands are a list there: a hash's fields and values are a
+list of pairs. An expiry time is a UTC timestamp in text and Unix milliseconds in JSON. An operand is double-quoted if
+it is empty or contains a space, a quote or a semicolon: `SET "a b" c`. Bytes that are not UTF-8 appear as `\\xff` in
+text and as `{"base64": "…"}` in JSON.
 
 A transaction is one entry. Its effects are joined by "; " in text and listed under "effects" in JSON. If a filter
 matches only some of them, the text shows those with a count, such as `TX 1/3`. An unknown verb is shown with its
@@ -26,6 +27,7 @@ import click
 from rich.cells import cell_len, set_cell_size
 
 from kvnode.log.record import Record
+from kvnode.store.keyspace import EFFECTS
 
 SEQ_WIDTH = 8
 TERM_WIDTH = 4
@@ -35,24 +37,6 @@ _NAMED = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\"}
 _MEANT = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"'}
 _ESCAPED = re.compile(r'(?s)\\(?:([nrt\\"])|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|.?)')
 _SEPARATES = re.compile('[ ";]')
-_OPERANDS = {
-    "SET": ("key", "value"),
-    "UPD": ("key", "value"),
-    "APPEND": ("key", "value"),
-    "SETRANGE": ("key", "offset", "value"),
-    "DEL": ("key",),
-    "RENAME": ("key", "target"),
-    "EXPIREAT": ("key", "deadline_ms"),
-    "PERSIST": ("key",),
-    "FLUSHALL": (),
-    "NOOP": (),
-    "CHECKPOINT": (),
-    "LEVEL": ("level",),
-    "VERSION": ("version",),
-    "SCRIPTLOAD": ("source",),
-    "SCRIPTFLUSH": (),
-}
-_HASH_VERBS = ("HSET", "HDEL")
 
 TRANSACTION = "TX"
 HEADING = f"{'seq':>{SEQ_WIDTH}} {'term':>{TERM_WIDTH}}  {'time':<24}  {'verb':<{VERB_WIDTH}} key value"
@@ -192,18 +176,23 @@ def _as_object(entry: Any) -> dict[str, Any]:
     if effects is not None:
         return {"verb": TRANSACTION, "effects": [_as_object(effect) for effect in effects]}
     verb, *operands = _checked(entry)
-    if verb in _HASH_VERBS and operands:
-        key, *fields = operands
-        return {"verb": verb, "key": plain(key), "fields": plain(fields if verb == "HDEL" else pairs(fields))}
-    names = _OPERANDS.get(verb) if isinstance(verb, str) else None
-    if names is None or len(names) != len(operands):
-        return {"verb": plain(verb), "args": [plain(operand) for operand in operands]}
-    return {"verb": verb, **{name: plain(operand) for name, operand in zip(names, operands, strict=True)}}
+    named = named_operands(verb, operands)
+    if named is None:
+        return {"verb": plain(verb), "args": plain(operands)}
+    return {"verb": verb, **{name: plain(operand) for name, operand in named.items()}}
 
 
-def pairs(fields: Sequence[Any]) -> list[Sequence[Any]]:
-    """Group alternating fields and values into pairs."""
-    return [fields[at : at + 2] for at in range(0, len(fields), 2)]
+def named_operands(verb: Any, operands: Sequence[Any]) -> dict[str, Any] | None:
+    """Return an entry's operands by name, or None if its verb is unknown or they do not fit it."""
+    effect = EFFECTS.get(verb) if isinstance(verb, str) and verb != TRANSACTION else None
+    if effect is None:
+        return None
+    names, size = effect.names, effect.repeated
+    if size and len(operands) >= len(names) - 1:
+        rest = operands[len(names) - 1 :]
+        groups = rest if size == 1 else [rest[at : at + size] for at in range(0, len(rest), size)]
+        operands = [*operands[: len(names) - 1], groups]
+    return dict(zip(names, operands, strict=True)) if len(names) == len(operands) else None
 
 
 def plain(value: Any) -> Any:

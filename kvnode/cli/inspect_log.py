@@ -10,10 +10,6 @@ import click
 
 from kvnode.cli.common import INTERRUPTED, Failure, Refusal
 
-VERBS = (
-    *("SET", "UPD", "APPEND", "SETRANGE", "HSET", "HDEL", "EXPIREAT", "PERSIST", "DEL", "RENAME", "FLUSHALL"),
-    *("NOOP", "CHECKPOINT", "LEVEL", "VERSION", "SCRIPTLOAD", "SCRIPTFLUSH", "TX"),
-)
 EXCLUDED = {
     "--diff": ("--records", "--segments", "--follow", "--from", "--to", "--last", "--key", "--verb", "--term"),
     "--segments": ("--records", "--follow", "--key", "--verb", "--term"),
@@ -40,6 +36,15 @@ def key_bytes(text: str) -> bytes:
     return unescape(text)
 
 
+def verb(text: str) -> str:
+    """Parse the verb of a log entry, in any case."""
+    from kvnode.store.keyspace import EFFECTS
+
+    if text.upper() not in EFFECTS:
+        raise click.BadParameter(f"{text!r} is not one of {', '.join(EFFECTS)}")
+    return text.upper()
+
+
 def timestamp(text: str) -> int:
     """Parse a time as `kvnode restore --until-time` does."""
     from kvnode.cli.timestamps import parse_moment
@@ -63,7 +68,7 @@ def timestamp(text: str) -> int:
     metavar="KEY",
     help="Only entries that changed this key. Escape it as in the output, such as \\x00 for a zero byte.",
 )
-@click.option("--verb", "verbs", type=click.Choice(VERBS, case_sensitive=False), multiple=True, metavar="VERB",
+@click.option("--verb", "verbs", type=verb, multiple=True, metavar="VERB",
               help="Only entries with this operation, such as SET or DEL. May be repeated.")  # fmt: skip
 @click.option("--term", type=terms, metavar="N[-M]", help="Only entries from this Raft term or range of terms.")
 @click.option("--follow", "-f", is_flag=True, help="Keep showing new entries as they become durable, until Ctrl-C.")

@@ -3,17 +3,17 @@
     Text:   key value      key {field value; field value}      key value  expires 2026-12-24T00:00:00.000Z
     JSON:   {"key": "k", "value": "v"}      {"key": "k", "fields": [["f", "v"]], "deadline_ms": 1798070400000}
 
-The value is passed as the entries that recreate it, which is how a checkpoint stores it (store/types/table.py).
+The value is passed as the entries that recreate it, which is how a checkpoint stores it (`ValueType.load`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any
 
 from rich.cells import cell_len
 
-from kvnode.cli.entries import cut, joined, moment, pairs, plain, quoted
+from kvnode.cli.entries import cut, joined, moment, named_operands, plain, quoted
 from kvnode.store.effects import Entry
 
 
@@ -31,11 +31,7 @@ def key_line(key: bytes, entries: Iterable[Entry], now_ms: int, width: int | Non
         deadline = f"  expires {moment(deadline_ms)}"
         if deadline_ms <= now_ms:
             deadline = f"  expired {moment(deadline_ms)}"
-    if found and found[0][0] == "HSET":
-        fields = (f"{quoted(field, limit)} {quoted(value, limit)}" for field, value in _fields(found))
-        value = f"{{{joined(fields, '; ', limit)}}}"
-    else:
-        value = " ".join(quoted(entry[2], limit) for entry in found)
+    value = " ".join(_text(part, limit) for part in _contents(found).values())
     room = None if width is None else max(0, width - cell_len(deadline))
     return cut(cut(f"{quoted(key, limit)} {value}", room) + deadline, width)
 
@@ -43,18 +39,29 @@ def key_line(key: bytes, entries: Iterable[Entry], now_ms: int, width: int | Non
 def key_object(key: bytes, entries: Iterable[Entry], now_ms: int) -> dict[str, Any]:
     """Return a key as a JSON object. `value` is null if the key does not exist."""
     found = list(entries)
-    shown: dict[str, Any] = {"key": plain(key)}
-    if found and found[0][0] == "HSET":
-        shown["fields"] = [plain(pair) for pair in _fields(found)]
-    else:
-        shown["value"] = plain(found[0][2]) if found else None
+    contents = _contents(found) or {"value": None}
+    shown = {"key": plain(key), **{name: plain(part) for name, part in contents.items()}}
     if found and found[-1][0] == "EXPIREAT":
         deadline_ms = found[-1][2]
         shown |= {"deadline_ms": deadline_ms, "is_past": deadline_ms <= now_ms}
     return shown
 
 
-def _fields(entries: Iterable[Entry]) -> Iterator[Any]:
-    for entry in entries:
-        if entry[0] == "HSET":
-            yield from pairs(entry[2:])
+def _contents(entries: Iterable[Entry]) -> dict[str, Any]:
+    """Return the operands that hold the value, by name. Repeated operands of several entries are joined."""
+    contents: dict[str, Any] = {}
+    for verb, *operands in entries:
+        for name, operand in (named_operands(verb, operands) or {}).items():
+            if isinstance(operand, list):
+                contents.setdefault(name, []).extend(operand)
+            elif name != "key" and verb != "EXPIREAT":
+                contents[name] = operand
+    return contents
+
+
+def _text(part: Any, limit: int | None) -> str:
+    if not isinstance(part, list):
+        return quoted(part, limit)
+    groups = (group if isinstance(group, list) else [group] for group in part)
+    texts = (" ".join(quoted(item, limit) for item in group) for group in groups)
+    return f"{{{joined(texts, '; ', limit)}}}"

@@ -18,13 +18,24 @@ Entry = tuple[Any, ...]
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """One kind of entry. `form` has a letter for each field after the verb: "b" for bytes and "n" for a number. Any
-    number of groups of `repeated` binary fields may follow. `level` is the cluster version that the entry needs."""
+    """One kind of entry. `operands` names the fields after the verb, as `inspect-log --json` does: `name` for bytes and
+    `name:int` for a number. If `repeated` is set, the last name stands for one or more groups of that many binary
+    fields. `level` is the cluster version that the entry needs."""
 
     apply: Callable[[Any, Entry], Any]
-    form: str
+    operands: str = ""
     repeated: int = 0
     level: int = 0
+
+    @property
+    def names(self) -> list[str]:
+        return self.operands.replace(":int", "").split()
+
+    @property
+    def form(self) -> str:
+        """A letter for each required field: "b" for bytes and "n" for a number."""
+        letters = ["n" if operand.endswith(":int") else "b" for operand in self.operands.split()]
+        return "".join(letters) + "b" * (self.repeated - 1)
 
 
 def existing(contents: Contents, entry: Entry) -> Any:

@@ -120,27 +120,27 @@ def _script_flush(keyspace: KeySpace, entry: Entry) -> None:
 
 KEY_EFFECTS: Final[dict[str, Effect]] = {
     **{verb: effect for type_ in TYPES.values() for verb, effect in type_.effects.items()},
-    "EXPIREAT": Effect(_expireat, "bn", level=versions.HASHES_AND_EXPIRY),
-    "PERSIST": Effect(_persist, "b", level=versions.HASHES_AND_EXPIRY),
-    "DEL": Effect(_del, "b"),
+    "EXPIREAT": Effect(_expireat, "key deadline_ms:int", level=versions.HASHES_AND_EXPIRY),
+    "PERSIST": Effect(_persist, "key", level=versions.HASHES_AND_EXPIRY),
+    "DEL": Effect(_del, "key"),
 }
 """Safety: each of these changes one key and depends only on that key, so checkpoints can fold keys separately."""
 MARKERS: Final[dict[str, Effect]] = {
-    "NOOP": Effect(_nothing, ""),
-    "CHECKPOINT": Effect(_nothing, "", level=versions.CHECKPOINTS),
-    "LEVEL": Effect(_level, "n", level=1),
-    "VERSION": Effect(_level, "n"),
+    "NOOP": Effect(_nothing),
+    "CHECKPOINT": Effect(_nothing, level=versions.CHECKPOINTS),
+    "LEVEL": Effect(_level, "level:int", level=1),
+    "VERSION": Effect(_level, "version:int"),
 }
 """These change no key and are never part of a TX."""
 SCRIPT_EFFECTS: Final[dict[str, Effect]] = {
-    "SCRIPTLOAD": Effect(_script_load, "b", level=versions.SHARED_SCRIPTS),
-    "SCRIPTFLUSH": Effect(_script_flush, "", level=versions.SHARED_SCRIPTS),
+    "SCRIPTLOAD": Effect(_script_load, "source", level=versions.SHARED_SCRIPTS),
+    "SCRIPTFLUSH": Effect(_script_flush, level=versions.SHARED_SCRIPTS),
 }
 EFFECTS: Final[dict[str, Effect]] = {
     **KEY_EFFECTS,
     **SCRIPT_EFFECTS,
-    "RENAME": Effect(_rename, "bb", level=versions.RENAME_EFFECT),
-    "FLUSHALL": Effect(_flushall, ""),
+    "RENAME": Effect(_rename, "key target", level=versions.RENAME_EFFECT),
+    "FLUSHALL": Effect(_flushall),
     **MARKERS,
-    "TX": Effect(_tx, ""),
+    "TX": Effect(_tx),
 }

@@ -89,9 +89,9 @@ STRING: Final = StringType(
     "string",
     (bytes, bytearray),
     {
-        "SET": Effect(_set, "bb"),
-        "UPD": Effect(_upd, "bb"),
-        "APPEND": Effect(_append, "bb"),
-        "SETRANGE": Effect(_setrange, "bnb", level=versions.HASHES_AND_EXPIRY),
+        "SET": Effect(_set, "key value"),
+        "UPD": Effect(_upd, "key value"),
+        "APPEND": Effect(_append, "key value"),
+        "SETRANGE": Effect(_setrange, "key offset:int value", level=versions.HASHES_AND_EXPIRY),
     },
 )
