@@ -114,7 +114,8 @@ def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, v
 # Scripts that run for longer than an election timeout
 
 LOOP = "while true do end"
-WRITING_LOOP = "local i = 0 while true do i = i + 1 redis.call('SET', 'loop' .. i % 1000, i) end"
+WRITING_LOOP = f"for i = 1, 1500000 do redis.call('SET', 'loop' .. i % 1000, i) end {LOOP}"
+"""It stays just below the limit on a script's writes, which a fast machine would reach before the time limit."""
 LIMITS_MS = [800, pytest.param(3_000, marks=pytest.mark.long), pytest.param(10_000, marks=pytest.mark.long)]
 ALARMS = (
     "leadership lost",
