@@ -26,7 +26,6 @@ def describe(home: Path, rounds: int, seconds: float, peers: Collection[str]) ->
         "when": datetime.now(UTC).strftime("%Y-%m-%d"),
         "revision": _revision(),
         "rounds": f"{rounds} of {seconds:g} s",
-        "lengths": "varied",
         "fsync": f"{fsync_ms(home):.2f} ms",
         "cores": str(os.cpu_count()),
         "memory": f"{memory:.0f} GiB",

@@ -84,10 +84,9 @@ def _render(name: str, parts: Parts) -> str:
 
 
 def _source(name: str, part: Part) -> str:
-    """Name a benchmark's commit, its key and value lengths, and the CPU load that other processes caused."""
-    lengths = "varied lengths" if part.taken.get("lengths") == "varied" else "**fixed lengths**"
+    """Name a benchmark's commit and the CPU load that other processes caused."""
     load = f"{part.taken['other_load']} cores" if "other_load" in part.taken else "not recorded"
-    return f"`{name}` at commit `{_taken([part], 'revision')}`, {lengths}, other load {load}"
+    return f"`{name}` at commit `{_taken([part], 'revision')}`, other load {load}"
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]], text_columns: int = 1) -> Iterator[str]:
