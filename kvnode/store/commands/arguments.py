@@ -25,9 +25,11 @@ def keyword(arg: bytes) -> bytes:
     return arg[: KEYWORD_BYTES_MAX + 1].upper()
 
 
-def each_option(args: list[bytes], flags: Container[bytes], valued: Container[bytes]) -> Iterator[tuple[bytes, bytes]]:
+def each_option(
+    args: list[bytes], flags: Container[bytes], valued: Container[bytes], count_max: int = OPTIONS_MAX
+) -> Iterator[tuple[bytes, bytes]]:
     """Yield each option with its value, which is b"" for a flag. As in Redis, errors surface from left to right."""
-    if len(args) > OPTIONS_MAX:
+    if len(args) > count_max:
         raise syntax_error()
     rest = iter(args)
     for arg in rest:

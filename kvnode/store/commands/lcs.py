@@ -36,7 +36,7 @@ def lcs(view: View, args: list[bytes]) -> Reply:
         raise CommandError("ERR The specified keys must contain string values") from error
     options: set[bytes] = set()
     length_min = 0
-    for option, number in each_option(args[3:], [b"LEN", b"IDX", b"WITHMATCHLEN"], [b"MINMATCHLEN"]):
+    for option, number in each_option(args[3:], [b"LEN", b"IDX", b"WITHMATCHLEN"], [b"MINMATCHLEN"], len(args)):
         options.add(option)
         if option == b"MINMATCHLEN":
             length_min = parse_int64(number)

@@ -294,6 +294,12 @@ def test_lcs_is_as_long_as_can_be_and_in_both(one: str, other: str) -> None:
         assert all(letter in left for letter in found)
 
 
+def test_lcs_accepts_any_number_of_repeated_options() -> None:
+    evaluation = Evaluation(KeySpace())
+    run(evaluation, "MSET a abc b xbc")
+    assert run(evaluation, "LCS a b" + " LEN" * 100) == 2
+
+
 def test_lcs_has_a_limit() -> None:
     evaluation = Evaluation(KeySpace())
     answer(evaluation, b"MSET", b"a", b"ab" * 2_048, b"b", b"ba" * 2_048)
