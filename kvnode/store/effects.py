@@ -7,7 +7,6 @@ command is not logged. Replay therefore executes no commands, and does not depen
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 from kvnode.invariant import InvariantError
@@ -16,26 +15,20 @@ from kvnode.store.contents import Contents
 Entry = tuple[Any, ...]
 
 
-@dataclass(frozen=True, slots=True)
 class Effect:
     """One kind of entry. `operands` names the fields after the verb, as `inspect-log --json` does: `name` for bytes and
     `name:int` for a number. If `repeated` is set, the last name stands for one or more groups of that many binary
     fields. `level` is the cluster version that the entry needs."""
 
-    apply: Callable[[Any, Entry], Any]
-    operands: str = ""
-    repeated: int = 0
-    level: int = 0
-
-    @property
-    def names(self) -> list[str]:
-        return self.operands.replace(":int", "").split()
-
-    @property
-    def form(self) -> str:
+    def __init__(
+        self, apply: Callable[[Any, Entry], Any], operands: str = "", *, repeated: int = 0, level: int = 0
+    ) -> None:
+        self.apply = apply
+        self.repeated = repeated
+        self.level = level
+        self.names = operands.replace(":int", "").split()
+        self.form = "".join(["n" if name.endswith(":int") else "b" for name in operands.split()]) + "b" * (repeated - 1)
         """A letter for each required field: "b" for bytes and "n" for a number."""
-        letters = ["n" if operand.endswith(":int") else "b" for operand in self.operands.split()]
-        return "".join(letters) + "b" * (self.repeated - 1)
 
 
 def existing(contents: Contents, entry: Entry) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, Final
+from typing import Any
 
 from kvnode.invariant import invariant
 from kvnode.net.refused import Refused
@@ -13,13 +13,11 @@ from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.session import REPLY_BYTES_MAX, Command, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.spec import READ, WRITE, CommandSpec, Kind, is_scalar
+from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, is_scalar
 from kvnode.store.commands.strings import set_
 from kvnode.store.commands.table import GET, SET, resolve
 from kvnode.store.evaluation import NotYet, TakesLong
 from kvnode.store.journal import OPEN
-
-SESSION: Final = Kind.SESSION
 
 
 class Executor:
