@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode import versions
+from kvnode import parsing, versions
 from kvnode.members import (
     DEFAULT_CLUSTER,
     PEER_PORT_OFFSET,
@@ -83,6 +83,7 @@ class Config:
         versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
     )
     listen: str = _setting("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
+    sentinel_service_name: str = _setting("mymaster", "name under which Sentinel clients look up the leader")
     log_level: str = _setting("info", "server log level: " + ", ".join(LOG_LEVELS))
     log_format: str = _setting(
         "auto", "server log format: text, logfmt, or auto (text on a terminal, otherwise logfmt)"
@@ -390,12 +391,6 @@ def _has_log(directory: Path) -> bool:
     return (directory / "identity").exists() or any(directory.glob("*.log"))
 
 
-def _cluster_name(value: object) -> str:
-    if not isinstance(value, str) or len(value.encode("utf-8", "surrogateescape")) > 256 or not value.isprintable():
-        raise ValueError(f"{value!r} is not a printable string of at most 256 bytes")
-    return value
-
-
 def _listen(value: object) -> str:
     """Parse the host to bind to. No port follows it, so an IPv6 address needs no brackets."""
     if value == "" or (isinstance(value, str) and is_ipv6(value)):
@@ -406,25 +401,13 @@ def _listen(value: object) -> str:
         raise ValueError(f"{value!r} is not a valid host (the ports come from the cluster setting)") from None
 
 
-def _one_of(names: tuple[str, ...], value: object) -> str:
-    name = str(value).lower()
-    if name not in names:
-        raise ValueError(f"{value!r} is not one of " + ", ".join(names))
-    return name
-
-
-def _policy(value: object) -> str:
-    if str(value).lower() != "noeviction":
-        raise ValueError(f"{value!r} is not supported: kvnode never evicts keys, so the only policy is noeviction")
-    return "noeviction"
-
-
 _TEXTS: dict[str, Callable[[object], str]] = {
-    "cluster_name": _cluster_name,
+    "cluster_name": parsing.parse_cluster_name,
     "listen": _listen,
-    "log_level": partial(_one_of, LOG_LEVELS),
-    "log_format": partial(_one_of, LOG_FORMATS),
-    "maxmemory_policy": _policy,
+    "sentinel_service_name": parsing.parse_service_name,
+    "log_level": partial(parsing.parse_choice, LOG_LEVELS),
+    "log_format": partial(parsing.parse_choice, LOG_FORMATS),
+    "maxmemory_policy": parsing.parse_policy,
 }
 
 

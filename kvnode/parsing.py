@@ -84,3 +84,29 @@ def decode_file(data: bytes) -> str:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"line {line} is not UTF-8 (possibly Latin-1 or Windows-1252); save it as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def parse_cluster_name(value: object) -> str:
+    if not isinstance(value, str) or len(value.encode("utf-8", "surrogateescape")) > 256 or not value.isprintable():
+        raise ValueError(f"{value!r} is not a printable string of at most 256 bytes")
+    return value
+
+
+def parse_choice(names: tuple[str, ...], value: object) -> str:
+    name = str(value).lower()
+    if name not in names:
+        raise ValueError(f"{value!r} is not one of " + ", ".join(names))
+    return name
+
+
+def parse_policy(value: object) -> str:
+    if str(value).lower() != "noeviction":
+        raise ValueError(f"{value!r} is not supported: kvnode never evicts keys, so the only policy is noeviction")
+    return "noeviction"
+
+
+def parse_service_name(value: object) -> str:
+    """Accept only characters that need no escaping in a URL or in INFO."""
+    if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z0-9_.-]{1,256}", value):
+        raise ValueError(f"{value!r} is not a service name (1 to 256 letters, digits or _.-)")
+    return value

@@ -9,7 +9,7 @@ import os
 import platform
 import resource
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from kvnode import __version__
@@ -147,6 +147,23 @@ def role(here: ReplicationInfo) -> Reply:
         return ["master", here.seq, [[slave.host, str(slave.client_port), str(seq)] for slave, seq, _ in here.slaves]]
     host, port = (here.master.host, here.master.client_port) if here.master else ("", 0)
     return ["slave", host, port, "connected" if here.is_linked else "connect", here.seq]
+
+
+@dataclass(frozen=True, slots=True)
+class Topology:
+    """The cluster as one node sees it, for SENTINEL. The defaults describe a node that is loading or in repair.
+
+    master      the leader, unless this node cannot reach it or a quorum, or the leader is this node and not ready
+    reachable   the ids of the members that this node can reach, including its own
+    serving     those of them that clients should be sent to; empty without a quorum
+    seqs        the replication position of each member for which this node knows it
+    """
+
+    master: Member | None = None
+    reachable: frozenset[str] = frozenset()
+    serving: frozenset[str] = frozenset()
+    seqs: Mapping[str, int] = field(default_factory=dict)
+    term: int = 0
 
 
 # CONFIG GET

@@ -19,7 +19,7 @@ from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.disk_health import reason_of
-from kvnode.node.info import Fields, ReplicationInfo
+from kvnode.node.info import Fields, ReplicationInfo, Topology
 from kvnode.node.peers import Peers
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.scrubber import Scrubber
@@ -226,6 +226,26 @@ class NodeStatus:
         reached = [progress for peer, progress in leader.progress.items() if peer in raft.links]
         slaves = tuple((members[each.peer], each.match_seq, self.turn.now_ms - each.heard_ms) for each in reached)
         return ReplicationInfo(is_master=True, slaves=slaves, is_shutting_down=raft.is_shutting_down, seq=seq)
+
+    def topology(self) -> Topology:
+        """Return the cluster as this node sees it.
+
+        Followers do not exchange heartbeats, so only the leader notices a follower that is connected but silent."""
+        raft, here = self._raft, self.replication_info()
+        reachable = set(raft.members).difference(self._unreachable_peers())
+        seqs = {raft.id: here.seq}
+        if raft.leading is not None:
+            oldest_ms = self.turn.now_ms - raft.options.election_timeout_max_ms
+            for peer, progress in raft.leading.progress.items():
+                seqs[peer] = progress.match_seq
+                if progress.heard_ms < oldest_ms:
+                    reachable.discard(peer)
+        if len(reachable) < raft.quorum:
+            return Topology(reachable=frozenset(reachable), seqs=seqs, term=raft.term)
+        master = self.config.me if here.is_master else here.master if here.is_linked else None
+        is_serving = not (here.is_syncing or here.is_shutting_down) and raft.divergence is None
+        serving = reachable if is_serving else reachable - {raft.id}
+        return Topology(master, frozenset(reachable), frozenset(serving), seqs, raft.term)
 
     def _is_catching_up(self) -> bool:
         """A follower also counts as catching up until it has matched its log with the leader's."""

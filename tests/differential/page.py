@@ -29,7 +29,7 @@ BAR = "\\|"
 """A vertical bar, escaped so that it does not end a table cell."""
 GROUPS = (
     *("string", "bitmap", "hash", "list", "set", "sorted-set", "stream", "hyperloglog", "geo"),
-    *("generic", "transactions", "scripting", "pubsub", "connection", "server", "cluster"),
+    *("generic", "transactions", "scripting", "pubsub", "connection", "server", "sentinel", "cluster"),
 )
 """Redis's command groups, in page order."""
 
@@ -82,6 +82,8 @@ def _notes(row: CommandSpec, known: dict[str, tuple[str, list[str]]]) -> str:
         more = sorted(_tokens([arg for arg in row.arguments if arg.optional], with_values=False).difference(theirs))
         notes += [f"Does not support {_listed(missing)}."] if missing else []
         notes += [f"Adds {_listed(more)}."] if more else []
+    elif row.group == "sentinel":
+        notes = [f"Redis has it only in Sentinel mode. {row.summary}."]
     elif row.name not in HIDDEN_IN_REDIS:
         notes = [f"Not in Redis 7.0. {row.summary}."]
     return " ".join(notes)

@@ -40,6 +40,10 @@ class Host(ABC):
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
         """Return the INFO sections by title. Raises CommandError if a section in `wanted` is not available yet."""
 
+    def topology(self) -> info.Topology:
+        """Return the cluster as this node sees it. Without a running node, no member is reachable."""
+        return info.Topology()
+
     @abstractmethod
     def close_when_answered(self, session: Session) -> None: ...
 
@@ -66,6 +70,9 @@ class NodeHost(Host):
 
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
         return self.status.sections()
+
+    def topology(self) -> info.Topology:
+        return self.status.topology()
 
     def close_when_answered(self, session: Session) -> None:
         self.sessions.close_when_answered(session)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kvnode.config import CHANGEABLE, ConfigError, change
 from kvnode.node import info
+from kvnode.node.commands import sentinel
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
@@ -79,7 +80,10 @@ def cluster(host: Host, session: Session, args: Command) -> Reply:
 @command("INFO [section [section ...]]", SESSION, "Report this node's state and statistics as text", loading=True)
 def info_(host: Host, session: Session, args: Command) -> Reply:
     wanted = {printable(name).lower() for name in args[1:]}
-    return Verbatim(info.text(host.sections(wanted), wanted))
+    sections = dict(host.sections(wanted))
+    if "sentinel" in wanted:  # INFO ALL omits it, or monitoring tools would take the node for a Sentinel.
+        sections["Sentinel"] = sentinel.info_fields(host)
+    return Verbatim(info.text(sections, wanted))
 
 
 @command("TIME", SESSION, "Return this node's Unix time as seconds and microseconds", loading=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvnode.node.commands import clients, command_docs, connection, diagnostics, scripts, server
+from kvnode.node.commands import clients, command_docs, connection, diagnostics, scripts, sentinel, server
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
@@ -29,6 +29,7 @@ register(
     *declared_in("connection", connection, clients),
     *declared_in("server", server, diagnostics, command_docs),
     *declared_in("scripting", scripts),
+    *declared_in("sentinel", sentinel),
     # The remaining commands have no handler of their own.
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
     _container("CONFIG", "server", "Read or change this node's settings"),
@@ -37,6 +38,7 @@ register(
     _container("MEMORY", "server", "Inspect this node's memory usage"),
     _container("OBJECT", "generic", "Inspect a key's metadata, for compatibility with Redis"),
     _container("SCRIPT", "scripting", "Manage Lua scripts"),
+    _container("SENTINEL", "sentinel", "Find the leader and the other members with the Redis Sentinel protocol"),
     _container("SLOWLOG", "server", "Inspect the commands that took 10 ms or more on this node"),
     _transaction("MULTI", "Start a transaction; later commands are queued until EXEC", loading=True),
     _transaction("EXEC", "Run the queued commands atomically, unless a watched key has changed", loading=True),

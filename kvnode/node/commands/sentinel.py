@@ -1,0 +1,158 @@
+"""Answers the Redis Sentinel protocol, so that clients can find the leader through any node.
+
+Each node acts as a Sentinel that monitors one master, the leader. The followers are its replicas, and the other members
+are the other Sentinels. Replies come from the node's own knowledge and never wait for an election, because clients use
+short timeouts for Sentinels and retry. A stale reply is safe, because a former leader forwards commands.
+
+If a node knows no master, each command gives the reply that makes clients ask the next node.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.config import Config, Member
+from kvnode.node.commands.host import Host
+from kvnode.node.info import Fields, Topology
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import CommandError, NullArray, Reply, Status
+from kvnode.store.commands.spec import SESSION, command
+
+REPLICA_PRIORITY: Final = 100
+"""Redis's default. All members are equally eligible to become the leader."""
+
+
+def check_service_name(host: Host, name: bytes) -> None:
+    """Raise Redis's error unless `name` is this cluster's service name."""
+    if not _is_service_name(host, name):
+        raise CommandError("ERR No such master with that name")
+
+
+def _is_service_name(host: Host, name: bytes) -> bool:
+    return name == host.context().config.sentinel_service_name.encode()
+
+
+@command(
+    "SENTINEL|GET-MASTER-ADDR-BY-NAME name",
+    SESSION,
+    "Return the leader's host and port, or null if this node knows no leader",
+    loading=True,
+)
+def get_master_addr_by_name(host: Host, session: Session, args: Command) -> Reply:
+    leader = host.topology().master
+    if leader is None or not _is_service_name(host, args[2]):
+        return NullArray()
+    return [leader.host, str(leader.client_port)]
+
+
+@command("SENTINEL|MASTERS", SESSION, "Describe the leader in a list, which is empty if there is none", loading=True)
+def masters(host: Host, session: Session, args: Command) -> Reply:
+    """An error would stop redis-py from asking the next node."""
+    topology = host.topology()
+    return [_describe_master(host.context().config, topology, topology.master)] if topology.master else []
+
+
+@command("SENTINEL|MASTER name", SESSION, "Describe the leader, or fail if this node knows none", loading=True)
+def master(host: Host, session: Session, args: Command) -> Reply:
+    """Redis would flag the last master as down, but node-redis asks the next node only after an error."""
+    check_service_name(host, args[2])
+    config, topology = host.context().config, host.topology()
+    if topology.master is None:
+        raise CommandError(f"CLUSTERDOWN {config.id} knows no leader that has a quorum; ask another node or retry")
+    return _describe_master(config, topology, topology.master)
+
+
+@command("SENTINEL|REPLICAS name", SESSION, "Describe the members other than the leader", loading=True)
+def replicas(host: Host, session: Session, args: Command) -> Reply:
+    check_service_name(host, args[2])
+    config, topology = host.context().config, host.topology()
+    leader = topology.master
+    replies: list[Reply] = []
+    for member in config.members:
+        if member == leader:
+            continue
+        is_up = member.id in topology.serving
+        fields = {
+            **_instance(config, member, member.client_address, "slave", is_up=is_up),
+            "role-reported": "slave",
+            "master-link-status": "ok" if leader and is_up else "err",
+            "master-host": leader.host if leader else "?",
+            "master-port": leader.client_port if leader else 0,
+            "slave-priority": REPLICA_PRIORITY,
+            "slave-repl-offset": topology.seqs.get(member.id, 0),
+            "replica-announced": 1,
+        }
+        replies.append(_as_map(fields))
+    return replies
+
+
+@command("SENTINEL|SLAVES name", SESSION, "Same as SENTINEL REPLICAS", loading=True)
+def slaves(host: Host, session: Session, args: Command) -> Reply:
+    return replicas(host, session, args)
+
+
+@command("SENTINEL|SENTINELS name", SESSION, "Describe the members other than this node", loading=True)
+def sentinels(host: Host, session: Session, args: Command) -> Reply:
+    check_service_name(host, args[2])
+    config, reachable = host.context().config, host.topology().reachable
+    return [_as_map(_instance(config, peer, peer.id, "sentinel", is_up=peer.id in reachable)) for peer in config.peers]
+
+
+@command("SENTINEL|CKQUORUM name", SESSION, "Check that this node can reach a quorum of the members", loading=True)
+def ckquorum(host: Host, session: Session, args: Command) -> Reply:
+    check_service_name(host, args[2])
+    config, topology = host.context().config, host.topology()
+    usable = f"{len(topology.reachable)} usable Sentinels."
+    if len(topology.reachable) < _quorum(config):
+        raise CommandError(f"NOQUORUM {usable} A quorum is {_quorum(config)} of {len(config.members)} members")
+    return Status(f"OK {usable} Quorum and failover authorization can be reached")
+
+
+@command("SENTINEL|MYID", SESSION, "Return this node's member ID", loading=True)
+def myid(host: Host, session: Session, args: Command) -> Reply:
+    return host.context().config.id
+
+
+def info_fields(host: Host) -> Fields:
+    """Yield the Sentinel section of INFO."""
+    config, leader = host.context().config, host.topology().master
+    yield "sentinel_masters", int(leader is not None)
+    yield "sentinel_tilt", 0
+    if leader is not None:
+        address = f"{leader.host}:{leader.client_port}"
+        counts = f"slaves={len(config.peers)},sentinels={len(config.members)}"
+        yield "master0", f"name={config.sentinel_service_name},status=ok,address={address},{counts}"
+
+
+def _describe_master(config: Config, topology: Topology, leader: Member) -> Reply:
+    """As in Redis, the counts include members that are down."""
+    fields = {
+        **_instance(config, leader, config.sentinel_service_name, "master", is_up=True),
+        "role-reported": "master",
+        "config-epoch": topology.term,
+        "num-slaves": len(config.peers),
+        "num-other-sentinels": len(config.peers),
+        "quorum": _quorum(config),
+    }
+    return _as_map(fields)
+
+
+def _instance(config: Config, member: Member, name: str, role: str, *, is_up: bool) -> dict[str, object]:
+    """Return the fields that masters, replicas and Sentinels have in common."""
+    return {
+        "name": name,
+        "ip": member.host,
+        "port": member.client_port,
+        "runid": member.id,
+        "flags": role if is_up else f"s_down,{role},disconnected",
+        "down-after-milliseconds": config.election_timeout_ms,
+    }
+
+
+def _as_map(fields: dict[str, object]) -> Reply:
+    """Sentinel sends numbers as strings too."""
+    return {name: str(value) for name, value in fields.items()}
+
+
+def _quorum(config: Config) -> int:
+    return len(config.members) // 2 + 1
