@@ -46,7 +46,7 @@ BYTES_PER_KEY = 1000
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True, help="Rounds per benchmark.")
 @click.option("--seconds", type=click.FloatRange(0.1), default=2.0, show_default=True,
               help="Duration of each throughput measurement.")  # fmt: skip
-@click.option("--trials", type=click.IntRange(1), default=25, show_default=True, help="Failover trials per signal.")
+@click.option("--trials", type=click.IntRange(1), default=5, show_default=True, help="Failover trials per fault.")
 @click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True,
               help="Number of keys in the large data set.")  # fmt: skip
 @click.option("--growth-keys", type=click.IntRange(10_000), default=10_000_000, show_default=True,

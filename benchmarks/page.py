@@ -51,6 +51,13 @@ WORKLOADS = (  # label, benchmark, workload
     ("MULTI/EXEC with 5 SETs", "commands", "exec of 5 SET"),
     ("Lock acquire or release", "commands", "lock taken or released"),
 )
+FAULTS = {"sigkill": "Killed", "partition": "Partitioned", "sigterm": "Stopped"}
+FAILOVER_CLIENTS = {
+    "kvnode": "kvnode, Sentinel",
+    "kvnode follower": "kvnode, at a follower",
+    "redis": "Redis, Sentinel",
+    "redis wait": "Redis, Sentinel and `WAIT 1`",
+}
 STORE_COSTS = {  # workload: what is measured, and its baseline
     "rollback": ("Rolling back a transaction of 250,000 SETs", "Running it"),
     "expiry": ("Expiring 800,000 keys with one expiry time, 100 per record", "Times spread over 20 s"),
@@ -232,15 +239,16 @@ def soak(parts: Parts) -> Iterator[str]:
 
 
 def failover(parts: Parts) -> Iterator[str]:
+    """Show the median and the maximum time of a trial, and the totals of all trials."""
     part = _part(parts, "failover")
     rows = []
-    for work in ("sigkill", "sigterm"):
-        gaps = part.values(work, "kvnode", "gap_seconds")
-        if gaps:
-            times = [f"{percentile(gaps, percent):.3f}" for percent in (50, 95, 100)]
-            counts = [f"{sum(part.values(work, 'kvnode', name)):,.0f}" for name in ("writes", "not_applied", "unknown")]
-            rows.append([work.upper(), *times, *counts])
-    yield from table(["Signal", "p50 (s)", "p95 (s)", "Max (s)", "Succeeded", "Rejected", "Outcome unknown"], rows)
+    for work, fault in FAULTS.items():
+        for system, client in FAILOVER_CLIENTS.items():
+            if gaps := part.values(work, system, "gap_seconds"):
+                totals = [f"{sum(part.values(work, system, name)):,.0f}" for name in ("writes", "lost", "errors")]
+                rows.append([fault, client, f"{percentile(gaps, 50):.2f}", f"{max(gaps):.2f}", *totals])
+    head = ["Primary", "System and client", "Median (s)", "Max (s)", "Acknowledged", "Lost", "Errors"]
+    yield from table(head, rows, text_columns=2)
 
 
 def scaling(parts: Parts) -> Iterator[str]:

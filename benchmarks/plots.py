@@ -76,22 +76,11 @@ def growth(part: Part) -> str:
     return svg("Time per write by number of keys", panels)
 
 
-def failover(part: Part) -> str:
-    lines = []
-    for label, color, work in (("SIGKILL", 1, "sigkill"), ("SIGTERM", 0, "sigterm")):
-        gaps = sorted(part.values(work, "kvnode", "gap_seconds"))
-        points = [(gap, 100 * (at + 1) / len(gaps)) for at, gap in enumerate(gaps)]
-        lines.append(Line(label, color, points))
-    x, y = Axis("seconds without a successful write"), Axis("trials (cumulative %)", ticks=(0, 25, 50, 75, 100))
-    return svg("Distribution of failover times", [Panel("Failover time", x, y, lines)])
-
-
 PLOTS: dict[str, Callable[[Part], str]] = {
     "throughput": throughput,
     "start": start,
     "missed": missed,
     "growth": growth,
-    "failover": failover,
 }
 """The chart of each benchmark that has one. It is saved as NAME.svg."""
 

@@ -1,107 +1,97 @@
-"""Stops the leader with SIGKILL or SIGTERM, and measures how long writes stall and how many fail.
+"""Kills, partitions or stops the primary, and measures the time without writes, the lost writes and the errors.
 
-Each writer is a thread that sends one write at a time with `kvclient`, starting at a different node. The failover time
-is the longest gap between two successful writes around the signal.
+Several kinds of client write during the same trial, and each kind gets its own sample.
 """
 
 from __future__ import annotations
 
-import secrets
 import signal
-import threading
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from itertools import pairwise
-from types import TracebackType
 
-from benchmarks.bench import Bench, Measured
-from benchmarks.keys import key_name, value_length
+from benchmarks.bench import Bench, Measured, in_turn
 from benchmarks.results import Sample
-from benchmarks.systems.kvnode import Kvnode
-from benchmarks.systems.processes import HOST
-from kvclient import KVClient, NotApplied, Unknown
+from benchmarks.systems.sentinel import Cluster, ProxiedKvnode, RedisWithSentinels
+from benchmarks.writers import Writer, direct_client, sentinel_client, summarize
 
-PAUSE_SECONDS = 0.002
+WRITERS = 3
+"""The number of writers of each kind. Each Sentinel client asks a different Sentinel first."""
 QUIET_SECONDS = 0.5
-"""How long the writers run before the signal, and again after writes resume."""
+"""How long the writers run before the fault, and again after the cluster has recovered."""
+PARTITION_SECONDS_MIN = 3.0
+POLL_SECONDS = 0.1
 SIGNALS = {"sigkill": signal.SIGKILL, "sigterm": signal.SIGTERM}
+
+Writers = Mapping[str, Sequence[Writer]]
+"""The writers of a trial, by the label of their kind in the results."""
 
 
 def measure(bench: Bench) -> Measured:
-    """Alternate between the two signals on one cluster. The stopped node rejoins before the next trial."""
-    with bench.kvnode() as kvnode:
-        kvnode.fill(100_000)
+    yield from measure_kvnode(bench)
+    if "redis" in bench.peers:
+        yield from measure_redis(bench)
+
+
+def measure_kvnode(bench: Bench) -> Measured:
+    """Run all trials on one cluster. The old leader rejoins before the next trial."""
+    with ProxiedKvnode(bench.home / "kvnode", bench.tools) as kvnode:
         for number in range(bench.trials):
-            for work, signal_number in SIGNALS.items():
-                yield Sample(work, "kvnode", number, trial(kvnode, signal_number))
+            for fault in ("sigkill", "partition", "sigterm"):
+                leader, followers = kvnode.leader(), kvnode.followers()
+                direct = [Writer(direct_client(kvnode.ports[in_turn(followers, at)[0]])) for at in range(WRITERS)]
+                writers = {"kvnode": sentinel_writers(kvnode), "kvnode follower": direct}
+                yield from trial(kvnode, fault, writers, number)
+                if leader not in kvnode.processes:
+                    kvnode.launch(leader)
+                kvnode.settle()
         yield kvnode.prove()
 
 
-def trial(kvnode: Kvnode, number: int) -> dict[str, float]:
-    """Stop the leader under load with signal `number`, wait until writes resume, and restart the node."""
-    kvnode.settle()
-    leader = kvnode.leader()
-    addresses = [f"{HOST}:{kvnode.ports[name]}" for name in kvnode.names]
+def measure_redis(bench: Bench) -> Measured:
+    """Run each trial on a new cluster. SIGTERM is left out, because Redis does not hand over before it exits."""
+    for number in range(bench.trials):
+        for fault in ("sigkill", "partition"):
+            with RedisWithSentinels(bench.home / f"redis-{fault}-{number}", bench.tools) as redis:
+                writers = {"redis": sentinel_writers(redis), "redis wait": sentinel_writers(redis, waits=True)}
+                yield from trial(redis, fault, writers, number)
+
+
+def sentinel_writers(cluster: Cluster, *, waits: bool = False) -> list[Writer]:
+    return [Writer(sentinel_client(in_turn(cluster.sentinel_ports, at)), waits=waits) for at in range(WRITERS)]
+
+
+def trial(cluster: Cluster, fault: str, writers: Writers, number: int) -> list[Sample]:
+    """Apply the fault under load, wait until every writer reaches a single primary, and look for the writes there."""
+    everyone = [writer for group in writers.values() for writer in group]
+
+    def wait_for_writes() -> None:
+        since = time.monotonic()
+        cluster.wait_for("a write by every client", lambda: all(writer.has_written(since) for writer in everyone))
+        time.sleep(QUIET_SECONDS)
+
+    old = cluster.leader()
     with ExitStack() as stack:
-        writers = [
-            stack.enter_context(Writer(addresses[first:] + addresses[:first])) for first in range(len(addresses))
-        ]
-        time.sleep(QUIET_SECONDS)
-        at = time.monotonic()
-        kvnode.end(leader, number=number)
-        ended_at = time.monotonic()
-        kvnode.wait_for("writes to resume", lambda: all(writer.has_resumed(ended_at) for writer in writers))
-        time.sleep(QUIET_SECONDS)
-    for writer in writers:
-        kvnode.acknowledged[writer.run] = writer.acknowledged
-    kvnode.launch(leader)
-    moments = sorted(moment for writer in writers for moment in writer.succeeded_at if moment > at - QUIET_SECONDS)
-    gaps = [later - earlier for earlier, later in pairwise(moments)]
-    return {
-        "gap_seconds": max(gaps),
-        "not_applied": sum(writer.not_applied for writer in writers),
-        "unknown": sum(writer.unknown for writer in writers),
-        "writes": len(moments),
-    }
+        for writer in everyone:
+            stack.enter_context(writer)
+        wait_for_writes()
+        if fault == "partition":
+            partition(cluster, old)
+        else:
+            cluster.end(old, number=SIGNALS[fault])
+        cluster.wait_for("a single primary", lambda: len(cluster.primaries()) == 1, POLL_SECONDS)
+        wait_for_writes()
+    cluster.acknowledged |= {writer.run: writer.acknowledged for writer in everyone}
+    with direct_client(cluster.ports[cluster.leader()]) as primary:
+        return [Sample(fault, label, number, summarize(group, primary)) for label, group in writers.items()]
 
 
-class Writer:
-    """A thread that writes until the context exits, and records the numbers of its acknowledged writes."""
-
-    def __init__(self, addresses: list[str]) -> None:
-        self.run = secrets.token_hex(8)
-        self.acknowledged: set[int] = set()
-        self.succeeded_at: list[float] = []
-        self.not_applied = self.unknown = 0
-        self._addresses = addresses
-        self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._write)
-
-    def has_resumed(self, since: float) -> bool:
-        """Return whether three writes succeeded after `since`. The first may already have been in flight."""
-        return sum(moment > since for moment in self.succeeded_at[-3:]) == 3
-
-    def _write(self) -> None:
-        with KVClient(self._addresses) as client:
-            number = 0
-            while not self._is_over.wait(PAUSE_SECONDS):
-                try:
-                    client.set(key_name(number % 1000), f"{self.run}:{number:012d}:".ljust(value_length(number), "x"))
-                except NotApplied:
-                    self.not_applied += 1
-                except Unknown:
-                    self.unknown += 1
-                else:
-                    self.succeeded_at.append(time.monotonic())
-                    self.acknowledged.add(number)
-                number += 1
-
-    def __enter__(self) -> Writer:
-        self._thread.start()
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._is_over.set()
-        self._thread.join()
+def partition(cluster: Cluster, primary: str) -> None:
+    """Cut the primary off for PARTITION_SECONDS_MIN, or until another server has replaced it if that is later."""
+    proxies = cluster.proxies(primary)
+    for proxy in proxies:
+        proxy.partition()
+    time.sleep(PARTITION_SECONDS_MIN)
+    cluster.wait_for("a new primary", lambda: set(cluster.primaries()) - {primary}, POLL_SECONDS)
+    for proxy in proxies:
+        proxy.heal()

@@ -31,12 +31,19 @@ class Kvnode(Servers):
         self._options = options
         ports = free_ports(6)
         self.ports = dict(zip(self.names, ports, strict=False))
-        addresses = zip(self.names, ports[:3], ports[3:], strict=True)
-        self.cluster = ",".join(f"{name}={HOST}:{port}/{peer_port}" for name, port, peer_port in addresses)
+        self.peer_ports = dict(zip(self.names, ports[3:], strict=True))
+
+    def peer_host(self, dialer: str, target: str) -> str:
+        """Return the host at which one node reaches the peer port of another."""
+        return HOST
 
     def command(self, name: str) -> list[str]:
+        cluster = ",".join(
+            f"{member}={HOST}:{self.ports[member]}/{self.peer_host(name, member)}:{self.peer_ports[member]}"
+            for member in self.names
+        )
         # The working directory is not the repository, so that this is the installed package, not its source.
-        run = [sys.executable, "-m", "kvnode", "start", "--id", name, "--cluster", self.cluster]
+        run = [sys.executable, "-m", "kvnode", "start", "--id", name, "--cluster", cluster]
         return [*run, "--data", str(self.data(name)), "--log-level", "warning", *self._options]
 
     def data(self, name: str) -> Path:
@@ -74,11 +81,15 @@ class Kvnode(Servers):
         infos = [self.info(name, "persistence") for name in self.processes]
         return all(int(fields.get("checkpoint_seq", 0)) >= seq for fields in infos)
 
+    def primaries(self) -> list[str]:
+        """Return the running nodes that consider themselves the leader."""
+        return [name for name in self.processes if self.info(name).get("role") == "leader"]
+
     def leader(self) -> str:
         found: list[str] = []
 
         def is_found() -> bool:
-            found[:] = [name for name in self.processes if self.info(name).get("role") == "leader"]
+            found[:] = self.primaries()
             return bool(found)
 
         self.wait_for("a leader", is_found)

@@ -19,6 +19,8 @@ class Redis(Servers):
     label = "redis"
     program = "redis-server"
     write = "set-wait"
+    master_host = HOST
+    """The host at which the replicas reach the master."""
 
     def __init__(self, home: Path, tools: Path, replicas: int = 2) -> None:
         super().__init__(home, tools)
@@ -31,7 +33,7 @@ class Redis(Servers):
         command = [self.program, "--port", str(self.ports[name]), "--bind", HOST, "--dir", str(home), "--save", ""]
         command += ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
         command += ["--repl-diskless-sync-delay", "0"]
-        return command if name == "master" else [*command, "--replicaof", HOST, str(self.ports["master"])]
+        return command if name == "master" else [*command, "--replicaof", self.master_host, str(self.ports["master"])]
 
     def start(self) -> None:
         for name in self.names:

@@ -101,6 +101,15 @@ def test_background_work_is_compared_with_its_own_baseline() -> None:
     assert rows == ["| Checkpoint | 12.0 s total | 0.75 | 1.50 |"]
 
 
+def test_failover_shows_the_times_of_a_trial_and_the_counts_of_all_trials() -> None:
+    samples = [
+        Sample("partition", "redis", at, {"gap_seconds": gap, "writes": 1000, "lost": lost, "errors": 2})
+        for at, (gap, lost) in enumerate([(3.0, 700), (0.5, 0), (1.0, 400)])
+    ]
+    rows = list(page.failover({"failover": Part({}, samples)}))[2:]
+    assert rows == ["| Partitioned | Redis, Sentinel | 1.00 | 3.00 | 3,000 | 1,100 | 6 |"]
+
+
 def test_the_committed_page_and_charts_match_the_stored_results(tmp_path: Path) -> None:
     parts = results.load(page.RESULTS)
     assert sorted(parts) == sorted(CASES)
