@@ -31,6 +31,8 @@ from kvnode.store.commands.scripts import source_bytes
 ALIVE_WITHIN_HEARTBEATS: Final = 5
 UNREACHABLE_AFTER_TIMEOUTS: Final = 2
 """A peer counts as unreachable after this many maximum election timeouts without a message."""
+ELECTION_TIMEOUTS: Final = 2
+"""An election is expected to end within this many maximum election timeouts, which allows for one split vote."""
 
 # Server log event: cluster time is far ahead of the local clock. Only cluster version 2 or later can move it back.
 AHEAD: Final = (
@@ -246,6 +248,13 @@ class NodeStatus:
         is_serving = not (here.is_syncing or here.is_shutting_down) and raft.divergence is None
         serving = reachable if is_serving else reachable - {raft.id}
         return Topology(master, frozenset(reachable), frozenset(serving), seqs, raft.term)
+
+    def expects_leader(self) -> bool:
+        """Whether this node names no master but has a quorum and recently had a leader, so that one may follow soon."""
+        raft, topology = self._raft, self.topology()
+        is_recent = self.turn.now_ms - self._leader_ms < ELECTION_TIMEOUTS * raft.options.election_timeout_max_ms
+        has_quorum = len(topology.reachable) >= raft.quorum
+        return topology.master is None and has_quorum and is_recent and not raft.is_shutting_down
 
     def _is_catching_up(self) -> bool:
         """A follower also counts as catching up until it has matched its log with the leader's."""

@@ -100,6 +100,13 @@ def _address(transport: asyncio.BaseTransport) -> str:
     return str(Address(*peer[:2])) if peer else "?"
 
 
+def _local_host(transport: asyncio.BaseTransport) -> str:
+    """A dual-stack socket reports an IPv4 address in IPv6 form, which IPv4 clients could not connect to."""
+    local = transport.get_extra_info("sockname")
+    host = str(local[0]) if local else ""
+    return host.removeprefix("::ffff:") if "." in host else host
+
+
 class ClientConnection:
     """A client connection. While there is no node, `loading` answers its commands.
 
@@ -124,7 +131,7 @@ class ClientConnection:
         address = _address(transport)
         if self.hub.node is not None:
             self.is_known = True
-            self._post("on_client", address)
+            self._post("on_client", address, _local_host(transport))
         elif len(self.hub.clients) > self.hub.config.clients_max:
             self.transport.abort()
         else:
@@ -148,7 +155,7 @@ class ClientConnection:
         """Hand the session over to the node that has just started."""
         if self.loading is not None:
             self.is_known = True
-            self._post("on_client", _address(self.transport), self.loading.session)
+            self._post("on_client", _address(self.transport), _local_host(self.transport), self.loading.session)
             self.loading = None
             del self.hub.loading[self.id]
 

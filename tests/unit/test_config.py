@@ -143,6 +143,9 @@ def test_the_longest_request_and_batch_fit_into_a_record() -> None:
         (b"id = 3", "3 is not a string"),
         (b'data = "a\\u0000b"', "NUL"),
         (b"cluster_name = 5", "printable"),
+        (b'sentinel_service_name = "my master"', "not a service name"),
+        (b'sentinel_service_name = ""', "not a service name"),
+        (b"sentinel_service_name = 5", "not a service name"),
         (b'listen = "0.0.0.0:3000"', "host"),
     ],
 )

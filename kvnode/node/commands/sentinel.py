@@ -1,17 +1,21 @@
 """Answers the Redis Sentinel protocol, so that clients can find the leader through any node.
 
 Each node acts as a Sentinel that monitors one master, the leader. The followers are its replicas, and the other members
-are the other Sentinels. Replies come from the node's own knowledge and never wait for an election, because clients use
-short timeouts for Sentinels and retry. A stale reply is safe, because a former leader forwards commands.
+are the other Sentinels. Replies come from the node's own knowledge. A stale reply is safe, because a former leader
+forwards commands.
 
-If a node knows no master, each command gives the reply that makes clients ask the next node.
+During an election, the commands that name the master wait for the result, because redis-py fails if no Sentinel names
+one. If a node has no quorum or the election takes too long, each command gives the reply that makes clients ask the
+next node.
 """
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from typing import Final
 
 from kvnode.config import Config, Member
+from kvnode.members import Address
 from kvnode.node.commands.host import Host
 from kvnode.node.info import Fields, Topology
 from kvnode.node.sessions.session import Command, Session
@@ -37,29 +41,42 @@ def _is_service_name(host: Host, name: bytes) -> bool:
     SESSION,
     "Return the leader's host and port, or null if this node knows no leader",
     loading=True,
+    waits_for_election=True,
 )
 def get_master_addr_by_name(host: Host, session: Session, args: Command) -> Reply:
     leader = host.topology().master
     if leader is None or not _is_service_name(host, args[2]):
         return NullArray()
-    return [leader.host, str(leader.client_port)]
+    return [str(part) for part in _address(host.context().config, session, leader)]
 
 
-@command("SENTINEL|MASTERS", SESSION, "Describe the leader in a list, which is empty if there is none", loading=True)
+@command(
+    "SENTINEL|MASTERS",
+    SESSION,
+    "Describe the leader in a list, which is empty if there is none",
+    loading=True,
+    waits_for_election=True,
+)
 def masters(host: Host, session: Session, args: Command) -> Reply:
     """An error would stop redis-py from asking the next node."""
     topology = host.topology()
-    return [_describe_master(host.context().config, topology, topology.master)] if topology.master else []
+    return [_describe_master(host.context().config, session, topology, topology.master)] if topology.master else []
 
 
-@command("SENTINEL|MASTER name", SESSION, "Describe the leader, or fail if this node knows none", loading=True)
+@command(
+    "SENTINEL|MASTER name",
+    SESSION,
+    "Describe the leader, or fail if this node knows none",
+    loading=True,
+    waits_for_election=True,
+)
 def master(host: Host, session: Session, args: Command) -> Reply:
     """Redis would flag the last master as down, but node-redis asks the next node only after an error."""
     check_service_name(host, args[2])
     config, topology = host.context().config, host.topology()
     if topology.master is None:
         raise CommandError(f"CLUSTERDOWN {config.id} knows no leader that has a quorum; ask another node or retry")
-    return _describe_master(config, topology, topology.master)
+    return _describe_master(config, session, topology, topology.master)
 
 
 @command("SENTINEL|REPLICAS name", SESSION, "Describe the members other than the leader", loading=True)
@@ -73,10 +90,10 @@ def replicas(host: Host, session: Session, args: Command) -> Reply:
             continue
         is_up = member.id in topology.serving
         fields = {
-            **_instance(config, member, member.client_address, "slave", is_up=is_up),
+            **_instance(config, session, member, "slave", is_up=is_up),
             "role-reported": "slave",
             "master-link-status": "ok" if leader and is_up else "err",
-            "master-host": leader.host if leader else "?",
+            "master-host": _address(config, session, leader).host if leader else "?",
             "master-port": leader.client_port if leader else 0,
             "slave-priority": REPLICA_PRIORITY,
             "slave-repl-offset": topology.seqs.get(member.id, 0),
@@ -95,7 +112,7 @@ def slaves(host: Host, session: Session, args: Command) -> Reply:
 def sentinels(host: Host, session: Session, args: Command) -> Reply:
     check_service_name(host, args[2])
     config, reachable = host.context().config, host.topology().reachable
-    return [_as_map(_instance(config, peer, peer.id, "sentinel", is_up=peer.id in reachable)) for peer in config.peers]
+    return [_as_map(_instance(config, session, peer, "sentinel", is_up=peer.id in reachable)) for peer in config.peers]
 
 
 @command("SENTINEL|CKQUORUM name", SESSION, "Check that this node can reach a quorum of the members", loading=True)
@@ -113,21 +130,21 @@ def myid(host: Host, session: Session, args: Command) -> Reply:
     return host.context().config.id
 
 
-def info_fields(host: Host) -> Fields:
+def info_fields(host: Host, session: Session) -> Fields:
     """Yield the Sentinel section of INFO."""
     config, leader = host.context().config, host.topology().master
     yield "sentinel_masters", int(leader is not None)
     yield "sentinel_tilt", 0
     if leader is not None:
-        address = f"{leader.host}:{leader.client_port}"
+        ip, port = _address(config, session, leader)
         counts = f"slaves={len(config.peers)},sentinels={len(config.members)}"
-        yield "master0", f"name={config.sentinel_service_name},status=ok,address={address},{counts}"
+        yield "master0", f"name={config.sentinel_service_name},status=ok,address={ip}:{port},{counts}"
 
 
-def _describe_master(config: Config, topology: Topology, leader: Member) -> Reply:
+def _describe_master(config: Config, session: Session, topology: Topology, leader: Member) -> Reply:
     """As in Redis, the counts include members that are down."""
     fields = {
-        **_instance(config, leader, config.sentinel_service_name, "master", is_up=True),
+        **_instance(config, session, leader, "master", is_up=True),
         "role-reported": "master",
         "config-epoch": topology.term,
         "num-slaves": len(config.peers),
@@ -137,16 +154,36 @@ def _describe_master(config: Config, topology: Topology, leader: Member) -> Repl
     return _as_map(fields)
 
 
-def _instance(config: Config, member: Member, name: str, role: str, *, is_up: bool) -> dict[str, object]:
+def _instance(config: Config, session: Session, member: Member, role: str, *, is_up: bool) -> dict[str, object]:
     """Return the fields that masters, replicas and Sentinels have in common."""
+    address = _address(config, session, member)
     return {
-        "name": name,
-        "ip": member.host,
-        "port": member.client_port,
+        "name": {"master": config.sentinel_service_name, "slave": address, "sentinel": member.id}[role],
+        "ip": address.host,
+        "port": address.port,
         "runid": member.id,
         "flags": role if is_up else f"s_down,{role},disconnected",
         "down-after-milliseconds": config.election_timeout_ms,
     }
+
+
+def _address(config: Config, session: Session, member: Member) -> Address:
+    """Return the member's client address from the member list. A hostname is left for the client to resolve.
+
+    A client cannot connect to a wildcard such as 0.0.0.0, so it gets the host at which this node reaches the member. If
+    the member is on this machine, that is the address that the client has connected to."""
+    host = member.host
+    if _is_wildcard(host):
+        is_local = member.id == config.id or _is_wildcard(member.peer_host)
+        host = (session.local_host or host) if is_local else member.peer_host
+    return Address(host, member.client_port)
+
+
+def _is_wildcard(host: str) -> bool:
+    try:
+        return ip_address(host).is_unspecified
+    except ValueError:
+        return False
 
 
 def _as_map(fields: dict[str, object]) -> Reply:

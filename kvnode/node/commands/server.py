@@ -82,7 +82,7 @@ def info_(host: Host, session: Session, args: Command) -> Reply:
     wanted = {printable(name).lower() for name in args[1:]}
     sections = dict(host.sections(wanted))
     if "sentinel" in wanted:  # INFO ALL omits it, or monitoring tools would take the node for a Sentinel.
-        sections["Sentinel"] = sentinel.info_fields(host)
+        sections["Sentinel"] = sentinel.info_fields(host, session)
     return Verbatim(info.text(sections, wanted))
 
 

@@ -116,6 +116,9 @@ class FollowerService:
             is_version_known = self._sessions.applier.applied_seq > 0
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
                 return False  # The cluster version decides whether SCRIPT LOAD is replicated.
+            may_wait = spec.waits_for_election and batch.deadline_ms > self._turn.now_ms
+            if may_wait and self._session_commands.host.status.expects_leader():
+                return False
             self._session_commands.run(session, batch, spec)
             return True
         if spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command):

@@ -29,7 +29,7 @@ class Clients:
         self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
         self._sweep_due_ms = self._turn.now_ms
 
-    def on_client(self, session_id: int, address: str, session: Session | None = None) -> None:
+    def on_client(self, session_id: int, address: str, local_host: str = "", session: Session | None = None) -> None:
         """Accept or reject a connection. `session` is its existing state if it was opened while the node was
         loading."""
         self.connections_received += 1
@@ -43,6 +43,7 @@ class Clients:
             outputs.client_writes.append((session_id, encode_error(reason)))
             outputs.client_closes.append(session_id)
             return
+        session.local_host = local_host
         sessions.clients[session_id] = session
 
     def on_bytes(self, session_id: int, data: bytes) -> None:

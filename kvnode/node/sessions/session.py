@@ -115,6 +115,7 @@ class Session:
     def __init__(self, session_id: int, address: str, requests: Requests, now_ms: float) -> None:
         self.id = session_id
         self.address = address
+        self.local_host = ""  # the IP address of this machine that the client connected to, if known
         self.requests = requests
         self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
         self.batches: list[RequestBatch] = []  # commands that have not run yet

@@ -103,6 +103,7 @@ class CommandSpec:
 
     # Options of session commands
     loading: bool = False  # A node answers it while it is still replaying its log.
+    waits_for_election: bool = False  # It names the leader, so it waits while one is being elected.
     sets_mode: bool = False  # It changes how later commands are run or answered, so MULTI refuses it.
     no_multi: bool = False  # MULTI refuses it for another reason.
     not_queued: bool = False  # It runs immediately inside MULTI.

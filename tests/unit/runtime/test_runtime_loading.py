@@ -88,6 +88,14 @@ def test_every_command_of_sessions_is_answered() -> None:
         assert len(ask(Clients().client(), " ".join([*words, *["0"] * (abs(row.arity) - len(words))]))) == 1, row.name
 
 
+def test_sentinel_names_no_master_and_no_usable_replica(client: LoadingClient) -> None:
+    assert ask(client, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "SENTINEL MASTERS") == [None, []]
+    master, quorum, replicas = ask(client, *(f"SENTINEL {name} mymaster" for name in ("MASTER", "CKQUORUM", "SLAVES")))
+    assert master.startswith("-CLUSTERDOWN ")
+    assert quorum.startswith("-NOQUORUM ")
+    assert [each[each.index(b"flags") + 1] for each in replicas] == [b"s_down,slave,disconnected"] * 3
+
+
 def test_a_transaction_is_refused_whole(client: LoadingClient) -> None:
     aborted = "-EXECABORT Transaction discarded because of previous errors."
     assert ask(client, "MULTI", "SET a b", "ECHO x", "EXEC", "ECHO x") == [b"OK", LOADING, LOADING, aborted, b"x"]

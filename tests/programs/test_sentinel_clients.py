@@ -1,0 +1,134 @@
+"""Tests that unmodified Sentinel clients keep working when the leader, to which they are connected, fails.
+
+Each program gets the nodes as a JSON list of [host, port]. It increments a counter, reads it back (from a replica if
+the client can), and prints `count <reply to INCR> <reply to GET>`, until it is killed. The Python clients do
+not repeat a command at another node, so the program does that after a connection error. It prints
+`error <text>` for any other error.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness import HOST, ROOT, Cluster, eventually
+from tests.programs.test_programs import ENVIRONMENT, HERE, SERVER, interpreter
+from tests.torture.links import Links, isolate
+
+pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
+
+LONG = ["sentinel_redis_py.py asyncio", "sentinel_django_redis.py", "sentinel-ioredis.mjs", "sentinel-node-redis.mjs"]
+ALL = ["sentinel_redis_py.py", *LONG]
+RECOVERY_S = 60
+ROUNDS = 20
+
+
+class Program:
+    def __init__(self, process: subprocess.Popen[bytes], output: Path) -> None:
+        self._process = process
+        self._output = output
+
+    def counts(self) -> list[int]:
+        """Return the replies to INCR so far. No read may have missed an acknowledged write."""
+        text = self._output.read_text()
+        assert self._process.poll() is None, text[-4000:]
+        rounds = [(int(count), int(read)) for count, read in re.findall(r"^count (\d+) (\d+)\n", text, re.MULTILINE)]
+        assert [(count, read) for count, read in rounds if read < count] == []
+        return [count for count, _ in rounds]
+
+    def error_codes(self) -> set[str]:
+        return set(re.findall(r"^error (\S+)", self._output.read_text(), re.MULTILINE))
+
+    def wait_for_progress(self) -> None:
+        wanted = len(self.counts()) + ROUNDS
+        eventually(lambda: len(self.counts()) >= wanted, f"the program continues ({self._output})", RECOVERY_S, 0.1)
+
+    def repeated_writes(self) -> int:
+        """Return how many increments were applied again by a retry. None may have been lost."""
+        steps = [after - before for before, after in pairwise([0, *self.counts()])]
+        assert min(steps) == 1
+        return sum(steps) - len(steps)
+
+
+@contextmanager
+def running(program: str, cluster: Cluster, directory: Path, python: str = "") -> Iterator[Program]:
+    """The leader is the first Sentinel in the list, so a failure takes the client's master and its Sentinel at once."""
+    name, *arguments = program.split()
+    nodes = [cluster.address(id) for id in (cluster.wait_for_leader(), *cluster.followers())]
+    command = [python or interpreter(name), str(HERE / name), json.dumps(nodes), *arguments]
+    output = directory / "output"
+    with output.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, env=ENVIRONMENT) as process:
+        try:
+            started = Program(process, output)
+            started.wait_for_progress()
+            yield started
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    ("program", "python"),
+    [
+        # The project's environment has another major version of redis-py than that of the other libraries.
+        pytest.param("sentinel_redis_py.py", sys.executable, id="locked redis-py"),
+        pytest.param("sentinel_redis_py.py asyncio", sys.executable, id="locked asyncio", marks=pytest.mark.long),
+        *(pytest.param(program, "", id=program, marks=pytest.mark.long) for program in ALL),
+    ],
+)
+def test_client_survives_a_graceful_stop_and_a_kill(
+    program: str, python: str, cluster: Cluster, tmp_path: Path
+) -> None:
+    with running(program, cluster, tmp_path, python) as client:
+        leader = cluster.wait_for_leader()
+        assert cluster.stop(leader) == 0
+        client.wait_for_progress()
+        assert client.repeated_writes() == 0
+        cluster.start(leader)
+        cluster.kill(cluster.wait_for_leader())
+        client.wait_for_progress()
+        assert client.repeated_writes() <= 1
+        assert client.error_codes() == set()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("program", [*ALL[:3], "sentinel-ioredis.mjs timeout", ALL[4]])
+def test_client_leaves_a_frozen_leader(program: str, cluster: Cluster, tmp_path: Path) -> None:
+    with running(program, cluster, tmp_path) as client:
+        cluster.send_signal(cluster.wait_for_leader(), signal.SIGSTOP)
+        client.wait_for_progress()
+        assert client.repeated_writes() <= 1
+        assert client.error_codes() == set()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("program", ALL)
+def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str, tmp_path: Path) -> None:
+    with closing(Cluster(tmp_path / "cluster")) as cluster, closing(Links(cluster.peer_ports)) as links:
+        for id in cluster.ids:
+            ports = {peer: links.ports.get((id, peer), cluster.peer_ports[id]) for peer in cluster.ids}
+            members = [f"{peer}={HOST}:{cluster.client_ports[peer]}/{port}" for peer, port in ports.items()]
+            cluster.start(id, cluster=",".join(members))
+        cluster.wait_until_all_vote()
+        with running(program, cluster, tmp_path) as client:
+            links.impose(isolate(cluster.ids, cluster.wait_for_leader()), held=True)
+            client.wait_for_progress()
+            assert client.repeated_writes() <= 1
+            assert client.error_codes() <= {"UNKNOWN", "CLUSTERDOWN"}  # The client's own node has no quorum.
+
+
+def test_documented_settings_are_those_of_the_programs() -> None:
+    section = (ROOT / "docs" / "FAILOVER.md").read_text().partition("## Sentinel clients")[2].partition("\n## ")[0]
+    examples = re.findall(r"```(?:python|js)\n(.*?)```", section, re.DOTALL)
+    sources = [(HERE / program.split()[0]).read_text() for program in LONG]
+    assert len(examples) == len(sources)
+    for example, source in zip(examples, sources, strict=True):
+        assert [line for line in example.splitlines() if line not in source and not line.startswith("from ")] == []
