@@ -54,7 +54,7 @@ class Program:
 
     def repeated_writes(self) -> int:
         """Return how many increments were applied again by a retry. None may have been lost."""
-        steps = [after - before for before, after in pairwise([0, *self.counts()])]
+        steps = [after - before for before, after in pairwise(self.counts())]
         assert min(steps) == 1
         return sum(steps) - len(steps)
 
