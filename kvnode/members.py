@@ -17,6 +17,8 @@ from kvnode.parsing import clean
 
 DEFAULT_CLUSTER = "A=127.0.0.1:3000,B=127.0.0.1:3001,C=127.0.0.1:3002"
 PEER_PORT_OFFSET = 10_000
+MEMBER_CHARS_MAX = 600
+"""Enough for an id and two addresses with the longest hostnames."""
 
 _MEMBER_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _HOST = re.compile(r"[A-Za-z0-9_.-]+")
@@ -73,6 +75,19 @@ def parse_members(text: str) -> tuple[Member, ...]:
     if faults:
         raise ConfigError(faults)
     return members
+
+
+def parse_new_addresses(text: str, members: tuple[Member, ...], me: Member) -> tuple[Member, ...]:
+    """Parse a list that replaces `members` in the running node `me`. Raises ConfigError."""
+    if len(text) > MEMBER_CHARS_MAX * len(members):
+        raise ConfigError(["the member list is too long"])
+    new = parse_members(text)
+    ids = [member.id for member in members]
+    if [member.id for member in new] != ids:
+        raise ConfigError([f"the member ids cannot change ({', '.join(ids)})"])
+    if me not in new:
+        raise ConfigError([f"this node's own address cannot change while it runs ({me})"])
+    return new
 
 
 def parse_address(text: str) -> Address:

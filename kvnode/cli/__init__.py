@@ -20,6 +20,7 @@ from kvnode.cli.checkpoint import checkpoint
 from kvnode.cli.cluster import cluster
 from kvnode.cli.common import Refusal
 from kvnode.cli.inspect_log import inspect_log
+from kvnode.cli.replace_member import replace_member
 from kvnode.cli.restore import restore
 from kvnode.cli.start import start
 from kvnode.cli.status import status
@@ -54,3 +55,4 @@ def main() -> None:
 
 for command in (start, cluster, status, checkpoint, inspect_log, verify, repair, backup, restore):
     main.add_command(command)
+main.add_command(replace_member)

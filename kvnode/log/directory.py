@@ -26,12 +26,14 @@ from kvnode.log.segment import first_seq_of, read_header, refuse_newer, written_
 
 UNFINISHED = "restore.unfinished"
 LOCK = "lock"
+ADDRESSES = "addresses"
 _KINDS = {
     identities.NAME: "file",
     hard_states.NAME: "file",
     marks.NAME: "file",
     reserve.NAME: "file",
     LOCK: "file",
+    ADDRESSES: "file",
     DISCARDED: "directory",
     CHECKPOINTS: "directory",
 }

@@ -22,17 +22,25 @@ ORIGIN_CHARS_MAX: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class PeerInfo:
-    """What a handshake says about a member: the highest cluster version that it supports, and its origin."""
+    """What a handshake says about a member: the highest cluster version that it supports, and its origin.
+
+    `run_id` is a random name for its process, or "" if it sent none."""
 
     supported: int = 1
     origin: str = ""
+    run_id: str = ""
 
     @classmethod
     def parse(cls, fields: list[Any]) -> PeerInfo:
         """Releases before 0.3.0 and the command-line tools omit these fields."""
         if [type(field) for field in fields[:2]] != [int, str] or not fields[1].isprintable():
             return cls()
-        return cls(fields[0], fields[1][:ORIGIN_CHARS_MAX])
+        run_id = fields[2] if len(fields) > 2 and type(fields[2]) is str else ""
+        return cls(fields[0], fields[1][:ORIGIN_CHARS_MAX], run_id)
+
+    def is_other_process(self, other: PeerInfo) -> bool:
+        """Whether two handshakes are known to come from different processes."""
+        return bool(self.run_id and other.run_id) and self.run_id != other.run_id
 
 
 class Compatibility:
@@ -40,6 +48,7 @@ class Compatibility:
 
     def __init__(self, turn: Turn, node_id: str, origin: str, cluster_version: Callable[[], int]) -> None:
         self.origin = origin
+        self.run_id = ""  # The runtime sets it before the first handshake.
         self.conflicts: dict[str, str] = {}
         self._turn = turn
         self._node_id = node_id
@@ -47,7 +56,7 @@ class Compatibility:
 
     def fields(self) -> list[Any]:
         """Return this node's part of a handshake."""
-        return [versions.SUPPORTED, self.origin]
+        return [versions.SUPPORTED, self.origin, *([self.run_id] if self.run_id else [])]
 
     def check(self, peer: str, info: PeerInfo) -> str:
         """Return why the member must be refused, or "". Each new reason is logged once."""

@@ -5,10 +5,14 @@ connections that it dialed and receives on those that it accepted. On the record
 requests and receives the replies on the same connection.
 
     dialing side    ["kvnode peer", version, cluster id, sender id, receiver id, channel, [member ids], cluster name,
-                     highest allowed cluster version, wall clock, highest supported cluster version, origin]
-    accepting side  ["welcome", version, highest supported cluster version, origin]  or  ["refused", reason] and close
+                     highest allowed cluster version, wall clock, highest supported cluster version, origin, run id]
+    accepting side  ["welcome", version, highest supported cluster version, origin, run id]
+                    or ["refused", reason] and close
 
-Both sides check the last two fields (compatibility.py). A welcome has them only if the dialing side sent them.
+Both sides check the last three fields (compatibility.py). A welcome has them only if the dialing side sent a version.
+
+Safety: a member is the process that answers at its address. Another process with the same id, such as a replaced
+machine that has come back, has another run id. It is refused, so that its messages are not taken for the member's.
 
 On the records channel, the receiver id may be empty, because `kvnode repair` knows only an address. The sender id may
 be empty too, because `kvnode backup` is not a member.
@@ -46,6 +50,7 @@ LINES_MAX: Final = 50
 """Limit on distinct server log lines per REPEAT_MS. Any further lines are combined into one."""
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
 """Peers compare this text, including those that run older releases. Do not change it."""
+DUPLICATE_ID: Final = "another process with this member id answers at the member's address"
 WRONG_PORT: Final = b"-ERR this is a kvnode peer port; use the node's client port\r\n"
 
 
@@ -260,7 +265,7 @@ class Links:
             raise FrameError("unexpected message on a send-only connection")
         message = wire.decode(body)
         if type(message) is wire.OriginAdopted and link.peer in self._peers:
-            link.info = PeerInfo.parse([link.info.supported, message.origin])
+            link.info = PeerInfo.parse([link.info.supported, message.origin, link.info.run_id])
             self._close_if_incompatible(link)
             return
         if wire.channel_of(message) != link.channel or isinstance(message, wire.ANSWERS) != link.is_dialed:
@@ -287,10 +292,11 @@ class Links:
         link.peer, link.channel = hello[3] or f"tool {link.id}", hello[5]
         if hello[3] != "" and hello[4] != "":
             link.info = PeerInfo.parse(hello[10:])
-            conflict = self.compatibility.check(link.peer, link.info)
+            is_duplicate = any(each.is_dialed for each in self._links_of_other_processes(link))
+            conflict = DUPLICATE_ID if is_duplicate else self.compatibility.check(link.peer, link.info)
             if conflict:
                 self._turn.outputs.link_writes.append((link.id, frame(["refused", conflict])))
-                self.close(link, conflict, "debug")
+                self.close(link, conflict, "warning" if is_duplicate else "debug")
                 return
             self.levels[link.peer] = hello[8] if len(hello) > 8 and type(hello[8]) is int else 0
             if len(hello) > 9 and type(hello[9]) is int and 0 <= hello[9] < 2**wire.TERM_BITS:
@@ -359,9 +365,16 @@ class Links:
         if conflict:
             self.close(link, conflict, "debug")
             return
+        for other in self._links_of_other_processes(link):
+            self.close(other, DUPLICATE_ID)
         self._announce_origin(link)
         self.dialed[link.peer, link.channel] = link
         self._open(link)
+
+    def _links_of_other_processes(self, link: Link) -> list[Link]:
+        """Return the open links whose other end has the same member id as this link's, but is another process."""
+        links = [*self.dialed.values(), *self.accepted.values()]
+        return [each for each in links if each.peer == link.peer and each.info.is_other_process(link.info)]
 
     def _open(self, link: Link) -> None:
         link.is_open = True

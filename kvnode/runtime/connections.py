@@ -28,6 +28,9 @@ from kvnode.runtime.output_limits import OutputLimits
 
 UNANSWERED_MS_MAX: Final = 5000
 """A peer connection is closed if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT)."""
+LINK_KEEPALIVE_S: Final = 1
+"""Interval of TCP keepalive probes on an idle dialed connection. A machine that loses power closes nothing, and without
+the probes its peers would take it for connected and refuse its replacement."""
 LARGE_READ_BYTES: Final = 64 * 1024
 """After a read of this size, reading from the client pauses until the node has processed the data. Otherwise the event
 loop could read another 8 MB first, which takes about 100 MB of memory when parsed into short commands."""
@@ -222,6 +225,9 @@ class LinkConnection:
         sock: socket.socket = transport.get_extra_info("socket")
         with suppress(OSError):  # The connection may already be closed.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            if self.member is not None:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, LINK_KEEPALIVE_S)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, LINK_KEEPALIVE_S)
         self.update_timeout()
         self.write = self.transport.write
         if self.member is None:

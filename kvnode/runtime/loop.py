@@ -8,6 +8,7 @@ connections and threads, and the same process reopens the log for the next incar
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import time
 from collections import deque
@@ -64,6 +65,7 @@ class Runtime:
         self._log: WriteAheadLog | DamagedLog
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0.0
+        self._run_id = os.urandom(8).hex()
         self._is_draining = False
         self._stop_deadline_s = 0.0
         self._affinity: Affinity | None = None
@@ -74,6 +76,8 @@ class Runtime:
         self.hub.node = machine if isinstance(machine, Node) else None
         if self.hub.node is None:
             PROGRESS.why = SET_ASIDE
+        else:
+            self.hub.node.peers.links.compatibility.run_id = self._run_id
         self.over = self.loop.create_future()
         self._log = log
         self._writer = Worker("log writer", LogWriter(log, self._post_from_thread), self._fail_from_thread)

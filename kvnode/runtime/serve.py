@@ -15,7 +15,6 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import ip_address
-from itertools import product
 from typing import Any, Final, cast
 
 import google_crc32c
@@ -23,9 +22,8 @@ import uvloop
 
 from kvnode.config import Config
 from kvnode.log.errors import DiskError
-from kvnode.node.wire import CHANNELS
+from kvnode.runtime.address_book import AddressBook
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
-from kvnode.runtime.dialing import keep_dialing
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
 from kvnode.runtime.garbage import release_memory
 from kvnode.runtime.loop import Runtime
@@ -130,7 +128,8 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
 async def _serve(config: Config, clients: list[socket.socket], peers: list[socket.socket]) -> int:
     loop = asyncio.get_running_loop()
     logger = make_logger(config.id, config.log_level, config.log_format)
-    config = _within_file_limit(config, logger)
+    address_book = AddressBook(_within_file_limit(config, logger), logger)
+    config = address_book.config
     runtime = Runtime(config, loop, logger)
     loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
     runtime.every_second()
@@ -155,8 +154,7 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
 
     runtime.client_servers = await serve_at(clients, ClientConnection)
     peer_servers = await serve_at(peers, LinkConnection)
-    channels = product(config.peers, CHANNELS)
-    dialing = asyncio.gather(*[keep_dialing(runtime.hub, member, channel) for member, channel in channels])
+    dialing = asyncio.gather(*[address_book.dial(runtime.hub, member) for member in config.peers])
     dialing.add_done_callback(runtime.on_dialing_done)
     if config.huge_pages:
         HugePages().start()

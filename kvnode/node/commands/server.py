@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvnode.config import CHANGEABLE, ConfigError, change
+from kvnode.members import parse_new_addresses
 from kvnode.node import info
 from kvnode.node.commands import sentinel
 from kvnode.node.commands.host import Host, NodeHost
@@ -35,7 +36,9 @@ def config_get(host: Host, session: Session, args: Command) -> Reply:
     loading=True,
 )
 def config_set(host: Host, session: Session, args: Command) -> Reply:
-    """An immutable setting is accepted only if the new value equals its current value."""
+    """An immutable setting is accepted only if the new value equals its current value.
+
+    The runtime saves a change to `cluster` and dials the new addresses (runtime/address_book.py)."""
     if len(args) % 2:
         raise CommandError("ERR wrong number of arguments for 'config|set' command")
     config = host.context().config
@@ -47,13 +50,17 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - duplicate parameter")
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
-        if key.replace("-", "_") in CHANGEABLE:  # Redis spells maxmemory-policy with a hyphen.
-            wanted[key.replace("-", "_")] = printable(value)
+        if key.replace("-", "_") in (*CHANGEABLE, "cluster"):  # Redis spells maxmemory-policy with a hyphen.
+            wanted[key.replace("-", "_")] = value.decode(errors="replace") if key == "cluster" else printable(value)
         elif value != settings[key.encode()]:
             reason = "can't set immutable config"
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
     try:
+        members = config.members
+        if "cluster" in wanted:
+            members = parse_new_addresses(wanted.pop("cluster"), members, config.me)
         change(config, wanted)
+        object.__setattr__(config, "members", members)  # Update in place, as `change` does.
     except ConfigError as error:
         raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
     host.apply_settings()

@@ -1,0 +1,128 @@
+"""`kvnode replace-member`: point the running members at the new machine of a dead member."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
+
+import click
+
+from kvclient import KVClient, KVError, Timeouts
+from kvclient.requests import command
+from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, cluster_option, config_option, interruptible, warn
+from kvnode.config import Member, load_members, parse_members
+
+REQUEST_TIMEOUT_S = 5.0
+POLL_S = 0.2
+
+Fields = Mapping[str, str | int]
+"""A node's `INFO raft`."""
+
+
+@click.command("replace-member", short_help="Replace a dead member's machine with a new one.")
+@click.argument("ids", metavar="ID...", nargs=-1, required=True)
+@cluster_option
+@config_option
+@click.option("--timeout", type=click.FloatRange(0.01), default=600.0, show_default=True, metavar="SECONDS",
+              help="Time to wait until the new member votes.")  # fmt: skip
+def replace_member(ids: tuple[str, ...], cluster: str | None, file: Path | None, timeout: float) -> None:
+    """Tell the running members the new address of member ID, and wait until it has caught up and votes.
+
+    First start ID on the new machine with an empty data directory and the new member list. Pass the same list to this
+    command. All other members must be running, and none of them is restarted. It is safe to repeat the command.
+
+    \b
+    Exit codes:
+      0    the member votes
+      1    a check failed, or the member does not vote yet
+      2    invalid usage or configuration
+      130  interrupted by Ctrl-C
+    """
+    members = load_members({"cluster": cluster}, os.environ, file, warn)
+    known = [member.id for member in members]
+    if unknown := [id for id in ids if id not in known]:
+        raise Refusal(f"{unknown[0]!r} is not a member of the cluster ({', '.join(known)})")
+    with interruptible("run the command again to finish"):
+        try:
+            changes = plan_changes(members, {member.id: _ask(member) for member in members}, ids)
+        except Failure as error:
+            raise Failure(f"{error.message}. Nothing was changed.") from None
+        for member, wanted in changes.items():
+            _set_members(member, wanted)
+            click.echo(f"{member.id} has the new member list.")
+        deadline_s = time.monotonic() + timeout
+        for member in members:
+            if member.id in ids:
+                _wait_until_voter(member, deadline_s)
+                click.echo(f"{member.id} at {member.client_address} has caught up and votes.")
+
+
+def plan_changes(
+    members: Sequence[Member], infos: Mapping[str, Fields], ids: Collection[str]
+) -> dict[Member, list[Member]]:
+    """Return the new member list for each member that needs one. Raises Failure if the replacement is not safe.
+
+    A node keeps its own peer addresses for the members that stay, because these may differ from node to node."""
+    given = {member.id: member for member in members}
+    changes = {}
+    for member in members:
+        info = infos[member.id]
+        listed = parse_members(str(info["members"]))
+        if [each.id for each in listed] != list(given):
+            raise Failure(f"{member.id} at {member.client_address} belongs to a cluster with other members")
+        wanted = [given[each.id] if each.id in ids and member.id not in ids else each for each in listed]
+        for old, new in zip(listed, wanted, strict=True):
+            if new.client_address != given[new.id].client_address:
+                raise Failure(
+                    f"{member.id} has {new.id} at {new.client_address}, but the given member list has it at "
+                    f"{given[new.id].client_address}"
+                )
+            if old == new:
+                continue
+            if "alive=1" in str(info[f"member_{old.id}"]).split(","):
+                raise Failure(
+                    f"{old.id} is not dead: {member.id} is connected to it at {old.peer_address}. Check the ID, or "
+                    "shut down that machine"
+                )
+            # Safety: a voter may be a machine that was replaced earlier, and would lack acknowledged writes.
+            if infos[new.id]["may_vote"]:
+                raise Failure(f"{new.id} at {new.client_address} is already a voter; start it with an empty directory")
+            changes[member] = wanted
+    return changes
+
+
+def _ask(member: Member) -> Fields:
+    try:
+        fields = ask_info(member.client_address, "raft", REQUEST_TIMEOUT_S)
+    except NoAnswer as error:
+        raise Failure(f"{member.id} at {member.client_address}: {error}") from None
+    if fields["node"] != member.id:
+        raise Failure(f"the node at {member.client_address} is {fields['node']}, not {member.id}")
+    if "members" not in fields:
+        raise Failure(f"{member.id} runs an earlier release; upgrade it first")
+    return fields
+
+
+def _set_members(member: Member, wanted: Sequence[Member]) -> None:
+    timeouts = Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)
+    with KVClient(member.client_address, timeouts=timeouts) as client:
+        try:
+            client.execute(command("CONFIG", "SET", "cluster", ",".join(map(str, wanted))))
+        except KVError as error:
+            raise Failure(f"{member.id} did not accept the new member list: {error.text}") from None
+
+
+def _wait_until_voter(member: Member, deadline_s: float) -> None:
+    while True:
+        try:
+            fields = _ask(member)
+            if fields["may_vote"]:
+                return
+            reason = str(fields["why_no_leader"] or "it is catching up, or a member cannot reach its peer port")
+        except Failure as error:  # The node answers -LOADING while it installs a checkpoint.
+            reason = error.message
+        if time.monotonic() >= deadline_s:
+            raise Failure(f"{member.id} does not vote yet: {reason}. Run the command again to keep waiting.")
+        time.sleep(POLL_S)
