@@ -19,10 +19,11 @@ COMPILED = {
     "kvnode": "invariant packing record_head reply versions",
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
-    "kvnode/net": "frames replies requests",
-    "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops forwarded_scripts links "
-    "long_turns node peers record_validation storage tail turn voter_admission wire",
+    "kvnode/net": "fields frames replies requests",
+    "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops links long_turns "
+    "node peers record_validation storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "changes fold renames runs",
+    "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
     "kvnode/node/service": "batches executor follower leader reads scheduler transactions waits",
     "kvnode/node/sessions": "clients session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",

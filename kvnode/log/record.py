@@ -9,9 +9,9 @@ value with fixed-width fields, so that the header always has 11 bytes.
     +-----+-----+-----------------------+-----+-----------------------+-----------+
      array  uint32, CRC32C of the payload bin32
 
-The payload is a msgpack array with seven elements. A later release may append more.
+The payload is a msgpack array with seven or eight elements. A later release may append more.
 
-    [prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins]
+    [prev_checksum, first_seq, term, time_ms, commit_seq, entries, nil, outcomes]
 
     prev_checksum   checksum of the previous record, which chains the records together; 0 before seq 1
     first_seq       seq (log index) of entries[0]; entry i has seq first_seq + i
@@ -19,7 +19,7 @@ The payload is a msgpack array with seven elements. A later release may append m
     time_ms         cluster time
     commit_seq      that leader's commit index when it created the record; always below first_seq
     entries         one or more entries, which this module does not interpret
-    origins         nil, or [[position in the record, client, request number, reply], …]
+    outcomes        optional; a binary value that node/forwarding/outcomes.py describes
 
 A segment file starts with a header frame, which is not part of the checksum chain. Its payload starts with a string:
 
@@ -98,7 +98,7 @@ def read_error_to_bad_record(error: OSError) -> BadRecord:
 class Record(RecordHead):
     """A decoded record. `raw` is the complete frame, as it is stored on disk and sent to peers."""
 
-    __slots__ = ("commit_seq", "entries", "origins", "raw", "time_ms")
+    __slots__ = ("commit_seq", "entries", "outcomes", "raw", "time_ms")
 
     def __init__(
         self,
@@ -110,14 +110,14 @@ class Record(RecordHead):
         time_ms: int,
         commit_seq: int,
         entries: Sequence[Any],
-        origins: Any,
+        outcomes: bytes | None,
     ) -> None:
         super().__init__(first_seq, first_seq + len(entries) - 1, term, checksum, prev_checksum, len(raw))
         self.raw = raw
         self.time_ms = time_ms
         self.commit_seq = commit_seq
         self.entries = entries
-        self.origins = origins
+        self.outcomes = outcomes
 
     def __repr__(self) -> str:
         return f"record {self.first_seq}-{self.last_seq}@{self.term} {self.size}B crc={self.checksum:08x}"
@@ -173,16 +173,19 @@ def encode(
     time_ms: int,
     commit_seq: int,
     entries: Sequence[Any],
-    origins: Any = None,
+    outcomes: bytes | None = None,
 ) -> Record:
     """Encode a batch of entries as one record. The module docstring describes the fields."""
     if not entries:
         raise InvariantError("a record needs at least one entry")
     if not 0 <= commit_seq < first_seq:
         raise InvariantError(f"a record that starts at seq {first_seq} cannot have commit index {commit_seq}")
-    payload = _packing.pack((prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins))
+    if outcomes is None:
+        payload = _packing.pack((prev_checksum, first_seq, term, time_ms, commit_seq, entries, None))
+    else:
+        payload = _packing.pack((prev_checksum, first_seq, term, time_ms, commit_seq, entries, None, outcomes))
     raw, checksum = frame(payload)
-    return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins)
+    return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, outcomes)
 
 
 def decode(raw: bytes) -> Record:
@@ -207,8 +210,8 @@ def decode_at(data: bytes, offset: int) -> Record:
     term: int = fields[2]
     time_ms: int = fields[3]
     commit_seq: int = fields[4]
-    entries, origins = fields[5], fields[6]
-    if type(entries) is not tuple or not entries or (origins is not None and type(origins) is not tuple):
+    entries, reserved = fields[5], fields[6]
+    if type(entries) is not tuple or not entries or (reserved is not None and type(reserved) is not tuple):
         raise BadRecord("the record's entries are not a list", offset, may_be_torn=False)
     end_seq = first_seq + len(entries)
     # `>> 63` is nonzero if a value is negative or above SEQ_MAX. Comparing with SEQ_MAX directly would be slow,
@@ -218,7 +221,8 @@ def decode_at(data: bytes, offset: int) -> Record:
         raise BadRecord("a record field is out of range", offset, may_be_torn=False)
     size = HEADER_BYTES + len(payload)
     raw = data if size == len(data) else data[offset : offset + size]
-    return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, origins)
+    outcomes = fields[7] if len(fields) > 7 and type(fields[7]) is bytes else None
+    return Record(raw, checksum, prev_checksum, first_seq, term, time_ms, commit_seq, entries, outcomes)
 
 
 def decode_head(data: bytes, offset: int) -> RecordHead:

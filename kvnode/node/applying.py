@@ -49,6 +49,7 @@ class Applier:
         self.checkpoint_seq = 0
         """The seq of the newest applied CHECKPOINT entry."""
         self.budget = 0
+        self.on_applied: Callable[[Record], None] = lambda record: None
         self._records: deque[Record] = deque()
         self._rest: Sequence[Entry] = ()  # the remaining effects of `_records[0]`, if it is partly applied
 
@@ -122,6 +123,7 @@ class Applier:
 
     def _has_applied(self, record: Record) -> None:
         self.applied_seq = record.last_seq
+        self.on_applied(record)
         if is_checkpoint(record):
             self.checkpoint_seq = record.last_seq
         elif record.entries[0][0] in ("LEVEL", "VERSION"):

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import chain
 from random import Random
-from typing import Final
+from typing import Final, get_args
 
 from kvnode.config import Config
 from kvnode.log.recovery import Recovered
@@ -27,6 +27,10 @@ from kvnode.node.command_stats import CommandStats
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
+from kvnode.node.forwarding import messages as forwarding
+from kvnode.node.forwarding.receiver import ForwardReceiver
+from kvnode.node.forwarding.scripts import ForwardedScripts
+from kvnode.node.forwarding.sender import ForwardSender
 from kvnode.node.links import Link, Message
 from kvnode.node.long_turns import LongTurns, Resend
 from kvnode.node.peers import Peers
@@ -152,13 +156,14 @@ class Node:
         around = self.reads, self.waits, commands, Transactions(self.sessions, commands.host, first_request)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
         self.leader_service = LeaderService(self.sessions, self.batches, self.time, self.slow_log, *around)
-        self.follower_service = FollowerService(
-            self.sessions, self.peers, self.leader_service.free, first_request, *around
-        )
-        self.scheduler = Scheduler(self.sessions, self.leader_service, self.follower_service, self.peers)
+        scripts = ForwardedScripts(turn, applier.evaluation)
+        self.sender = ForwardSender(self.sessions, self.peers, scripts, first_request)
+        self.receiver = ForwardReceiver(self.sessions, self.peers, scripts, self.batches, self.leader_service.can_serve)
+        following = FollowerService(self.sessions, self.peers, self.leader_service.free, self.sender, *around)
+        self.scheduler = Scheduler(self.sessions, self.leader_service, following, self.peers)
         self.restart = Restart(self.sessions, self.receiving, self.scheduler, self._finish_stepping_down)
 
-        waiting = self.batches.expire, self.leader_service.expire, self.follower_service.expire, self.reads.expire
+        waiting = self.batches.expire, self.leader_service.expire, self.sender.sweep, self.reads.expire
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
         self._sweeps = self.time.sweep, self.status.sweep, *waiting, self.peers.sweep, self.clients.sweep, *healing
         self._deferred_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
@@ -169,12 +174,7 @@ class Node:
         self._progress_at_sweep = (0, 0)
         links = self.peers.links
         self._handlers: dict[str, Callable[..., object]] = {
-            "on_client": self.clients.on_client,
-            "on_client_bytes": self.clients.on_bytes,
-            "on_client_taken": self.clients.on_taken,
-            "on_client_eof": self.clients.on_eof,
-            "on_client_backed_up": self.clients.on_backed_up,
-            "on_client_gone": self.clients.on_gone,
+            **self.clients.handlers(),
             "on_dialed": links.on_dialed,
             "on_accepted": links.on_accepted,
             "on_link_bytes": links.on_bytes,
@@ -186,11 +186,7 @@ class Node:
             "on_right_granted": self.admission.on_saved,
             "on_disk_full": self._on_disk_full,
             "on_disk_room": self.disk.on_room,
-            "on_read": self.scrubbing.on_read,
-            "on_scrubbed": self.scrubbing.on_scrubbed,
-            "on_not_scrubbed": self.scrubbing.on_not_scrubbed,
-            "on_healed": self.scrubbing.on_healed,
-            "on_not_healed": self.scrubbing.on_not_healed,
+            **self.scrubbing.handlers(),
             "on_fetched": self.records.on_fetched,
             "on_checkpoint_read": self.records.on_checkpoint_read,
             "on_part_found": self.receiving.on_part_found,
@@ -201,15 +197,15 @@ class Node:
             "on_shutdown": self.sessions.drain,
         }
         self._message_handlers: dict[type, Callable[..., object]] = {  # All other messages go to Raft.
-            wire.Forward: self._on_forward,
-            wire.ForwardReplies: self.follower_service.on_replies,
-            wire.ForwardScripts: self.follower_service.on_scripts,
+            forwarding.Forward: self._on_forward,
+            forwarding.LoggedForward: self._on_forward,
+            forwarding.Fence: self.receiver.on_fence,
+            forwarding.ForwardReplies: self.sender.on_replies,
+            forwarding.ForwardScripts: self.sender.on_scripts,
             wire.AdmissionQuestion: self.admission.on_question,
             wire.AdmissionAnswer: self.admission.on_answer,
             wire.AdmissionTarget: self.admission.on_target,
-            wire.CompareQuestion: self.divergence_detector.on_message,
-            wire.CompareAnswer: self.divergence_detector.on_message,
-            wire.StandAside: self.divergence_detector.on_message,
+            **dict.fromkeys(get_args(wire.ComparingMessage), self.divergence_detector.on_message),
             wire.Behind: self.restart.on_behind,
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
@@ -276,12 +272,14 @@ class Node:
             self._take_raft_output()
             self._apply()
             if runs_commands:
+                if self.receiver.unlogged_fences:
+                    self.receiver.log_fences()
                 self.leader_service.expire_keys()
                 self.scheduler.run()
                 self.leader_service.run_wide()
             if self.raft.leading:
                 self.leader_service.maybe_propose()
-            self.follower_service.flush()
+            self.sender.flush()
             self.raft.flush()
             if not self._take_raft_output() and not (runs_commands and self.sessions.runnable):
                 break
@@ -302,7 +300,8 @@ class Node:
             self.sessions.lost_leadership_ms = self.present.now_ms
         self.reads.void()
         self.admission.void()
-        self.follower_service.on_change()
+        self.sender.on_change()
+        self.receiver.on_change()
         self.peers.on_change()
         self.disk.on_change()
         self.divergence_detector.void()
@@ -354,6 +353,8 @@ class Node:
             self.batches.on_commit()
         if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
             self.late_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
+        if self.sender.can_settle:
+            self.sender.settle()
         self.leader_service.maybe_resume()
         if self.applier.keyspace.free_some():
             self.present.outputs.wants_turn = True
@@ -414,9 +415,9 @@ class Node:
         if self.raft.output.disk:
             self._take_raft_output()
 
-    def _on_forward(self, peer: str, forward: wire.Forward) -> None:
+    def _on_forward(self, peer: str, forward: forwarding.Forward) -> None:
         self._handle_leader_change()
-        self.follower_service.on_forward(peer, forward)
+        self.receiver.on_forward(peer, forward)
 
     def _on_link_lost(self, link: Link) -> None:
         if link.channel == wire.RECORDS:
@@ -424,7 +425,7 @@ class Node:
         elif link.channel == wire.DATA:
             # Forwarding stops when either data connection is lost. A killed leader's connections close one by one,
             # and a client's next command must not be forwarded over one that still looks open.
-            self.follower_service.on_link_down(link.peer)
+            self.sender.on_link_down(link.peer)
             if not link.is_dialed:
                 self.sessions.drop_remote(link.peer)
 

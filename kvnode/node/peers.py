@@ -15,6 +15,7 @@ from kvnode.node import wire
 from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import ReadRecords
+from kvnode.node.forwarding.messages import ForwardReplies
 from kvnode.node.links import Link, Links, Message
 from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
@@ -98,7 +99,7 @@ class Peers:
             return
         if isinstance(message, m.Append):
             self._send_append(peer, link, message)
-        elif isinstance(message, wire.ForwardReplies):
+        elif isinstance(message, ForwardReplies):
             self._send_replies(link, message)
         else:
             data = wire.encode(message)
@@ -114,13 +115,13 @@ class Peers:
             self.sent_heartbeats.update(self._queued_heartbeats)
             self._queued_heartbeats.clear()
 
-    def _send_replies(self, link: Link, replies: wire.ForwardReplies) -> None:
+    def _send_replies(self, link: Link, replies: ForwardReplies) -> None:
         """Send the replies, in several messages if necessary to stay below the receiver's frame size limit."""
         data = wire.encode(replies)
         half = len(replies.outcomes) // 2
         if half and len(data) > REPLIES_BYTES_MAX:
-            self._send_replies(link, wire.ForwardReplies(replies.outcomes[:half]))
-            self._send_replies(link, wire.ForwardReplies(replies.outcomes[half:]))
+            self._send_replies(link, ForwardReplies(replies.outcomes[:half]))
+            self._send_replies(link, ForwardReplies(replies.outcomes[half:]))
         else:
             self._turn.outputs.link_writes.append((link.id, data))
 

@@ -74,7 +74,7 @@ class _Walk:
             at += FIXED_SIZES[run[at]]
         entries, self._at = read_array_head(run, at)
         self._pass_entries(entries, is_within=False)
-        for _ in range(fields - 6):  # Skip the optional `origins` field (never written yet) and any future fields.
+        for _ in range(fields - 6):  # Skip the reserved field, the outcomes and any future fields.
             whole_size = FIXED_SIZES[run[self._at]]
             self._at = self._at + whole_size if whole_size else skip_binary(run, self._at)
 

@@ -7,15 +7,15 @@ Raft instead, because a log mismatch before them takes precedence.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, fields
-from operator import call
 from typing import Any, Final, get_type_hints
 
 from kvnode.log.record import BadRecord, Record, split
+from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
 from kvnode.net.frames import FrameError, frame, unpack
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward
 from kvnode.node.record_validation import find_damage
 from kvnode.raft import messages as m
 
@@ -60,40 +60,6 @@ class AdmissionTarget:
     nonce: int
     term: int
     seq: int
-
-
-@dataclass(frozen=True, slots=True)
-class Forward:
-    """Client requests that a follower forwards. Only the leader of `term` may run them.
-
-    Each request is [request id, protocol, `tells_seq`, last write seq, milliseconds left, commands]. From cluster
-    version 2 on, it may end with the list of its scripts (forwarded_scripts.py). The follower sends no later request of
-    the same session until this one is resolved."""
-
-    term: int
-    requests: list[list[Any]]
-
-
-@dataclass(frozen=True, slots=True)
-class ForwardReplies:
-    """The results of forwarded requests, each as [request id, commands done, replies, last write seq].
-
-    The sender will never run the remaining commands of these requests."""
-
-    outcomes: list[list[Any]]
-
-
-@dataclass(frozen=True, slots=True)
-class ForwardScripts:
-    """Tells a follower about the scripts of a request. The request's connection must keep `sources`.
-
-    `is_refused`: the leader lacks a source and ran no command. `is_flushed`: it ran SCRIPT FLUSH, so the connection
-    must first drop its other scripts."""
-
-    request_id: int
-    is_refused: bool
-    is_flushed: bool
-    sources: list[bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +209,7 @@ PeerMessage = (
     | Forward
     | ForwardReplies
     | ForwardScripts
+    | Fence
     | OriginAdopted
     | ComparingMessage
     | Behind
@@ -294,6 +261,8 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     OriginAdopted,
     ClockRequest,
     ClockReply,
+    LoggedForward,
+    Fence,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -315,52 +284,24 @@ COMPARED_SEQS_MAX: Final = 64
 """Limit on the seqs in one CompareQuestion."""
 REASON_CHARS_MAX: Final = 500
 
-
-Rule = Callable[[Any], bool]
-"""A predicate that validates one field."""
-
-
-def _number(least: int = 0, bits: int = 63) -> Rule:
-    def fits(value: Any) -> bool:
-        if type(value) is not int:
-            return False
-        number: int = value
-        return number >> bits == 0 and number >= least  # In compiled code, `2**bits` would be a slow big integer.
-
-    return fits
-
-
-def _a(kind: type[Any]) -> Rule:
-    return lambda value: type(value) is kind
-
-
-def _some(rule: Rule, least: int = 0, most: int = 2**32) -> Rule:
-    return lambda value: type(value) is list and least <= len(value) <= most and all(map(rule, value))
-
-
-def _row(*rules: Rule) -> Rule:
-    return lambda value: type(value) is list and len(value) == len(rules) and all(map(call, rules, value))
-
-
-_is_number: Final = _number()
-_is_checksum: Final = _number(bits=32)
-_COMMANDS: Final = _some(_some(_a(bytes), 1), 1)
+_is_checksum: Final = number(bits=32)
+_COMMANDS: Final = some(some(is_a(bytes), 1), 1)
 _REQUEST: Final[list[Rule]] = [
-    _number(1),
+    number(1),
     lambda value: type(value) is int and value in (2, 3),
-    _a(bool),
-    _is_number,
-    _is_number,
+    is_a(bool),
+    is_number,
+    is_number,
     _COMMANDS,
 ]
-_is_request: Final = _row(*_REQUEST)
-_is_script_request: Final = _row(*_REQUEST, _some(_row(_a(bytes), lambda value: type(value) in (bytes, bool)), 1))
+_is_request: Final = row_of(*_REQUEST)
+_is_script_request: Final = row_of(*_REQUEST, some(row_of(is_a(bytes), lambda value: type(value) in (bytes, bool)), 1))
 _BY_NAME: Final[dict[str, Rule]] = {
-    "requests": _some(lambda value: _is_request(value) or _is_script_request(value), most=REQUESTS_MAX),
-    "sources": _some(_a(bytes)),
-    "outcomes": _some(_row(_is_number, _is_number, _a(bytes), _is_number)),
-    "seqs": _some(_is_number, 1, COMPARED_SEQS_MAX),
-    "checksums": _some(lambda value: value is None or _is_checksum(value), 1, COMPARED_SEQS_MAX),
+    "requests": some(lambda value: _is_request(value) or _is_script_request(value), most=REQUESTS_MAX),
+    "sources": some(is_a(bytes)),
+    "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
+    "seqs": some(is_number, 1, COMPARED_SEQS_MAX),
+    "checksums": some(lambda value: value is None or _is_checksum(value), 1, COMPARED_SEQS_MAX),
     "reason": lambda value: type(value) is str and len(value) <= REASON_CHARS_MAX,
 }
 """Rules for fields that need more than a type check or an integer range."""
@@ -368,19 +309,19 @@ _BY_NAME: Final[dict[str, Rule]] = {
 
 def _rule(kind: type[Any], name: str, hint: Any) -> Rule:
     if hint is int:
-        return _number(1 if name == "term" and kind not in _TERM_0 else 0, _BITS.get(name, 63))
-    return _BY_NAME.get(name) or _a(hint)
+        return number(1 if name == "term" and kind not in _TERM_0 else 0, _BITS.get(name, 63))
+    return _BY_NAME.get(name) or is_a(hint)
 
 
 _RULES: Final = {
-    kind: _row(*(_rule(kind, name, get_type_hints(kind)[name]) for name in _FIELDS[kind]))
+    kind: row_of(*(_rule(kind, name, get_type_hints(kind)[name]) for name in _FIELDS[kind]))
     for kind in _TYPES
     if kind is not m.Append
 }
 
 
 def channel_of(message: PeerMessage | RecordsMessage) -> str:
-    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts)):
+    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts, Fence)):
         return DATA
     return RECORDS if isinstance(message, RECORDS_MESSAGES) else CONTROL
 
@@ -418,7 +359,7 @@ def decode(body: bytes) -> PeerMessage | RecordsMessage:
 def _decode_append(array: list[Any]) -> m.Append:
     numbers = array[1 : 1 + _APPEND_FIELDS]
     raw = array[1 + _APPEND_FIELDS] if len(array) > 1 + _APPEND_FIELDS else None
-    if type(raw) is not bytes or not all(map(_is_number, numbers)):
+    if type(raw) is not bytes or not all(map(is_number, numbers)):
         raise FrameError("invalid Append: a field is missing, has the wrong type or is out of range")
     term: int = numbers[0]
     prev_seq: int = numbers[1]

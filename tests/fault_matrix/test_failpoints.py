@@ -51,7 +51,7 @@ MESSAGES = [
     Failpoint("before what is committed is applied", (FOLLOWER,), f"recv {message(m.Append)} n={{n}} crash=before"),
     *around("a reply to a client", (LEADER, FOLLOWER), "send client n={n}"),
     *around("a reply to who forwarded", (LEADER,), f"send {message(wire.ForwardReplies)} n={{n}}"),
-    *around("forwarding", (FOLLOWER,), f"send {message(wire.Forward)} n={{n}}"),
+    *around("forwarding", (FOLLOWER,), f"send {message(wire.LoggedForward)} n={{n}}"),
 ]
 CALLS = [
     *around("a write of records", (LEADER, FOLLOWER), "pwrite .log$ n={n}"),

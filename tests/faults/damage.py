@@ -85,7 +85,7 @@ def forge(directory: Path, from_seq: int) -> None:
     for record in [place.record for place in places(directory)]:
         entries = record.entries if record.last_seq < from_seq else [_forged(entry) for entry in record.entries]
         written = encode(
-            checksum, record.first_seq, record.term, record.time_ms, record.commit_seq, entries, record.origins
+            checksum, record.first_seq, record.term, record.time_ms, record.commit_seq, entries, record.outcomes
         )
         checksum = written.checksum
         if written.term > opened.log.hard_state.term:

@@ -24,6 +24,7 @@ Other modules check the remaining invariants:
     S17  All members build identical checkpoints (host.py).
     S18  Transactions are atomic (verdict.py).
     S19  Keys expire on time (timers.py).
+    S20  From cluster version 2 on, only a timeout or a restart of its node leaves a write unknown (clients.py).
 """
 
 from __future__ import annotations

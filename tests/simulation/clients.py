@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import hiredis
 
+from kvnode import versions
 from tests.checker.models import words
 from tests.simulation.checks import Checks
 from tests.simulation.host import Host
@@ -26,6 +27,8 @@ ACCOUNTS = (b"m0", b"m1", b"m2")
 ANY = REGISTERS + LISTS + COUNTERS + ACCOUNTS
 ANSWER_MS_MAX = 4400.0
 """A node answers within 4 s; the rest is the way there and the turns."""
+TIMEOUT_MS_MIN = 3750.0
+"""The request timeout on a clock that runs fast."""
 
 
 class Words(NamedTuple):
@@ -48,7 +51,8 @@ def transaction(token: bytes, requests: Iterable[tuple[str, bytes, Any]], watche
 @dataclass(slots=True)
 class Request:
     """One command. `invoked`, `returned`: the world's order of what clients do; `returned` None: no answer came.
-    `changed_within`: EXEC answered null, and so one of the watched keys has changed between these seqs."""
+    `changed_within`: EXEC answered null, and so one of the watched keys has changed between these seqs.
+    `exactly_once_until_ms`: before this time, the node may answer -UNKNOWN only if it restarts."""
 
     command: list[bytes]
     token: bytes | None
@@ -63,6 +67,7 @@ class Request:
     reply: Any = None
     seq: int | None = None
     changed_within: tuple[int, int] | None = None
+    exactly_once_until_ms: float = 0.0
 
     def __str__(self) -> str:
         text = b" ".join(self.command)[:80].decode("ascii", "replace")
@@ -204,7 +209,8 @@ class Client:
         connection = self._connection
         if connection is None or not asked:
             return
-        data = b""
+        data, node = b"", connection.ends[1].node
+        logs_outcomes = node is not None and node.applier.keyspace.level >= versions.LOGGED_OUTCOMES
         for command, token, is_mode, transaction in asked:
             request = Request(
                 command,
@@ -216,6 +222,7 @@ class Client:
                 is_mode,
                 transaction,
                 self.world.tick(),
+                exactly_once_until_ms=self.world.now_ms + TIMEOUT_MS_MIN if logs_outcomes else 0.0,
             )
             self.pending.append(request)
             self.history.append(request)
@@ -252,6 +259,16 @@ class Client:
                 self.checks.on_seq(reply[0], request)
             elif not isinstance(reply, hiredis.ReplyError):
                 raise Violation(f"a reply without its seq: {request}")
+        self._check_unknown(request)
+
+    def _check_unknown(self, request: Request) -> None:
+        """S20: A lost leader or link causes no -UNKNOWN. S9 checks that the command was applied once."""
+        if isinstance(request.reply, hiredis.ReplyError) and str(request.reply).startswith("UNKNOWN"):
+            assert self._connection is not None
+            host: Host = self._connection.ends[1]
+            has_restarted = host.node is None or host.node.restart.is_over or host.life != self._connection.lives[1]
+            if self.world.now_ms < request.exactly_once_until_ms and not has_restarted:
+                raise Violation(f"S20 the outcome is unknown before the timeout: {request}")
 
     def on_closed(self, connection: Connection) -> None:
         if connection is self._connection:

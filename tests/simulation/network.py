@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 USER_TIMEOUT_MS = 5000.0
 DIAL_AGAIN_MS = (50.0, 100.0, 200.0, 400.0)
 CONNECT_TIMEOUT_MS = 2000.0
-_FORWARDS = {wire._TYPES.index(kind) for kind in (wire.Forward, wire.ForwardReplies, wire.ForwardScripts)}
+_FORWARDS = {code for code, kind in enumerate(wire._TYPES) if kind.__module__ == wire.Forward.__module__}
 
 
 class End(Protocol):

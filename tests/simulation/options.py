@@ -12,6 +12,7 @@ from random import Random
 
 from kvnode.node import applying, cluster_version, tail, turn
 from kvnode.node.checkpoints import fold, runs
+from kvnode.node.forwarding import sender
 from kvnode.node.service import batches, executor, follower, leader, reads
 from kvnode.node.sessions import session, sessions
 from kvnode.raft import Options as RaftOptions
@@ -112,6 +113,8 @@ class Options:
         limits = (
             (tail, "TAIL_BYTES_MAX", self.tail_bytes_max),
             (follower, "FORWARD_BYTES_MAX", self.forward_bytes_max),
+            (sender, "FORWARD_BYTES_MAX", self.forward_bytes_max),
+            (executor, "UNLOGGED_BYTES_MAX", min(reply_bytes_max, session.UNLOGGED_BYTES_MAX)),
             (reads, "REPLY_BYTES_MAX", reply_bytes_max),
             (leader, "REPLY_BYTES_MAX", reply_bytes_max),
             (executor, "REPLY_BYTES_MAX", reply_bytes_max),

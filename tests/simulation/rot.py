@@ -101,7 +101,7 @@ def forge(disk: MemoryDisk, directory: Path, random: Random) -> dict[int, int]:
             if record.last_seq >= from_seq:
                 previous = checksum if forged else record.prev_checksum
                 fields = (previous, record.first_seq, record.term, record.time_ms + 1, record.commit_seq)
-                before, record = record, encode(*fields, record.entries, record.origins)
+                before, record = record, encode(*fields, record.entries, record.outcomes)
                 forged[record.checksum] = before.checksum if record.last_seq <= mark.seq else record.checksum
             checksum = record.checksum
             parts.append(record.raw)

@@ -54,7 +54,7 @@ PIECES_PER_SECOND = 50
 
 _LENGTH = struct.Struct(">I")
 _RESET = struct.pack("ii", 1, 0)
-_FORWARDS = {wire._TYPES.index(kind) for kind in (wire.Forward, wire.ForwardReplies, wire.ForwardScripts)}
+_FORWARDS = {code for code, kind in enumerate(wire._TYPES) if kind.__module__ == wire.Forward.__module__}
 
 
 @dataclass(frozen=True, slots=True)

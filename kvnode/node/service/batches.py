@@ -14,7 +14,8 @@ from typing import Final
 
 from kvnode.log.record import encode as encode_record
 from kvnode.node.cluster_time import ClusterTime
-from kvnode.node.sessions.session import CommitWaiters, PendingReply, Session
+from kvnode.node.forwarding.outcomes import OpenOutcomes
+from kvnode.node.sessions.session import CommitWaiters, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.turn import Turn
 from kvnode.store.effects import Entry
@@ -78,8 +79,8 @@ class GroupCommitDelay:
 class Batches:
     """Tracks the open batch and the uncommitted records, with the replies that wait for each.
 
-    `open` holds the replies that wait for the batch being built. `below_uncommitted_limit` is True while the
-    uncommitted records total less than `uncommitted_bytes_max`."""
+    `open` holds the replies that wait for the batch being built, and `outcomes` describes its forwarded writes.
+    `below_uncommitted_limit` is True while the uncommitted records total less than `uncommitted_bytes_max`."""
 
     def __init__(self, sessions: Sessions, time: ClusterTime) -> None:
         self._sessions = sessions
@@ -89,6 +90,7 @@ class Batches:
         self._evaluation = sessions.applier.evaluation
         self._time = time
         self.open = CommitWaiters()
+        self.outcomes = OpenOutcomes()
         self.open_bytes = 0
         self.below_uncommitted_limit = True
         self._delay = GroupCommitDelay(self._turn)
@@ -132,8 +134,8 @@ class Batches:
         waiters.last_seq = raft.index.last_seq + len(evaluation.effects)
         waiters.term = raft.term
         entries = evaluation.mark_logged(waiters.last_seq)
-        time_ms = self._time.timestamp()
-        record = encode_record(raft.index.last_checksum, first_seq, raft.term, time_ms, raft.commit_seq, entries)
+        previous, time_ms = raft.index.last_checksum, self._time.timestamp()
+        record = encode_record(previous, first_seq, raft.term, time_ms, raft.commit_seq, entries, self.outcomes.take())
         self.open_bytes = 0
         self._logged.append(waiters)
         raft.propose(record)
@@ -143,10 +145,8 @@ class Batches:
         """Undo the open batch and requeue its commands.
 
         Safety: The batch was never logged, so it cannot take effect and a retry cannot apply a command twice."""
-        waiters, self.open = self.open, CommitWaiters()
+        waiters = self._discard_open()
         self._evaluation.roll_back()
-        self.open_bytes = 0
-        self._delay.forget()
         for session in self._run_lost_again([waiters]):
             logged = (
                 pending.waiters.last_seq
@@ -156,6 +156,20 @@ class Batches:
             newest_seq = max(logged, default=self._raft.commit_seq)
             session.reported_seq = min(session.reported_seq, newest_seq)
             session.last_write_seq = min(session.last_write_seq, newest_seq)
+        for pending in waiters.pending_replies:
+            remote = pending.session
+            if isinstance(remote, RemoteSession) and remote.logs_outcome:
+                self._sessions.cut_short(remote)  # Safety: Its count of logged replies includes the discarded ones.
+
+    def _discard_open(self) -> CommitWaiters:
+        """Start a new batch, and return the replies that waited for the previous one.
+
+        Safety: Its outcomes are discarded too, or the next record would report its writes as applied."""
+        waiters, self.open = self.open, CommitWaiters()
+        self.outcomes = OpenOutcomes()
+        self.open_bytes = 0
+        self._delay.forget()
+        return waiters
 
     def retry_reads(self) -> None:
         """Requeue the reads that wait for a logged record, unless a logged command of their session follows them."""
@@ -176,6 +190,13 @@ class Batches:
             self.propose()
         self._evaluation.effects.append(entry)
         self.propose()
+
+    def propose_fence(self, member: str, request_id: int) -> None:
+        """Propose the open batch, and then a no-op whose outcome is the fence."""
+        if self._evaluation.effects:
+            self.propose()
+        self.outcomes.add_fence(member, request_id)
+        self.propose_alone(("NOOP",))
 
     def _update_uncommitted_limit(self) -> None:
         """Update `below_uncommitted_limit`. While it is False, writes wait and are refused when they time out."""
@@ -253,9 +274,7 @@ class Batches:
         Safety: Only commands that were never logged are retried. Logged ones stay pending, because the next leader may
         still commit them."""
         self._applier.follow(self._raft.commit_seq)
-        self._delay.forget()
-        open_waiters, self.open = self.open, CommitWaiters()
-        self.open_bytes = 0
+        open_waiters = self._discard_open()
         self._outcome_unknown += self._logged
         self._logged.clear()
         for session in self._sessions.all():

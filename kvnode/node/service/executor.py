@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any
+from typing import Any, Final
 
 from kvnode.invariant import invariant
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode
 from kvnode.node.command_stats import Calls
 from kvnode.node.service.batches import Batches
-from kvnode.node.sessions.session import REPLY_BYTES_MAX, Command, PendingReply, RequestBatch, Session
+from kvnode.node.sessions.session import (
+    REPLY_BYTES_MAX,
+    UNLOGGED_BYTES_MAX,
+    Command,
+    PendingReply,
+    RemoteSession,
+    RequestBatch,
+    Session,
+)
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, is_scalar
@@ -19,16 +27,20 @@ from kvnode.store.commands.table import GET, SET, resolve
 from kvnode.store.evaluation import NotYet, TakesLong
 from kvnode.store.journal import OPEN
 
+NEVER: Final = 1 << 60
+
 
 class Executor:
     """After `run`, the following describe the commands that ran and why the next one did not.
 
     `has_read`: they accessed the key space, which even an error reply can reveal. `wrote`: they added to the open
     batch. `is_full`: that batch must be proposed. `is_stuck`: the next command must wait, because too much of the log
-    is uncommitted or it raised NotYet. `takes_long`: it must run in slices."""
+    is uncommitted or it raised NotYet. `takes_long`: it must run in slices. `is_cut_short`: the forwarded request must
+    end here (see UNLOGGED_BYTES_MAX). `written`: the number of commands up to the last one that wrote."""
 
     def __init__(self, sessions: Sessions, batches: Batches) -> None:
-        self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
+        self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = self.is_cut_short = False
+        self.written = 0
         self._sessions = sessions
         self._raft = sessions.raft
         self._turn = sessions.turn
@@ -43,6 +55,7 @@ class Executor:
         self._last_name = b""
         self._last_count = 0  # arguments, including the name
         self._last_calls = Calls()
+        self._has_written = False  # whether the current command wrote
 
     def run(self, pending: PendingReply, batch: RequestBatch, end: int) -> None:
         """Execute the batch's commands up to position `end` at most, and add their replies to `pending`."""
@@ -54,8 +67,15 @@ class Executor:
         # If all of the request fits in the open batch, its writes need not be measured one by one.
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
         reply_bytes = 0
+        # The request is cut short when `reply_bytes` exceeds `cut_at`. Each write moves that point.
+        logs_outcome, cut_at = False, NEVER
+        if isinstance(session, RemoteSession) and session.logs_outcome:
+            logs_outcome, cut_at = True, UNLOGGED_BYTES_MAX - session.unlogged_bytes()
         for i in range(batch.position, end):
+            if reply_bytes > cut_at:
+                break
             command = batch.commands[i]
+            self._has_written = False
             reply: Reply
             try:
                 spec = self._spec_of(command)
@@ -75,8 +95,12 @@ class Executor:
                 encoded = session.encode(reply, self.seq_of_reply(session, self.wrote))
             pending.replies.append(encoded)
             reply_bytes += len(encoded)
+            if logs_outcome and self._has_written:
+                self.written, cut_at = len(pending.replies), reply_bytes + UNLOGGED_BYTES_MAX
+                self.is_full |= evaluation.bytes + self._batches.outcomes.size + reply_bytes > self._batch_bytes_max
             if self.is_full or reply_bytes > self._reply_bytes_max:
                 break
+        self.is_cut_short = reply_bytes > cut_at
         pending.reply_bytes = reply_bytes
         if fits and pending.replies:
             self._batches.open_bytes += batch.size
@@ -140,7 +164,7 @@ class Executor:
             invariant(len(evaluation.effects) == first, "a command was refused after it had taken effect")
             raise
         if evaluation.finish(first):
-            self.wrote = True
+            self.wrote = self._has_written = True
             self.is_full = evaluation.bytes > self._batch_bytes_max
         return reply
 

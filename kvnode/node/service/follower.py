@@ -6,43 +6,30 @@ A session has one pending reply at a time, which covers a run of consecutive com
 contains only reads, and all reads in a turn share one ReadIndex request. A run that starts with a write is forwarded
 along with the reads that follow it, because the leader evaluates them in order. SCAN, whose cursors are local to a
 node, and other reads of the whole keyspace are never forwarded.
-
-Safety: A forwarded request is addressed to one leader and term. If it is refused, it had no effect and is retried. If
-the link breaks or the request times out first, the outcome is unknown. Its writes are then never resent, because they
-could be applied twice.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
-from kvnode.node.forwarded_scripts import ForwardedScripts
-from kvnode.node.long_turns import extra_wait_ms
+from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, ForwardSender
 from kvnode.node.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waits import Waits
-from kvnode.node.sessions.session import Command, PendingReply, RemoteSession, RequestBatch, Session
-from kvnode.node.sessions.sessions import Sessions, may_write
-from kvnode.node.wire import Forward, ForwardReplies, ForwardScripts
+from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import CommandSpec, Kind
 from kvnode.store.commands.table import resolve
 
-FORWARD_BYTES_MAX = 1024 * 1024
-"""A Forward message is sent once it reaches this size. A single request may exceed it."""
 NOT_APPLIED: Final = "The command was not applied"
-TOO_LONG: Final = f"ERR the request and its scripts are too long to forward to the leader. {NOT_APPLIED}"
-WORD_BYTES: Final = 5
-"""Maximum msgpack overhead per argument."""
-LEFT_MS_MAX: Final = 2**40
-"""The remaining time that is sent for a request without a timeout."""
 
 
 class FollowerService:
@@ -51,7 +38,7 @@ class FollowerService:
         sessions: Sessions,
         peers: Peers,
         free: Callable[[Session, RequestBatch], bool],
-        first_request_id: int,
+        sender: ForwardSender,
         reads: Reads,
         waits: Waits,
         session_commands: NodeCommands,
@@ -67,12 +54,7 @@ class FollowerService:
         self._transactions = transactions
         self._peers = peers
         self._free = free
-        self._scripts = ForwardedScripts(sessions.turn, sessions.applier.evaluation)
-        # Ids start at a random number so that a reply meant for an earlier run cannot match a request from this one.
-        self._request_id = first_request_id
-        self._forwards: dict[int, tuple[str, PendingReply]] = {}  # request id -> (leader, pending reply)
-        self._requests: list[list[Any]] = []  # requests from this turn that have not been sent yet
-        self._requests_bytes = 0
+        self._sender = sender
 
     # Running commands
 
@@ -131,7 +113,7 @@ class FollowerService:
         if spec.waits_for_replicas:
             pending = self._sessions.start(session, batch)
             pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
-            self._forward(leader, pending, may_run_scripts=False)
+            self._sender.send(leader, pending, may_run_scripts=False)
         else:
             self._forward_writes(leader, session, batch)
         return True
@@ -192,141 +174,11 @@ class FollowerService:
                 return command[0] == scripts.LOAD
             if spec.group == "scripting" or spec.name == "EXEC":
                 may_run_scripts = True
-                inlined_bytes += self._scripts.inlined_bytes(session, command)
+                inlined_bytes += self._sender.scripts.inlined_bytes(session, command)
             return spec.kind is Kind.WRITE or (reads_too and spec.kind is Kind.READ and not spec.whole)
 
         pending = self._sessions.start(session, batch, _count(session, batch, fits))
-        self._forward(leader, pending, may_run_scripts=may_run_scripts)
-
-    def _forward(self, leader: str, pending: PendingReply, *, may_run_scripts: bool) -> None:
-        session, commands = pending.session, pending.commands
-        listed: list[list[Any]] = []
-        if may_run_scripts:
-            commands, listed = self._scripts.attach(session, commands)
-        size = sum(sum(map(len, command)) + WORD_BYTES * len(command) for command in commands)
-        for sha, source in listed:
-            size += len(sha) + 2 * WORD_BYTES + (len(source) if type(source) is bytes else 0)
-        if size >= FORWARD_BYTES_MAX:
-            if size > self._sessions.config.record_bytes_max:
-                self._sessions.answer_refused(pending, TOO_LONG)
-                return
-            self.flush()
-        pending.is_logged = True
-        self._request_id += 1
-        self._forwards[self._request_id] = (leader, pending)
-        left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
-        mode = [session.protocol, session.tells_seq, session.last_write_seq]
-        self._requests.append([self._request_id, *mode, left_ms, commands])
-        if listed:
-            self._requests[-1].append(listed)
-        self._requests_bytes += size
-        if self._requests_bytes >= FORWARD_BYTES_MAX:
-            self.flush()
-
-    def flush(self) -> None:
-        """Send this turn's requests to the leader. If the leader changed, `on_change` has already requeued them."""
-        if not self._requests:
-            return
-        if self.raft.leader is not None:
-            self._peers.send(self.raft.leader, Forward(self.raft.term, self._requests))
-        self._requests = []
-        self._requests_bytes = 0
-
-    def on_replies(self, peer: str, replies: ForwardReplies) -> None:
-        for request_id, done, data, last_write_seq in replies.outcomes:
-            leader, pending = self._forwards.get(request_id, (None, None))
-            if pending is None or leader != peer:
-                continue  # too late: the client has already received -UNKNOWN
-            del self._forwards[request_id]
-            if pending.conditions == 0:
-                continue
-            session = pending.session
-            session.last_write_seq = max(session.last_write_seq, last_write_seq)
-            if done == 0:
-                session.put_back(pending)
-            else:
-                pending.replies = [b"" if session.drops_reply() else data]
-                pending.conditions = 0
-                if (rest := pending.commands[done:]) and not session.is_gone:
-                    session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))
-                # Requeue the rest before releasing, or a half-closed connection would be closed too early.
-                self._sessions.release(session)
-            if done == 0:
-                self._sessions.wait(session)  # refused, so retry later rather than immediately
-            else:
-                self._sessions.enqueue(session)
-
-    def on_scripts(self, peer: str, reply: ForwardScripts) -> None:
-        leader, pending = self._forwards.get(reply.request_id, (None, None))
-        if pending is None or leader != peer:
-            return
-        self._scripts.on_reply(pending.session, reply)
-        if reply.is_refused:
-            del self._forwards[reply.request_id]
-            if pending.conditions:
-                self._sessions.run_again(pending)
-
-    def on_change(self) -> None:
-        """Requeue the unsent requests after a change of term or leader."""
-        self._scripts.reset()
-        for request in self._requests:
-            _, pending = self._forwards.pop(request[0])
-            if pending.conditions:
-                self._sessions.run_again(pending)
-        self._requests = []
-        self._requests_bytes = 0
-
-    def on_link_down(self, peer: str) -> None:
-        """Give up on the requests forwarded to `peer`, whose replies can no longer arrive.
-
-        Safety: Their writes may have been applied, so they fail with -UNKNOWN. Requests without writes are retried."""
-        self._give_up(lambda leader, _: leader == peer, reads_again=True)
-
-    def expire(self) -> None:
-        """Fail the forwarded requests that have timed out. A leader that is still alive may be running a script."""
-        now_ms, alive, extra_ms = self._turn.now_ms, self.raft.leader, extra_wait_ms(self._sessions.config)
-        self._give_up(lambda leader, pending: pending.deadline_ms + (extra_ms if leader == alive else 0.0) <= now_ms)
-
-    def _give_up(self, is_lost: Callable[[str, PendingReply], bool], *, reads_again: bool = False) -> None:
-        for request_id, (leader, pending) in list(self._forwards.items()):
-            if is_lost(leader, pending):
-                del self._forwards[request_id]
-                if not pending.conditions or pending.session.is_gone:
-                    continue
-                if reads_again and all(map(_is_repeatable, pending.commands)):
-                    self._sessions.run_again(pending)
-                else:
-                    self._sessions.answer_unknown(pending)
-
-    # Requests forwarded to this node
-
-    def on_forward(self, peer: str, forward: Forward) -> None:
-        """Accept or refuse the requests that `peer` forwarded.
-
-        Safety: Only the leader of the request's term accepts it. Any other node refuses it without running it, so the
-        sender can safely retry."""
-        if self.raft.leading is None or forward.term != self.raft.term:
-            for request in forward.requests:
-                self._sessions.outcome(peer, [request[0], 0, b"", 0])
-            return
-        for request_id, protocol, tells_seq, last_write_seq, left_ms, commands, *listed in forward.requests:
-            session = RemoteSession(peer, request_id, forward.term, self._turn.now_ms)
-            reply = self._scripts.resolve(session, listed[0]) if listed else None
-            if reply is not None:
-                self._peers.send(peer, reply)
-                if reply.is_refused:
-                    continue
-            session.protocol = protocol
-            session.tells_seq = tells_seq
-            session.last_write_seq = last_write_seq
-            size = sum(sum(map(len, command)) for command in commands)
-            session.batches.append(RequestBatch(commands, self._turn.now_ms + left_ms, size))
-            session.queued_bytes = size
-            self._sessions.take_remote(session)
-
-
-def _is_repeatable(command: Command) -> bool:
-    return command[0] == scripts.LOAD or not may_write(command)
+        self._sender.send(leader, pending, may_run_scripts=may_run_scripts)
 
 
 def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, Command], bool]) -> int:

@@ -26,10 +26,11 @@ from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
     SLICE_COST,
     PendingReply,
+    RemoteSession,
     RequestBatch,
     Session,
 )
-from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.commands.running import run_in_slices
@@ -153,8 +154,12 @@ class LeaderService:
             session.pending_bytes += pending.reply_bytes
             session.pending_replies.append(pending)
             self._await_conditions(pending, executor.wrote, executor.has_read)
+            if executor.wrote:
+                self._log_outcome(pending, executor.written)
             if pending.conditions == 0:
                 self._sessions.release(session)
+        if executor.is_cut_short and isinstance(session, RemoteSession):
+            self._sessions.cut_short(session)
         if executor.is_full:
             self._batches.propose()
         return not executor.is_stuck
@@ -169,6 +174,15 @@ class LeaderService:
             pending.is_logged = True
         elif reads:
             self._reads.add(pending, self._ticket())
+
+    def _log_outcome(self, pending: PendingReply, count: int) -> None:
+        """Add the outcome of a forwarded request to the open batch. It ends with the first `count` of these commands.
+
+        Safety: A write and its outcome share a record, even if the request has been dropped or times out. The follower
+        would otherwise conclude that the write was not applied, and send it again."""
+        session = pending.session
+        if isinstance(session, RemoteSession) and session.logs_outcome:
+            self._batches.outcomes.add(session, pending, count)
 
     def _ticket(self) -> int:
         ticket = self.raft.read()
@@ -231,6 +245,9 @@ class LeaderService:
         turn, evaluation = self._turn, self.evaluation
         while self._wide:
             pending = self._wide[0]
+            if self.large_write is None and pending.session.id < 0 and pending.session.is_gone:
+                del self._wide[0]  # Safety: A dropped request must not start, because it may have been fenced.
+                continue
             if self.large_write is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
                 return
             turn.outputs.wants_turn = True
@@ -271,6 +288,8 @@ class LeaderService:
         pending.replies = [session.encode(reply, self._executor.seq_of_reply(session, wrote))]
         pending.conditions = 0
         self._await_conditions(pending, wrote, reads=True)
+        if wrote and may_write(pending.commands[0]):  # A read that has only expired keys can be repeated.
+            self._log_outcome(pending, 1)
         if wrote and self.can_serve():  # otherwise it is rolled back, or logged if the leadership transfer fails
             self._batches.propose()
         self._sessions.retry_waiting()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.node import wire
+from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts
 from kvnode.node.peers import Peers
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
@@ -55,8 +55,8 @@ class Scheduler:
         if self._sessions.outcomes:
             for session in self._sessions.script_flushes:
                 used_since = list(session.scripts.sources.values())
-                self._peers.send(session.peer, wire.ForwardScripts(session.request_id, False, True, used_since))
+                self._peers.send(session.peer, ForwardScripts(session.request_id, False, True, used_since))
             self._sessions.script_flushes.clear()
             outcomes, self._sessions.outcomes = self._sessions.outcomes, {}
             for peer, of_peer in outcomes.items():
-                self._peers.send(peer, wire.ForwardReplies(of_peer))
+                self._peers.send(peer, ForwardReplies(of_peer))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from kvnode.config import Config
@@ -24,10 +25,20 @@ class Clients:
         self.commands_per_second = self._commands_before = 0
         self._sessions = sessions
         self._turn = sessions.turn
-        self.on_gone = sessions.forget_client
         self._partial_bytes = 0  # upper bound on the bytes buffered for incomplete requests
         self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
         self._sweep_due_ms = self._turn.now_ms
+
+    def handlers(self) -> dict[str, Callable[..., object]]:
+        """Return the handlers of the events of client connections."""
+        return {
+            "on_client": self.on_client,
+            "on_client_bytes": self.on_bytes,
+            "on_client_taken": self.on_taken,
+            "on_client_eof": self.on_eof,
+            "on_client_backed_up": self.on_backed_up,
+            "on_client_gone": self._sessions.forget_client,
+        }
 
     def on_client(self, session_id: int, address: str, local_host: str = "", session: Session | None = None) -> None:
         """Accept or reject a connection. `session` is its existing state if it was opened while the node was

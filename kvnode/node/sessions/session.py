@@ -25,6 +25,9 @@ REPLY_BYTES_MAX = 1024 * 1024
 single reply may exceed it."""
 OUTCOMES_BYTES_MAX = 4 * 1024 * 1024
 """Once the replies to a forwarded request exceed this size, they are sent and the remaining commands are not run."""
+UNLOGGED_BYTES_MAX = 4 * 1024
+"""A forwarded request ends once the replies since its last write exceed this size, because its next write would have to
+log them. The follower then serves the following reads itself."""
 
 # The unit of a turn's budget is one single-key command, about 4 microseconds. Other work is charged as follows.
 SLICE_COST: Final = 1_000
@@ -215,15 +218,30 @@ class Session:
 class RemoteSession(Session):
     """One request forwarded by a peer. It has a single batch of commands and gets a single response.
 
-    `done` counts the commands that were answered. Later ones had no effect, so the peer may retry them."""
+    `done` counts the commands that were answered. Later ones had no effect, so the peer may retry them. If
+    `logs_outcome` is set, `logged` counts the commands whose replies are in the log or in the open batch."""
 
     def __init__(self, peer: str, request_id: int, term: int, now_ms: float) -> None:
         super().__init__(-request_id, f"member {peer}", Requests(), now_ms)
         self.peer = peer
         self.request_id = request_id
         self.term = term
+        self.logs_outcome = False
+        self.logged = 0
         self.collected: list[bytes] = []
         self._collected_bytes = 0
+
+    def unlogged_replies(self) -> list[bytes]:
+        """Return the replies after the first `logged` ones, including those that are still held."""
+        replies = self.collected[self.logged :]
+        skipped = self.logged - len(self.collected)
+        for pending in self.pending_replies:
+            replies += pending.replies[skipped:] if skipped > 0 else pending.replies
+            skipped -= len(pending.replies)
+        return replies
+
+    def unlogged_bytes(self) -> int:
+        return sum(map(len, self.unlogged_replies())) if self.collected or self.pending_replies else 0
 
     def take_replies(self) -> list[bytes]:
         """Add ready replies to `collected` and return nothing.

@@ -237,6 +237,8 @@ class Sessions:
 
     def fail_all_commands(self, session: Session, refusal: str) -> None:
         """Fail all of a session's commands because this node will run no more of them."""
+        if isinstance(session, RemoteSession) and session.logs_outcome and session.pending_replies:
+            return  # The peer will learn the outcome from the next leader's log.
         for pending in list(session.pending_replies):
             self.answer_unknown(pending)
         if isinstance(session, RemoteSession):
@@ -312,14 +314,19 @@ class Sessions:
         self._remote[id(session)] = session
         self.enqueue(session)
 
-    def drop_remote(self, peer: str) -> None:
-        """Drop the requests forwarded by a disconnected peer. Commands that have not run yet are discarded."""
+    def drop_remote(self, peer: str, last_request_id: int | None = None) -> None:
+        """Drop a peer's forwarded requests, or those up to an id. Commands that have not run yet are discarded."""
         for key, session in list(self._remote.items()):
-            if session.peer == peer:
+            if session.peer == peer and (last_request_id is None or session.request_id <= last_request_id):
                 session.batches.clear()
                 session.is_gone = True
                 self.waiting.pop(id(session), None)
                 del self._remote[key]
+
+    def cut_short(self, session: RemoteSession) -> None:
+        """Run no more commands of a forwarded request. Its peer will send them again."""
+        session.batches.clear()
+        self.release(session)
 
     def finish(self, session: Session) -> None:
         """End a forwarded request that has nothing in flight, and report to the peer how many of its commands ran."""

@@ -38,7 +38,7 @@ ENTRY = st.one_of(
     st.just(("NOOP",)),
     st.tuples(st.just("TX"), st.lists(st.tuples(st.just("DEL"), st.binary(max_size=5)), max_size=3)),
 )
-ORIGINS = st.none() | st.lists(st.tuples(st.integers(0, 9), st.binary(), st.integers(0, 2**63), st.text()), max_size=3)
+OUTCOMES = st.none() | st.binary()
 
 
 def as_decoded(value: Any) -> Any:
@@ -51,12 +51,12 @@ def as_decoded(value: Any) -> Any:
     st.integers(1, 2**62),
     st.integers(0, 2**62),
     st.lists(ENTRY, min_size=1, max_size=5),
-    ORIGINS,
+    OUTCOMES,
 )
 def test_a_record_comes_back(
-    prev: int, first_seq: int, term: int, time_ms: int, entries: list[Any], origins: list[Any] | None
+    prev: int, first_seq: int, term: int, time_ms: int, entries: list[Any], outcomes: bytes | None
 ) -> None:
-    made = encode(prev, first_seq, term, time_ms, first_seq - 1, entries, origins)
+    made = encode(prev, first_seq, term, time_ms, first_seq - 1, entries, outcomes)
     found = decode(made.raw)
     assert (found.prev_checksum, found.first_seq, found.last_seq) == (prev, first_seq, first_seq + len(entries) - 1)
     assert (found.term, found.time_ms, found.commit_seq, found.checksum) == (
@@ -66,10 +66,11 @@ def test_a_record_comes_back(
         made.checksum,
     )
     assert found.entries == as_decoded(entries)
-    assert found.origins == as_decoded(origins)
+    assert found.outcomes == outcomes
     assert found.raw == made.raw
     assert found.size == made.size == len(made.raw)
-    assert made.raw[HEADER_BYTES:] == msgpack.packb([prev, first_seq, term, time_ms, first_seq - 1, entries, origins])
+    fields = [prev, first_seq, term, time_ms, first_seq - 1, entries, None]
+    assert made.raw[HEADER_BYTES:] == msgpack.packb(fields if outcomes is None else [*fields, outcomes])
 
 
 @pytest.mark.parametrize("count", [1, 15, 16, 65_535, 65_536])

@@ -28,7 +28,7 @@ def forged(records: list[Record], seq: int, value: str = "forged") -> list[Recor
         if record.first_seq <= seq <= record.last_seq:
             entries[seq - record.first_seq] = ["SET", b"k", value.encode()]
         prev = made[-1].checksum if made else 0
-        fields = (record.first_seq, record.term, record.time_ms, record.commit_seq, entries, record.origins)
+        fields = (record.first_seq, record.term, record.time_ms, record.commit_seq, entries, record.outcomes)
         made.append(encode(prev, *fields))
     return made
 

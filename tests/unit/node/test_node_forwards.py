@@ -1,6 +1,7 @@
 """Safety tests: a forwarded request is valid for only one leader and term.
 
-A refused forward has no effect, and a forward with an unknown outcome is never resent.
+A refused forward has no effect, and a forward with an unknown outcome is never resent. Some tests hold the cluster at
+version 1, where only the leader's reply resolves a request. test_node_exactly_once.py covers them at version 2.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def test_the_leader_of_that_term_takes_it_and_tells_the_outcome() -> None:
 
 
 def test_a_refused_forward_runs_through_the_new_leader_once() -> None:
-    cluster = led_by("A")
+    cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n")
     cluster.settle()
@@ -71,11 +72,11 @@ def test_a_refused_forward_runs_through_the_new_leader_once() -> None:
     cluster.let_go("B>C")
     cluster.run(100)
     assert client.take() == [1]
-    assert cluster.log("C") == [("VERSION", 2), ("NOOP",), ("SET", b"n", b"1")]
+    assert cluster.log("C") == [("LEVEL", 1), ("NOOP",), ("SET", b"n", b"1")]
 
 
 def test_a_forward_that_was_taken_is_not_run_again_when_its_leader_is_deposed() -> None:
-    cluster = led_by("A")
+    cluster = led_by("A", cluster_version_max=1)
     cluster.hold("A>B")
     client = cluster.client("B").send("INCR n")
     cluster.settle()
@@ -112,7 +113,7 @@ def test_the_part_that_was_not_done_is_run_elsewhere() -> None:
 @pytest.mark.parametrize("received", [True, False])
 @pytest.mark.parametrize("broken", ["A>B", "B>A"])
 def test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice(broken: str, received: bool) -> None:
-    cluster = led_by("A")
+    cluster = led_by("A", cluster_version_max=1)
     cluster.hold("A>B" if received else "B>A")
     client = cluster.client("B").send("INCR n")
     cluster.settle()
@@ -127,7 +128,7 @@ def test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice(broken:
 
 
 def test_reads_in_a_forward_that_is_in_doubt_are_refused_not_in_doubt() -> None:
-    cluster = led_by("A")
+    cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n", "GET n")
     cluster.settle()
@@ -153,7 +154,7 @@ def test_nothing_later_leaves_before_a_forward_is_resolved() -> None:
 
 
 def test_a_forward_is_resolved_first_even_where_its_sender_leads_meanwhile() -> None:
-    cluster = led_by("A")
+    cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("INCR n")
     cluster.settle()
@@ -213,7 +214,7 @@ def test_an_outcome_of_another_member_is_not_taken() -> None:
 
 def test_what_was_forwarded_and_not_logged_is_dropped_with_its_link() -> None:
     """Its member has answered -UNKNOWN; it may as well not happen, and nobody waits for it."""
-    cluster = led_by("A", uncommitted_bytes_max=1)
+    cluster = led_by("A", cluster_version_max=1, uncommitted_bytes_max=1)
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET full 1")
     cluster.settle()
@@ -256,7 +257,7 @@ def test_requests_of_a_turn_in_which_the_leader_changes_go_to_the_new_one() -> N
 def test_a_forward_is_given_up_with_its_lane_and_not_before() -> None:
     """When a leader is killed its connections end one after the other. Told on the first, a client would go on, and
     have its next command sent into the others."""
-    cluster = led_by("A")
+    cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("SET k 1")
     cluster.settle()

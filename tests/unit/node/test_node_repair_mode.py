@@ -163,7 +163,8 @@ def test_records_of_another_history_do_not_close_a_hole(tmp_path: Path) -> None:
     cluster = filled(tmp_path)
     record, path, offset = place_of(cluster, "C", 17)
     r = record
-    forged = encode(r.prev_checksum, r.first_seq, r.term, r.time_ms, r.commit_seq, [["SET", b"key15", b"w" * 300]])
+    entries = [["SET", b"key15", b"w" * 300]]
+    forged = encode(r.prev_checksum, r.first_seq, r.term, r.time_ms, r.commit_seq, entries, r.outcomes)
     assert forged.size == record.size
     data = bytearray(path.read_bytes())
     data[offset : offset + record.size] = forged.raw

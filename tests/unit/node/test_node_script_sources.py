@@ -305,8 +305,9 @@ def test_a_leader_that_lacks_a_sent_source_runs_nothing_until_it_has_it():
     pipeline(client, evalsha(CREDIT))
     cluster.lose("B>A")
     cluster.heal()
-    assert client.take()[0].startswith("-UNKNOWN")
-    assert transaction(client, "DECR debit", evalsha(CREDIT)) == [-1, 2]
+    cluster.run(100)
+    assert client.take() == [2]
+    assert transaction(client, "DECR debit", evalsha(CREDIT)) == [-1, 3]
 
 
 def test_a_noscript_error_from_a_script_causes_no_resend():

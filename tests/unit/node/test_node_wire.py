@@ -35,6 +35,7 @@ VALUES: dict[Any, st.SearchStrategy[Any]] = {
 
 LISTS = {
     wire.Forward: st.lists(REQUESTS, max_size=3),
+    wire.LoggedForward: st.lists(REQUESTS, max_size=3),
     wire.ForwardReplies: st.lists(OUTCOMES, max_size=3),
     wire.ForwardScripts: st.lists(st.binary(max_size=8), max_size=3),
     wire.CompareQuestion: st.lists(NUMBERS, min_size=1, max_size=64),
@@ -260,7 +261,8 @@ def test_a_malformed_append_is_refused(position: int, junk: Any) -> None:
 
 
 def test_every_message_has_its_lane() -> None:
-    channels = {m.Append: "data", wire.Forward: "data", wire.ForwardReplies: "data", wire.ForwardScripts: "data"}
+    forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
+    channels = dict.fromkeys((m.Append, *forwarding), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
         assert wire.channel_of(object.__new__(kind)) == channels.get(kind, "control")

@@ -15,11 +15,11 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvnode import versions
+from kvnode.node.forwarding.messages import ForwardScripts
 from kvnode.node.sessions.session import Command, RemoteSession, Session
 from kvnode.node.turn import Turn
-from kvnode.node.wire import ForwardScripts
 from kvnode.reply import CommandError
-from kvnode.store.commands.scripts import as_eval, find_source, is_eval, key_count, remember, sha_in
+from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, is_eval, key_count, remember, sha_in
 from kvnode.store.commands.transactions import EXEC, commands_in, pack, remember_scripts
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.script_sources import RecentScripts, sha_of
@@ -116,6 +116,15 @@ class ForwardedScripts:
             self._store.scripts.flush()  # This node may not have applied the entry yet.
         for source in reply.sources:
             session.scripts.add(sha_of(source), source)
+
+    def on_settled(self, session: Session, commands: list[Command]) -> None:
+        """Repeat for the connection any SCRIPT FLUSH among commands whose ForwardScripts message was lost."""
+        ran = [command for outer in commands for command in commands_in(outer)]
+        flushes = [position for position, command in enumerate(ran) if command[0] == FLUSH]
+        if flushes:
+            session.scripts.clear()
+            for command in ran[flushes[-1] :]:
+                remember_scripts(self._store, session.scripts, command)
 
     # The leader
 

@@ -1,0 +1,269 @@
+"""The follower's side of forwarding: send requests to the leader and deliver their outcomes.
+
+The leader's ForwardReplies normally ends a request. If that message is lost with the leader or with a link, the request
+is *settled* from the log. The commands that its logged outcomes cover get the logged replies, and the rest run again.
+
+Safety: A request is sent once, to one leader and term. It is settled only when no record that this node has yet to
+apply can contain it. That is so once this node has applied a record of a later term, or the request's fence.
+
+Safety: Below cluster version 2, the leader logs no outcomes, so their absence proves nothing. A write whose reply is
+lost then fails with -UNKNOWN and is never resent.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final
+
+from kvnode import versions
+from kvnode.log.record import Record
+from kvnode.net.frames import FrameError
+from kvnode.node.forwarding import outcomes
+from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward
+from kvnode.node.forwarding.scripts import ForwardedScripts
+from kvnode.node.long_turns import extra_wait_ms
+from kvnode.node.peers import Peers
+from kvnode.node.sessions.session import Command, PendingReply, RequestBatch
+from kvnode.node.sessions.sessions import Sessions, may_write
+from kvnode.store.commands.scripts import LOAD
+
+FORWARD_BYTES_MAX = 1024 * 1024
+"""A Forward message is sent once it reaches this size. A single request may exceed it."""
+TOO_LONG: Final = "ERR the request and its scripts are too long to forward to the leader. The command was not applied"
+WORD_BYTES: Final = 5
+"""Maximum msgpack overhead per argument."""
+LEFT_MS_MAX: Final = 2**40
+"""The remaining time that is sent for a request without a timeout."""
+
+
+class Request:
+    """A request that was forwarded to the leader of `term`. `is_logged`: that leader logs its outcome."""
+
+    def __init__(self, pending: PendingReply, leader: str, term: int, is_logged: bool) -> None:
+        self.pending = pending
+        self.leader = leader
+        self.term = term
+        self.is_logged = is_logged
+
+    @property
+    def may_write(self) -> bool:
+        return any(map(may_write, self.pending.commands))
+
+
+class ForwardSender:
+    def __init__(self, sessions: Sessions, peers: Peers, scripts: ForwardedScripts, first_request_id: int) -> None:
+        self.scripts = scripts
+        self._raft = sessions.raft
+        self._sessions = sessions
+        self._turn = sessions.turn
+        self._keyspace = sessions.applier.keyspace
+        self._peers = peers
+        # Ids start at a random number so that an outcome meant for an earlier run cannot match a request from this one.
+        self._request_id = first_request_id
+        self._requests: dict[int, Request] = {}  # the unresolved requests by id, oldest first
+        self._unsent: list[list[Any]] = []  # the requests of this turn, as they are sent
+        self._unsent_bytes = 0
+        self._are_unsent_logged = False
+        # The outcomes of applied records, as (newest request id at the time, last seq, outcomes). They are decoded only
+        # if a request must be settled.
+        self._applied: deque[tuple[int, int, bytes]] = deque()
+        self._applied_term = 0
+        self._fence: Fence | None = None  # the fence that this node is waiting for
+        self._applied_fence: Fence | None = None
+        self.can_settle = False
+        """Whether a record has been applied that may settle requests."""
+        sessions.applier.on_applied = self._on_applied
+
+    # Sending
+
+    def send(self, leader: str, pending: PendingReply, *, may_run_scripts: bool) -> None:
+        """Queue the commands of `pending` for the next `flush`."""
+        session, commands = pending.session, pending.commands
+        listed: list[list[Any]] = []
+        if may_run_scripts:
+            commands, listed = self.scripts.attach(session, commands)
+        size = sum(sum(map(len, command)) + WORD_BYTES * len(command) for command in commands)
+        for sha, source in listed:
+            size += len(sha) + 2 * WORD_BYTES + (len(source) if type(source) is bytes else 0)
+        if size >= FORWARD_BYTES_MAX:
+            if size > self._sessions.config.record_bytes_max:
+                self._sessions.answer_refused(pending, TOO_LONG)
+                return
+            self.flush()
+        if not self._unsent:
+            self._are_unsent_logged = self._keyspace.level >= versions.LOGGED_OUTCOMES
+        pending.is_logged = True
+        self._request_id += 1
+        self._requests[self._request_id] = Request(pending, leader, self._raft.term, self._are_unsent_logged)
+        left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
+        mode = [session.protocol, session.tells_seq, session.last_write_seq]
+        self._unsent.append([self._request_id, *mode, left_ms, commands])
+        if listed:
+            self._unsent[-1].append(listed)
+        self._unsent_bytes += size
+        if self._unsent_bytes >= FORWARD_BYTES_MAX:
+            self.flush()
+
+    def flush(self) -> None:
+        """Send this turn's requests to the leader. If the leader changed, `on_change` has already requeued them."""
+        if not self._unsent:
+            return
+        if self._raft.leader is not None:
+            kind = LoggedForward if self._are_unsent_logged else Forward
+            self._peers.send(self._raft.leader, kind(self._raft.term, self._unsent))
+        self._unsent = []
+        self._unsent_bytes = 0
+
+    def on_change(self) -> None:
+        """Requeue the unsent requests after a change of term or leader."""
+        self.scripts.reset()
+        for unsent in self._unsent:
+            self._run_again(unsent[0])
+        self._unsent = []
+        self._unsent_bytes = 0
+
+    def _run_again(self, request_id: int) -> None:
+        pending = self._requests.pop(request_id).pending
+        if pending.conditions:
+            self._sessions.run_again(pending)
+
+    # The leader's replies
+
+    def on_replies(self, peer: str, replies: ForwardReplies) -> None:
+        for request_id, done, data, last_write_seq in replies.outcomes:
+            request = self._requests.get(request_id)
+            if request is None or request.leader != peer:
+                continue  # too late: the request was settled or has timed out
+            del self._requests[request_id]
+            pending = request.pending
+            if done:
+                self._deliver(pending, done, data, last_write_seq)
+            elif pending.conditions:
+                pending.session.put_back(pending)
+                self._sessions.wait(pending.session)  # refused, so retry later rather than immediately
+
+    def _deliver(self, pending: PendingReply, done: int, data: bytes, last_write_seq: int) -> None:
+        """Answer the first `done` commands with the replies in `data`, and requeue the rest."""
+        if pending.conditions == 0:
+            return
+        session = pending.session
+        session.last_write_seq = max(session.last_write_seq, last_write_seq)
+        pending.replies = [b"" if session.drops_reply() else data]
+        pending.conditions = 0
+        if (rest := pending.commands[done:]) and not session.is_gone:
+            session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))
+        # Requeue the rest before releasing, or a half-closed connection would be closed too early.
+        self._sessions.release(session)
+
+    def on_scripts(self, peer: str, reply: ForwardScripts) -> None:
+        request = self._requests.get(reply.request_id)
+        if request is not None and request.leader == peer:
+            self.scripts.on_reply(request.pending.session, reply)
+            if reply.is_refused:
+                self._run_again(reply.request_id)
+
+    # Lost replies
+
+    def on_link_down(self, peer: str) -> None:
+        """Handle the requests forwarded to `peer`, whose replies may never arrive. Reads are simply retried."""
+        for request_id, request in list(self._requests.items()):
+            if request.leader != peer:
+                continue
+            if request.is_logged and request.may_write:
+                if request.term == self._raft.term:
+                    self._fence = Fence(request.term, request_id)
+            elif all(map(_is_repeatable, request.pending.commands)):
+                self._run_again(request_id)
+            else:
+                self._give_up(request_id)
+
+    def sweep(self) -> None:
+        """Fail the requests that have timed out, and ask for the fence that the others wait for.
+
+        A leader that is still alive gets more time, because it may be running a script."""
+        raft, extra_ms = self._raft, extra_wait_ms(self._sessions.config)
+        for request_id, request in list(self._requests.items()):
+            if request.pending.deadline_ms + (extra_ms if request.leader == raft.leader else 0.0) <= self._turn.now_ms:
+                self._give_up(request_id)
+        fence, oldest_id = self._fence, next(iter(self._requests), self._request_id + 1)
+        if fence is None or fence.term != raft.term or fence.request_id < oldest_id:
+            self._fence = None
+        elif raft.leader is not None:
+            self._peers.send(raft.leader, fence)
+        self._forget_outcomes()
+
+    def _give_up(self, request_id: int) -> None:
+        pending = self._requests.pop(request_id).pending
+        if pending.conditions and not pending.session.is_gone:
+            self._sessions.answer_unknown(pending)
+
+    def _on_applied(self, record: Record) -> None:
+        """Note what an applied record says about this node's requests. `settle` acts on it later in the turn."""
+        if record.term != self._applied_term:
+            self._applied_term = record.term
+            self.can_settle = True
+        if record.outcomes is None:
+            return
+        if self._requests:
+            self._applied.append((self._request_id, record.last_seq, record.outcomes))
+        fence = self._fence
+        if fence is not None and fence.term == record.term and self._has_fence(record.outcomes, fence):
+            self._fence, self._applied_fence = None, fence
+            self.can_settle = True
+
+    def _has_fence(self, encoded: bytes, fence: Fence) -> bool:
+        try:
+            return [self._raft.id, fence.request_id, 0, None] in outcomes.decode(encoded)
+        except FrameError:
+            return False
+
+    def _forget_outcomes(self) -> None:
+        """Drop the outcomes that were applied before the oldest unresolved write was sent."""
+        writes = (request_id for request_id, request in self._requests.items() if request.may_write)
+        oldest_id = next(writes, self._request_id + 1)
+        while self._applied and self._applied[0][0] < oldest_id:
+            self._applied.popleft()
+
+    def settle(self) -> None:
+        """Resolve the requests for which the applied log is final."""
+        self.can_settle = False
+        final = [request_id for request_id, request in self._requests.items() if self._is_final(request_id, request)]
+        if not final:
+            return
+        try:
+            logged = self._logged_outcomes()
+        except FrameError as error:
+            self._turn.log_event("error", "forwarded requests cannot be settled", {"reason": str(error)})
+            for request_id in final:
+                self._give_up(request_id)
+            return
+        for request_id in final:
+            if request_id in logged:
+                done, data, last_seq = logged[request_id]
+                pending = self._requests.pop(request_id).pending
+                self.scripts.on_settled(pending.session, pending.commands[:done])
+                self._deliver(pending, done, data, last_seq)
+            else:
+                self._run_again(request_id)
+        applied = sum(request_id in logged for request_id in final)
+        fields: dict[str, object] = {"applied": applied, "retried": len(final) - applied}
+        self._turn.log_event("info", "forwarded requests settled from the log", fields)
+
+    def _is_final(self, request_id: int, request: Request) -> bool:
+        fence = self._applied_fence
+        is_fenced = fence is not None and fence.term == request.term and request_id <= fence.request_id
+        return request.is_logged and (request.term < self._applied_term or is_fenced)
+
+    def _logged_outcomes(self) -> dict[int, tuple[int, bytes, int]]:
+        """Map each unresolved request that wrote to (commands done, their replies, last seq of its last record)."""
+        logged: dict[int, tuple[int, bytes, int]] = {}
+        for _, last_seq, encoded in self._applied:
+            for member, request_id, done, replies in outcomes.decode(encoded):
+                if done and member == self._raft.id and request_id in self._requests:
+                    earlier = logged[request_id][1] if request_id in logged else b""
+                    logged[request_id] = done, earlier + (replies or b""), last_seq
+        return logged
+
+
+def _is_repeatable(command: Command) -> bool:
+    return command[0] == LOAD or not may_write(command)
