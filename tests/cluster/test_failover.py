@@ -29,7 +29,7 @@ CLOSED_LOOPS = 8
 
 
 def test_the_leader_is_killed(cluster: Cluster) -> None:
-    """Writes go on within 3 s, as slow replies; only what was in flight at that moment may be unknown."""
+    """Writes continue within 3 s, and clients see only a slow reply."""
     leader = cluster.wait_for_leader()
     followers = cluster.followers()
     with load(cluster, "key", *followers, clients=4) as writers:
@@ -42,8 +42,7 @@ def test_the_leader_is_killed(cluster: Cluster) -> None:
     gap_s = max(after - before for before, after in zip(told.times, told.times[1:], strict=False))
     assert gap_s < FAILOVER_S, f"no write for {gap_s:.2f} s"
     assert min(moment for moment in told.times if moment > killed_s + 0.1) - killed_s < FAILOVER_S
-    assert len(told.unknown) <= 8, "one per client may have been in flight"
-    assert told.cut_off == 0, "a follower has closed connections"
+    assert not told.unknown
     assert not told.refused
     assert told.longest_s < FAILOVER_S + 0.5
     assert set(cluster.maybe_info(followers[0]) or {}) >= {"leader"}

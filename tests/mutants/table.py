@@ -57,6 +57,7 @@ COSTS = "unit/node/test_node_costs"
 LINKS = "unit/node/test_node_links"
 NAMES = "unit/runtime/test_runtime_dns"
 NEW_LEADER = "unit/node/test_node_new_leader"
+ONCE = "unit/node/test_node_exactly_once"
 ONE_VIEW = "unit/node/test_node_one_view"
 PEERS = "unit/node/test_node_peers"
 RECORD = "unit/log/test_log_record"
@@ -623,4 +624,20 @@ TABLE = {
     "M250": Row(
         _in("unit/node/test_node_maxmemory", "test_reads_deletes_and_expiry_are_never_refused"), unseen=TESTS_ONLY
     ),
+    "M251": Row(_in(ONCE, "test_a_request_waits_until_a_record_of_the_next_term_is_applied")),
+    "M252": Row(_in(ONCE, "test_a_request_of_the_current_term_is_not_settled_with_those_of_the_previous_one")),
+    "M253": Row(_in(ONCE, "test_a_write_is_applied_once_and_gets_its_reply")),
+    "M254": Row(_in(ONCE, "test_below_version_2_a_write_whose_reply_is_lost_is_never_resent")),
+    "M255": Row(_in(ONCE, "test_below_version_2_no_outcomes_are_requested_or_logged"), unseen=TESTS_ONLY),
+    "M256": Row(_in(ONCE, "test_a_fence_waits_for_a_large_write_in_progress"), unseen=TESTS_ONLY),
+    "M257": Row(_in(ONCE, "test_a_large_write_is_applied_once")),
+    "M258": Row(_in(ONCE, "test_a_write_that_was_rolled_back_leaves_no_outcome"), unseen=TESTS_ONLY),
+    "M259": Row(_in(ONCE, "test_a_write_that_was_rolled_back_leaves_no_outcome"), unseen=TESTS_ONLY),
+    "M260": Row(_in(ONCE, "test_a_fence_discards_the_commands_that_the_leader_has_not_run"), unseen=TESTS_ONLY),
+    "M261": Row(_in(ONCE, "test_a_fence_discards_a_large_write_that_has_not_started"), unseen=TESTS_ONLY),
+    "M262": Row(_in(ONCE, "test_a_fence_waits_for_a_large_write_in_progress"), unseen=TESTS_ONLY),
+    "M263": Row(_in(ONCE, "test_a_fence_does_not_settle_a_later_request")),
+    "M264": Row(_in(ONCE, "test_only_its_own_fence_settles_a_request"), unseen=TESTS_ONLY),
+    "M265": Row(_in(ONCE, "test_the_outcome_is_kept_while_later_requests_come_and_go")),
+    "M266": Row(_in(ONCE, "test_a_pipeline_that_survives_in_part_continues_after_its_last_logged_write")),
 }

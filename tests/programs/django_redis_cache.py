@@ -2,22 +2,8 @@
 
 from __future__ import annotations
 
-import redis
 from django.conf import settings
-from driver import PATIENCE_S, URL, Expiry, equal, main, together, told, unknown
-
-
-class Telling(redis.Redis):
-    """Tells of an UNKNOWN: where `incr` gets one, django-redis goes on with a GET and a SET, and may count twice."""
-
-    def parse_response(self, *args: object, **options: object) -> object:
-        try:
-            return super().parse_response(*args, **options)
-        except redis.ResponseError as error:
-            if unknown(error):
-                told.append(error)
-            raise
-
+from driver import PATIENCE_S, URL, Expiry, equal, main, together
 
 settings.configure(
     CACHES={
@@ -27,7 +13,6 @@ settings.configure(
             "OPTIONS": {
                 "SOCKET_CONNECT_TIMEOUT": PATIENCE_S,
                 "SOCKET_TIMEOUT": PATIENCE_S,
-                "REDIS_CLIENT_CLASS": f"{__name__}.Telling",
             },
         }
     }

@@ -49,44 +49,18 @@ export class Expiry {
   }
 }
 
-/** The text of an UNKNOWN reply, the only error that a failover may cause, out of whatever it was wrapped in. */
-function unknown(error) {
-  for (; error; error = error.cause) {
-    const found = String(error.message ?? error).match(/UNKNOWN .*/)
-    if (found) return found[0]
-  }
-}
+/** Run `work` several times at once, and throw the first error. */
+export const together = (count, work) => Promise.all(Array.from({ length: count }, work))
 
-/** Do the same several times at once. Of their errors, the worst is thrown. */
-export async function together(count, work) {
-  const results = await Promise.allSettled(Array.from({ length: count }, work))
-  const errors = results.filter(({ status }) => status === 'rejected').map(({ reason }) => reason)
-  if (errors.length) throw errors.find((error) => !unknown(error)) ?? errors[0]
-}
-
+/** Run rounds until the time is over. Any error ends the program, even one that the library only reported. */
 export async function main(...works) {
-  const errors = {}
-
-  /** With a new name each time: what an UNKNOWN has left may be there or not. */
-  async function succeeds(work) {
-    told.length = 0
-    try {
-      await work(`${work.name}-${randomUUID().slice(0, 13)}`)
-      if (told.length) throw told[0]
-      return true
-    } catch (error) {
-      const text = unknown(told[0] ?? error)
-      if (!text) throw error
-      errors[text] = (errors[text] ?? 0) + 1
-      return false
-    }
-  }
-
   const end = performance.now() + 1000 * Number(seconds)
   let rounds = 0
   for (; !rounds || performance.now() < end; rounds += 1)
-    for (const work of works.filter(({ name }) => !chosen.length || chosen.includes(name)))
-      while (!(await succeeds(work)));
-  console.log(JSON.stringify({ rounds, operations, errors }))
-  process.exit() // clients and servers of the programs are still there
+    for (const work of works.filter(({ name }) => !chosen.length || chosen.includes(name))) {
+      await work(`${work.name}-${randomUUID().slice(0, 13)}`)
+      if (told.length) throw told[0]
+    }
+  console.log(JSON.stringify({ rounds, operations }))
+  process.exit() // The libraries' clients and servers would keep the process alive.
 }

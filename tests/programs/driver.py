@@ -64,51 +64,24 @@ class Expiry:
         return True
 
 
-def unknown(error: BaseException | None) -> str | None:
-    """The text of an UNKNOWN reply, the only error that a failover may cause, out of whatever it was wrapped in."""
-    while error is not None:
-        _, found, rest = str(error).partition("UNKNOWN ")
-        if found:
-            return found + rest
-        error = error.__cause__ or error.__context__
-    return None
-
-
 def together(count: int, work: Callable[[], object]) -> None:
-    """Do the same in several threads. Of their errors, the worst is raised."""
+    """Run `work` in several threads at once, and raise the first error."""
     with ThreadPoolExecutor(count) as threads:
-        futures = [threads.submit(work) for _ in range(count)]
-    errors = [error for future in futures if (error := future.exception())]
-    if errors:
-        raise min(errors, key=lambda error: unknown(error) is not None)
+        for future in [threads.submit(work) for _ in range(count)]:
+            future.result()
 
 
 def main(*works: Callable[[str], object]) -> None:
-    errors: Counter[str] = Counter()
+    """Run rounds until the time is over. Any error ends the program, even one that the library only logged."""
     chosen = [work for work in works if not CHOSEN or work.__name__ in CHOSEN]
     end = time.monotonic() + SECONDS
     with asyncio.Runner() as runner:
-
-        def succeeds(work: Callable[[str], object]) -> bool:
-            """With a new name each time: what an UNKNOWN has left may be there or not."""
-            told.clear()
-            try:
+        while not done["rounds"] or time.monotonic() < end:
+            for work in chosen:
                 result = work(f"{work.__name__}-{uuid4().hex[:12]}")
                 if inspect.iscoroutine(result):
                     runner.run(result)
                 if told:
                     raise told[0]
-            except Exception as error:
-                text = unknown(told[0] if told else error)
-                if text is None:
-                    raise
-                errors[text] += 1
-                return False
-            return True
-
-        while not done["rounds"] or time.monotonic() < end:
-            for work in chosen:
-                while not succeeds(work):
-                    pass
             done["rounds"] += 1
-    print(json.dumps({"rounds": done["rounds"], "operations": done["operations"], "errors": errors}))
+    print(json.dumps({"rounds": done["rounds"], "operations": done["operations"]}))

@@ -1,6 +1,6 @@
 """Tests unmodified third-party Redis libraries against a follower while the leader is killed.
 
-Each library runs in its own process (see `driver.py`). Only the commands in flight during the failover may fail.
+Each library runs in its own process (see `driver.py`). No command may fail.
 
 Set `KVNODE_PROGRAMS_SERVER=127.0.0.1:6379` to use that server instead. The tests must also pass against Redis.
 """
@@ -53,8 +53,6 @@ ALL = [
 
 ENDS_S = 90
 """A program ends with a whole round, and may have waited for locks that nobody releases any more."""
-AT_ONCE = 5
-"""The most commands that a program has under way."""
 
 
 def interpreter(program: str) -> str:
@@ -68,12 +66,12 @@ def interpreter(program: str) -> str:
 
 
 def drive(
-    program: str, address: str, directory: Path, seconds: int, kills_s: list[int], kill: Callable[[], int]
+    program: str, address: str, directory: Path, seconds: int, kills_s: list[int], kill: Callable[[], object]
 ) -> None:
-    """Run a program, and call `kill` after so many seconds each time. It returns how often commands may have failed."""
+    """Run a program, and call `kill` after each of the pauses in `kills_s`."""
     driver, *works = program.split()
     command = [interpreter(driver), HERE / driver, address, str(seconds), *works]
-    output, log, allowed = directory / "output", directory / "log", 0
+    output, log = directory / "output", directory / "log"
     with output.open("wb") as out, log.open("wb") as err:
         process = subprocess.Popen(command, stdout=out, stderr=err, env=ENVIRONMENT, cwd=directory)
         try:
@@ -81,16 +79,13 @@ def drive(
                 with suppress(subprocess.TimeoutExpired):
                     process.wait(pause_s)
                     break
-                allowed += AT_ONCE * kill()
+                kill()
             process.wait(seconds + ENDS_S)
         finally:
             process.kill()
             process.wait()
     assert process.returncode == 0, log.read_text()
-    told = json.loads(output.read_text().splitlines()[-1])
-    assert told["rounds"]
-    assert all(text.startswith("UNKNOWN ") for text in told["errors"]), told
-    assert sum(told["errors"].values()) <= allowed, told
+    assert json.loads(output.read_text().splitlines()[-1])["operations"]
 
 
 def use(program: str, request: pytest.FixtureRequest, directory: Path, seconds: int, kills_s: list[int]) -> None:
@@ -105,11 +100,9 @@ def use(program: str, request: pytest.FixtureRequest, directory: Path, seconds: 
     node = cluster.followers()[0]
     others = [id for id in cluster.ids if id != node]
 
-    def kill() -> int:
+    def kill() -> None:
         """The leader, which starts again. Should the program's own node lead, it pauses until another one does."""
-        failovers = 1
         while (leader := cluster.wait_for_leader()) == node:
-            failovers += 1
             cluster.send_signal(node, signal.SIGSTOP)
             try:
                 eventually(lambda: cluster.info(others[0])["leader"] in others, "another leads")
@@ -117,7 +110,6 @@ def use(program: str, request: pytest.FixtureRequest, directory: Path, seconds: 
                 cluster.send_signal(node, signal.SIGCONT)
         cluster.kill(leader)
         cluster.start(leader)
-        return failovers
 
     drive(program, f"{HOST}:{cluster.client_ports[node]}", directory, seconds, kills_s, kill)
     cluster.wait_until_equal()

@@ -14,8 +14,9 @@ from kvnode.store.script_sources import sha_of
 from tests.unit.node.small_cluster import led_by
 
 LARGE_MSET = [b"MSET", *(word for number in range(6 * WORDS_AT_ONCE) for word in (b"key:%d" % number, b"v"))]
+LARGE_MGET = [b"MGET", b"large", *[b"none"] * 2 * WORDS_AT_ONCE]
 LARGE_INCR = ["MULTI", "INCR n", LARGE_MSET, "EXEC"]
-"""A transaction that the leader evaluates over several turns."""
+"""A transaction that the leader evaluates over several turns if its commands are slow."""
 
 
 def crash(cluster):
@@ -111,6 +112,7 @@ def test_a_transaction_is_applied_once(fault):
 @pytest.mark.parametrize("fault", [crash, break_replies])
 def test_a_large_write_is_applied_once(fault):
     cluster = led_by("A")
+    cluster.hosts["A"].work_ms = 11
     client = send(cluster, *LARGE_INCR)
     assert after(fault, cluster, client)[-1] == [1, b"OK"]
 
@@ -144,7 +146,7 @@ def test_a_settled_script_flush_also_clears_the_scripts_of_the_connection():
 def test_a_pipeline_that_survives_in_part_continues_after_its_last_logged_write():
     cluster = led_by("A", batch_bytes_max=1024)
     cluster.hold("A>B A>C")
-    commands = [command for number in range(6) for command in ("GET n", "INCR n", f"SET k{number} {'x' * 600}")]
+    commands = [command for number in range(6) for command in ("INCR n", "GET n", f"SET k{number} {'x' * 600}")]
     client = cluster.client("B").send(*commands)
     cluster.settle()
     appends = cluster.links["A", "C", "data"].on_its_way[cluster.hosts["C"]]
@@ -156,7 +158,7 @@ def test_a_pipeline_that_survives_in_part_continues_after_its_last_logged_write(
     cluster.start("C")
     cluster.elect("C")
     cluster.run(200)
-    expected = [reply for number in range(6) for reply in (b"%d" % number if number else None, number + 1, b"OK")]
+    expected = [reply for number in range(6) for reply in (number + 1, b"%d" % (number + 1), b"OK")]
     assert client.take() == expected
     assert 3 < rows(cluster, "C")[2][2] < len(commands)
 
@@ -296,6 +298,7 @@ def test_a_fence_discards_a_large_write_that_has_not_started():
 
 def test_a_fence_waits_for_a_large_write_in_progress():
     cluster = led_by("A")
+    cluster.hosts["A"].work_ms = 11
     client = cluster.client("B").send(*LARGE_INCR)
     step_until(cluster, lambda: cluster["A"].leader_service.large_write)
     (request_id,) = cluster["B"].sender._requests
@@ -394,9 +397,7 @@ def test_replies_of_reads_after_the_last_write_are_not_logged():
     assert [row[2:] for row in rows(cluster)] == [[3, b":1\r\n$1\r\n1\r\n:2\r\n"]]
 
 
-@pytest.mark.parametrize(
-    "read", ["GET large", [b"MGET", b"large", *[b"none"] * 2 * WORDS_AT_ONCE]], ids=["GET", "MGET"]
-)
+@pytest.mark.parametrize("read", ["GET large", LARGE_MGET], ids=["GET", "MGET"])
 def test_a_request_ends_instead_of_logging_large_reads(read):
     cluster = led_by("A")
     cluster.client("A").ask(f"SET large {'x' * UNLOGGED_BYTES_MAX}")
