@@ -14,6 +14,7 @@ ORIGINS: Final = 2
 RENAME_EFFECT: Final = 2
 SHARED_SCRIPTS: Final = 2
 TIME_CORRECTIONS: Final = 2
+TRANSFER_REQUESTS: Final = 2
 
 SUPPORTED: Final = 2
 """The highest cluster version that this release supports."""

@@ -24,6 +24,7 @@ from kvnode.cli.replace_member import replace_member
 from kvnode.cli.restore import restore
 from kvnode.cli.start import start
 from kvnode.cli.status import status
+from kvnode.cli.transfer_leader import transfer_leader
 from kvnode.cli.verify import repair, verify
 from kvnode.config import ConfigError
 
@@ -53,6 +54,6 @@ def main() -> None:
     """
 
 
-for command in (start, cluster, status, checkpoint, inspect_log, verify, repair, backup, restore):
+for command in (start, cluster, status, transfer_leader, checkpoint, inspect_log, verify, repair, backup, restore):
     main.add_command(command)
 main.add_command(replace_member)

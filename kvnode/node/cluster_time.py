@@ -153,6 +153,9 @@ class ClusterTime:
     def _fresh_rounds(self) -> list[Round]:
         return [each for each in self._rounds if self._is_fresh(each.started_ms)]
 
+    def message_handlers(self) -> dict[type, Callable[..., object]]:
+        return {wire.ClockReading: self.on_reading, wire.ClockRequest: self.on_request, wire.ClockReply: self.on_reply}
+
     def on_reading(self, peer: str, reading: wire.ClockReading) -> None:
         self._clocks.on_told(peer, reading.wall_ms)
         if not self._answers_requests(peer):

@@ -31,6 +31,7 @@ from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.forwarding.receiver import ForwardReceiver
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.forwarding.sender import ForwardSender
+from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.links import Link, Message
 from kvnode.node.long_turns import LongTurns, Resend
 from kvnode.node.peers import Peers
@@ -152,7 +153,8 @@ class Node:
         self.late_applier = DeferredApplier(turn, raft, applier)
         self.batches = Batches(self.sessions, self.time)
         self.reads = Reads(self.sessions, self.batches, self.late_applier, self.slow_log, self.time)
-        commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status)
+        self.transfer = LeaderTransfer(self.sessions, self.peers, self.status, first_request)
+        commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status, self.transfer)
         around = self.reads, self.waits, commands, Transactions(self.sessions, commands.host, first_request)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
         self.leader_service = LeaderService(self.sessions, self.batches, self.time, self.slow_log, *around)
@@ -165,7 +167,8 @@ class Node:
 
         waiting = self.batches.expire, self.leader_service.expire, self.sender.sweep, self.reads.expire
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
-        self._sweeps = self.time.sweep, self.status.sweep, *waiting, self.peers.sweep, self.clients.sweep, *healing
+        linked = self.peers.sweep, self.clients.sweep, self.transfer.sweep
+        self._sweeps = self.time.sweep, self.status.sweep, *waiting, *linked, *healing
         self._deferred_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
@@ -194,7 +197,7 @@ class Node:
             "on_received": self.restart.on_received,
             **self.checkpoints.handlers(),
             "on_set_aside": self.restart.on_set_aside,
-            "on_shutdown": self.sessions.drain,
+            "on_shutdown": self.transfer.shut_down,
         }
         self._message_handlers: dict[type, Callable[..., object]] = {  # All other messages go to Raft.
             forwarding.Forward: self._on_forward,
@@ -202,16 +205,13 @@ class Node:
             forwarding.Fence: self.receiver.on_fence,
             forwarding.ForwardReplies: self.sender.on_replies,
             forwarding.ForwardScripts: self.sender.on_scripts,
-            wire.AdmissionQuestion: self.admission.on_question,
-            wire.AdmissionAnswer: self.admission.on_answer,
-            wire.AdmissionTarget: self.admission.on_target,
+            **self.admission.message_handlers(),
             **dict.fromkeys(get_args(wire.ComparingMessage), self.divergence_detector.on_message),
             wire.Behind: self.restart.on_behind,
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
-            wire.ClockReading: self.time.on_reading,
-            wire.ClockRequest: self.time.on_request,
-            wire.ClockReply: self.time.on_reply,
+            **self.time.message_handlers(),
+            **self.transfer.message_handlers(),
         }
 
     def __repr__(self) -> str:

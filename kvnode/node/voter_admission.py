@@ -32,6 +32,7 @@ The nonce is new at every start, so replies to requests from before a restart ar
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
@@ -133,6 +134,13 @@ class VoterAdmission:
         self.raft.grant_right_to_vote()
 
     # The responding peer
+
+    def message_handlers(self) -> dict[type, Callable[..., object]]:
+        return {
+            AdmissionQuestion: self.on_question,
+            AdmissionAnswer: self.on_answer,
+            AdmissionTarget: self.on_target,
+        }
 
     def on_question(self, peer: str, question: AdmissionQuestion) -> None:
         """Reply with this node's term. A leader also starts confirming its leadership, to send an AdmissionTarget.

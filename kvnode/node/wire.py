@@ -199,6 +199,31 @@ class CheckpointPiece:
     size: int
 
 
+@dataclass(frozen=True, slots=True)
+class TransferRequest:
+    """Asks the leader of `term` to transfer leadership to `member`, or to the best follower if that is empty.
+
+    This and the next two messages are sent only to members that support cluster version 2."""
+
+    term: int
+    request_id: int
+    member: str
+
+
+@dataclass(frozen=True, slots=True)
+class TransferReply:
+    """`reason` says why a transfer was refused, or is empty. `is_in_progress`: the leader is changing already."""
+
+    request_id: int
+    reason: str
+    is_in_progress: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ShuttingDown:
+    """The sender has begun a graceful shutdown, so it should not become the leader."""
+
+
 # Do not pass these unions to isinstance: compiled code handles a tuple of classes much faster.
 ComparingMessage = CompareQuestion | CompareAnswer | StandAside
 PeerMessage = (
@@ -218,6 +243,9 @@ PeerMessage = (
     | ClockReading
     | ClockRequest
     | ClockReply
+    | TransferRequest
+    | TransferReply
+    | ShuttingDown
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -263,6 +291,9 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     ClockReply,
     LoggedForward,
     Fence,
+    TransferRequest,
+    TransferReply,
+    ShuttingDown,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7

@@ -134,6 +134,7 @@ class Raft(State):
     def link_up(self, peer: str, now_ms: float) -> None:
         self.now_ms = now_ms
         self.links.add(peer)
+        self.peers_shutting_down.discard(peer)
         self._role.on_link(peer, up=True)
 
     def link_down(self, peer: str, now_ms: float) -> None:
@@ -167,10 +168,10 @@ class Raft(State):
     def transfer(self, *, for_room: bool = False, for_speed: bool = False) -> str | None:
         """Start a leadership transfer. Return the successor's id, or None if no follower qualifies.
 
-        The successor is the most up-to-date voter, preferring those whose disks are not full. With `for_room`, it must
-        have reported free disk space. With `for_speed`, the transfer starts only if the commit index is ahead of this
-        node's durable seq. That shows that the other nodes form a quorum, and so can hold an election, without this
-        node's slow disk."""
+        The successor is the most up-to-date voter, preferring those that are not shutting down and whose disks are not
+        full. With `for_room`, it must have reported free disk space. With `for_speed`, the transfer starts only if the
+        commit index is ahead of this node's durable seq. That shows that the other nodes form a quorum, and so can hold
+        an election, without this node's slow disk. An operator's transfer uses `Leader.request_transfer` instead."""
         return self.leading.transfer(for_room=for_room, for_speed=for_speed) if self.leading else None
 
     def step_down(self) -> None:

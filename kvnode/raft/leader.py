@@ -13,6 +13,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from kvnode.invariant import invariant
 from kvnode.raft import messages as m
 from kvnode.raft.progress import Progress
 from kvnode.raft.read_index import ReadIndex
@@ -38,7 +39,7 @@ class Leader:
         self._commit_notice_due_ms = inf
         self.read_index = ReadIndex(raft, self.progress, self.noop_seq)
         self._transfer_to: str | None = None
-        self._transfer_sent = self._transfer_needs_disk_space = False
+        self._transfer_sent = self._transfer_needs_disk_space = self._transfer_is_requested = False
         self._transfer_deadline_ms = 0.0
 
     @property
@@ -50,6 +51,11 @@ class Leader:
     def is_transferring(self) -> bool:
         """Whether a leadership transfer is in progress. New commands must wait."""
         return self._transfer_to is not None
+
+    @property
+    def successor(self) -> str | None:
+        """The target of the leadership transfer in progress, if any."""
+        return self._transfer_to
 
     @property
     def has_named_successor(self) -> bool:
@@ -208,11 +214,63 @@ class Leader:
         ]
         if not able or self._transfer_to:
             return self._transfer_to
-        self._transfer_to = max(able, key=lambda p: (p.has_disk_space is not False, p.match_seq)).peer
-        self._transfer_sent = False
-        self._transfer_needs_disk_space = for_room
-        self._transfer_deadline_ms = raft.now_ms + raft.options.election_timeout_max_ms
+        self._start_transfer(able, for_room=for_room, is_requested=False)
         return self._transfer_to
+
+    def request_transfer(self, member: str | None) -> str:
+        """Start an operator's transfer to the follower `member`, or to the best one. Return why not, or "".
+
+        Unlike `transfer`, this has no urgency. It starts only if it is likely to succeed, because commands wait
+        meanwhile and a failed election would leave the cluster without a leader."""
+        raft = self.raft
+        invariant(not self.is_transferring, "a leadership transfer is already in progress")
+        if not raft.peers:
+            return f"{raft.id} is the only member of the cluster"
+        absent = [p.peer for p in self.progress.values() if not (p.voting and self._is_responsive(p))]
+        if len(raft.members) - len(absent) < raft.quorum:
+            return f"there is no quorum: {'; '.join(self._why_cannot_lead(self.progress[peer]) for peer in absent)}"
+        candidates = [self.progress[peer] for peer in raft.peers if member in (None, peer)]
+        able = [p for p in candidates if not self._why_cannot_lead(p)]
+        if not able:
+            return "; ".join(self._why_cannot_lead(p) for p in candidates)
+        self._start_transfer(able, for_room=False, is_requested=True)
+        return ""
+
+    def _is_responsive(self, progress: Progress) -> bool:
+        raft = self.raft
+        return progress.peer in raft.links and raft.now_ms - progress.heard_ms < raft.options.election_timeout_ms
+
+    def _why_cannot_lead(self, progress: Progress) -> str:
+        if not self._is_responsive(progress):
+            return f"{progress.peer} is down or unreachable"
+        if progress.peer in self.raft.peers_shutting_down:
+            return f"{progress.peer} is shutting down"
+        if not progress.voting:
+            return f"{progress.peer} is a non-voter"
+        if progress.has_disk_space is False:
+            return f"{progress.peer} has a full disk"
+        return f"{progress.peer} is lagging behind the leader" if self._is_lagging(progress) else ""
+
+    def _is_lagging(self, progress: Progress) -> bool:
+        """Whether the follower lacks more than a window of committed records, or has stopped acknowledging them."""
+        raft, index, options = self.raft, self.raft.index, self.raft.options
+        # Until its first acknowledgment, a follower is assumed to be up to date unless it has reported otherwise.
+        seq = progress.match_seq or (progress.catch_up_from if progress.catch_up_to else self.noop_seq - 1)
+        if not progress.streaming or seq < index.base_seq:
+            return True
+        if seq >= raft.commit_seq:
+            return False
+        was_probed = progress.probe_after_ms > options.election_timeout_max_ms
+        is_stalled = was_probed or raft.now_ms - progress.progress_ms >= options.election_timeout_ms
+        return is_stalled or index.bytes_until(raft.commit_seq) - index.bytes_until(seq) > options.window_bytes
+
+    def _start_transfer(self, able: list[Progress], *, for_room: bool, is_requested: bool) -> None:
+        raft, leaving = self.raft, self.raft.peers_shutting_down
+        best = max(able, key=lambda p: (p.peer not in leaving, p.has_disk_space is not False, p.match_seq))
+        self._transfer_to = best.peer
+        self._transfer_sent = False
+        self._transfer_needs_disk_space, self._transfer_is_requested = for_room, is_requested
+        self._transfer_deadline_ms = raft.now_ms + raft.options.election_timeout_max_ms
 
     def _advance_transfer(self) -> None:
         raft = self.raft
@@ -220,7 +278,8 @@ class Leader:
             return
         successor = self.progress[self._transfer_to]
         has_no_room = self._transfer_needs_disk_space and not successor.has_disk_space
-        if raft.now_ms >= self._transfer_deadline_ms or has_no_room:
+        is_unfit = self._transfer_is_requested and not self._transfer_sent and self._why_cannot_lead(successor) != ""
+        if raft.now_ms >= self._transfer_deadline_ms or has_no_room or is_unfit:
             raft.log_event("warning", "handing over failed", member=self._transfer_to)
             self._transfer_to = None
         elif not self._transfer_sent and successor.match_seq == raft.index.last_seq:

@@ -162,6 +162,8 @@ class State:
         """Whether the disk has space for records (see `set_disk_space`). The hard state can be saved even if not."""
         self.is_shutting_down = False
         """Whether the node is shutting down. If so, only a TimeoutNow makes it campaign."""
+        self.peers_shutting_down: set[str] = set()
+        """The peers that have announced a shutdown since their link last opened. The node adds them."""
         self.has_unrepairable_record = False
         """Set by the node if its log has a corrupt record that no peer can supply. Such a node does not campaign."""
         self.is_disk_stalled = False

@@ -164,6 +164,8 @@ class Conversation:
                 return not command[2].isdigit() or 0 < int(command[2]) <= WAIT_MS_MAX  # 0 may be for ever
             if row.name == "CLIENT|KILL":
                 return command[-1] in self._victims and len(command) < 5
+            if row.name == "FAILOVER":
+                return len(command) > 1  # It names no member then. Leader changes belong to the fault schedule.
             if row.kind is not Kind.WRITE:
                 return True
             row.evaluate(self._evaluation, command)  # type: ignore[misc]

@@ -103,6 +103,7 @@ SCRIPTS = [
 NOT_HERE = [
     raw(lambda got: "no users and no passwords" in str(got), "AUTH", "secret"),
     raw(Error("This instance has cluster support disabled"), "CLUSTER", "INFO"),
+    raw(lambda got: "are not supported" in str(got), "FAILOVER", "ABORT"),
 ]
 NEWER = {
     "hashes": HASHES,

@@ -257,7 +257,7 @@ def test_asyncio(shared: Cluster, node: str, protocol: int, name: str) -> None:
 
 def test_no_command_is_left_out(shared: Cluster) -> None:
     """Each command of the table is part of a conversation above or named here, with the test that has it."""
-    elsewhere = {"QUIT": "test_quit", "RESET": "test_reset"}
+    elsewhere = {"QUIT": "test_quit", "RESET": "test_reset", "SENTINEL": "test_sentinel.py"}
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions")
     names = {name.decode().upper() for name in shared.client("A").command_list()}
     said = set(elsewhere)

@@ -39,7 +39,7 @@ def test_nodes_keep_serving_after_the_package_is_removed(make_cluster: MakeClust
         assert client.config_get("*")
     follower = cluster.followers()[0]
     for command in COMMANDS:
-        if command.name not in ("SHUTDOWN", "SAVE", "BGSAVE", "WAIT"):
+        if command.name not in ("SHUTDOWN", "SAVE", "BGSAVE", "FAILOVER", "WAIT"):
             with cluster.connect(follower) as wire:
                 wire.ask(command.name.encode() + b" 1" * (abs(command.arity) - 1) + b"\r\n")
 

@@ -98,7 +98,7 @@ DIFFERENCES = (
     ),
     Difference(
         "MULTI",
-        "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, "
+        "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, "
         "`DEBUG DIGEST`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY` or `CLIENT REPLYSEQ`.",
         is_same=True,
     ),
@@ -146,6 +146,7 @@ DIFFERENCES = (
     Difference("READWRITE", "Makes the connection's reads linearizable again."),
     Difference("WAIT", "Counts the nodes that have fsynced the write, not only received it."),
     Difference("BGSAVE", "Starts a checkpoint (snapshot) on every node."),
+    Difference("FAILOVER", "[Transfers leadership](FAILOVER.md#transfer-leadership). Any node accepts it."),
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
     Difference("CLIENT|NO-EVICT", "Has no effect."),
     Difference("CONFIG|SET", "Changes [some settings](CONFIGURATION.md) on this node until it restarts."),

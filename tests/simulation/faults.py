@@ -52,6 +52,7 @@ KINDS = {
     "away": "away_every_ms",
     "all_clocks": "all_clocks_every_ms",
     "upgrade": "upgrade_every_ms",
+    "transfer": "transfer_every_ms",
 }
 
 
@@ -122,6 +123,16 @@ class Faults:
 
     def _stop(self, random: Random) -> None:
         self._pick(random).stop()
+
+    def _transfer(self, random: Random) -> None:
+        for host in self.hosts:
+            leader = host.node.raft.leading if host.node and not host.is_paused else None
+            if leader is not None and leader.raft.peers and not leader.is_transferring:
+                target = random.choice(leader.raft.peers)
+                refusal = leader.request_transfer(target)
+                self.world.say(f"{host.id} is asked to transfer leadership to {target}: {refusal or 'started'}")
+                self.world.count("transfers refused" if refusal else "transfers started")
+                host.post_all([])
 
     def _clock(self, random: Random) -> None:
         """Of a minority, whoever leads."""

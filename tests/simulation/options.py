@@ -102,6 +102,8 @@ class Options:
     """The `cluster_version_max` with which the members start."""
     upgrade_every_ms: float
     """A member that holds the cluster version back restarts without that setting."""
+    transfer_every_ms: float
+    """An operator asks the leader to transfer leadership to a chosen member."""
 
     def __str__(self) -> str:
         return " ".join(f"{field.name}={getattr(self, field.name)}" for field in fields(self))
@@ -215,4 +217,5 @@ def _draw(seed: int) -> Options:
         wall_clocks_drift=random.random() < 0.5,
         first_version=pick((1, 2)),
         upgrade_every_ms=pick((DAMAGE_NONE, 300, 300)),
+        transfer_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 400, 2000)),
     )

@@ -13,6 +13,7 @@ from kvnode.store.commands.spec import SESSION, command
 
 PONG: Final = Status("PONG")
 NOTHING: Final = Status("reply suppressed by CLIENT REPLY")
+LATER: Final = Status("the handler has arranged for the reply to be sent")
 NAME_BYTES_MAX: Final = 256
 NO_AUTH: Final = "ERR AUTH is not supported: this server has no users and no passwords"
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from kvnode.config import Config
 from kvnode.node import info
+from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
@@ -55,11 +56,12 @@ class Host(ABC):
 class NodeHost(Host):
     """A running node."""
 
-    def __init__(self, sessions: Sessions, slow_log: SlowLog, status: NodeStatus) -> None:
+    def __init__(self, sessions: Sessions, slow_log: SlowLog, status: NodeStatus, transfer: LeaderTransfer) -> None:
         self.sessions = sessions
         self.store = sessions.applier.evaluation
         self.slow_log = slow_log
         self.status = status
+        self.transfer = transfer
 
     def context(self) -> CommandContext:
         turn = self.sessions.turn

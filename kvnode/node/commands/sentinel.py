@@ -47,7 +47,7 @@ def get_master_addr_by_name(host: Host, session: Session, args: Command) -> Repl
     leader = host.topology().master
     if leader is None or not _is_service_name(host, args[2]):
         return NullArray()
-    return [str(part) for part in _address(host.context().config, session, leader)]
+    return [str(part) for part in announced_address(host.context().config, session, leader)]
 
 
 @command(
@@ -93,7 +93,7 @@ def replicas(host: Host, session: Session, args: Command) -> Reply:
             **_instance(config, session, member, "slave", is_up=is_up),
             "role-reported": "slave",
             "master-link-status": "ok" if leader and is_up else "err",
-            "master-host": _address(config, session, leader).host if leader else "?",
+            "master-host": announced_address(config, session, leader).host if leader else "?",
             "master-port": leader.client_port if leader else 0,
             "slave-priority": REPLICA_PRIORITY,
             "slave-repl-offset": topology.seqs.get(member.id, 0),
@@ -136,7 +136,7 @@ def info_fields(host: Host, session: Session) -> Fields:
     yield "sentinel_masters", int(leader is not None)
     yield "sentinel_tilt", 0
     if leader is not None:
-        ip, port = _address(config, session, leader)
+        ip, port = announced_address(config, session, leader)
         counts = f"slaves={len(config.peers)},sentinels={len(config.members)}"
         yield "master0", f"name={config.sentinel_service_name},status=ok,address={ip}:{port},{counts}"
 
@@ -156,7 +156,7 @@ def _describe_master(config: Config, session: Session, topology: Topology, leade
 
 def _instance(config: Config, session: Session, member: Member, role: str, *, is_up: bool) -> dict[str, object]:
     """Return the fields that masters, replicas and Sentinels have in common."""
-    address = _address(config, session, member)
+    address = announced_address(config, session, member)
     return {
         "name": {"master": config.sentinel_service_name, "slave": address, "sentinel": member.id}[role],
         "ip": address.host,
@@ -167,7 +167,7 @@ def _instance(config: Config, session: Session, member: Member, role: str, *, is
     }
 
 
-def _address(config: Config, session: Session, member: Member) -> Address:
+def announced_address(config: Config, session: Session, member: Member) -> Address:
     """Return the member's client address from the member list. A hostname is left for the client to resolve.
 
     A client cannot connect to a wildcard such as 0.0.0.0, so it gets the host at which this node reaches the member. If

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvnode.node.commands import clients, command_docs, connection, diagnostics, scripts, sentinel, server
+from kvnode.node.commands import clients, command_docs, connection, diagnostics, failover, scripts, sentinel, server
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
@@ -27,7 +27,7 @@ def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
 
 register(
     *declared_in("connection", connection, clients),
-    *declared_in("server", server, diagnostics, command_docs),
+    *declared_in("server", server, diagnostics, command_docs, failover),
     *declared_in("scripting", scripts),
     *declared_in("sentinel", sentinel),
     # The remaining commands have no handler of their own.
@@ -60,7 +60,7 @@ COMMANDS: Final = all_commands()
 
 
 def answer(host: Host, session: Session, spec: CommandSpec, command: Command) -> Reply | Reading:
-    """Run a session command and return its reply, or `connection.NOTHING` if none is sent. Raises CommandError."""
+    """Run a session command and return its reply, `connection.NOTHING` or `connection.LATER`. Raises CommandError."""
     if len(command) > WORDS_MAX:
         name = spec.name.lower()
         raise CommandError(f"ERR too many arguments for '{name}' command ({len(command)}, the limit is {WORDS_MAX})")

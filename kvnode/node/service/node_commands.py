@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
-from kvnode.node.commands.connection import NOTHING
+from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.table import answer
+from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.service.reads import Reads
 from kvnode.node.sessions.session import RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
@@ -23,12 +24,14 @@ COSTS: Final = {"CLIENT|KILL": 250, "CLIENT|LIST": 250, "COMMAND|INFO": 250, "CO
 
 
 class NodeCommands:
-    def __init__(self, sessions: Sessions, reads: Reads, slow_log: SlowLog, status: NodeStatus) -> None:
+    def __init__(
+        self, sessions: Sessions, reads: Reads, slow_log: SlowLog, status: NodeStatus, transfer: LeaderTransfer
+    ) -> None:
         self._sessions = sessions
         self._turn = sessions.turn
         self._reads = reads
         self._slow_log = slow_log
-        self.host = NodeHost(sessions, slow_log, status)
+        self.host = NodeHost(sessions, slow_log, status, transfer)
         config, evaluation = sessions.config, sessions.applier.evaluation
         clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
         evaluation.scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, *clocks)
@@ -61,5 +64,5 @@ class NodeCommands:
             self._sessions.release(session)
         elif isinstance(reply, Generator):
             self._reads.start_long(pending, reply, sees_keys=spec.name == "DEBUG|DIGEST")
-        else:
+        elif reply is not LATER:
             self._sessions.answer(pending, reply)

@@ -92,7 +92,7 @@ def test_a_later_version_may_add_fields(message: Any, more: list[None]) -> None:
 JUNK = [None, True, False, 0, -1, 2**63, 2**64 - 1, 1.0, "1", b"1", [], [1], {}, {"a": 1}]
 
 
-@pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if fields(kind)], ids=lambda kind: kind.__name__)
 @given(data=st.data())
 def test_a_field_of_a_wrong_type_or_out_of_range_is_refused(kind: type[Any], data: st.DataObject) -> None:
     good = array(data.draw(message_of(kind)))

@@ -1,0 +1,58 @@
+"""FAILOVER and SENTINEL FAILOVER, which transfer leadership (node/leader_transfer.py).
+
+As in Redis, OK means that the transfer has started. Both commands are declared with `sets_mode`, so they wait for the
+session's earlier replies. Otherwise the old leader could retry them along with an earlier write that it never logged.
+"""
+
+from __future__ import annotations
+
+from kvnode.members import Address
+from kvnode.node.commands.connection import LATER
+from kvnode.node.commands.host import NodeHost
+from kvnode.node.commands.sentinel import announced_address, check_service_name
+from kvnode.node.leader_transfer import ErrorCodes
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
+from kvnode.store.commands.spec import SESSION, command
+
+
+@command(
+    "FAILOVER [TO host port:int]",
+    SESSION,
+    "Start a leadership transfer to the member with this client address, or to the most up-to-date one",
+    sets_mode=True,
+)
+def failover(host: NodeHost, session: Session, args: Command) -> Reply:
+    member = _target(host, session, args[1:]) if args[1:] else ""
+    host.transfer.request(session.pending_replies[-1], member, ErrorCodes("ERR", "ERR"))
+    return LATER
+
+
+@command(
+    "SENTINEL|FAILOVER name",
+    SESSION,
+    "Start a leadership transfer to the most up-to-date follower",
+    group="sentinel",
+    sets_mode=True,
+)
+def sentinel_failover(host: NodeHost, session: Session, args: Command) -> Reply:
+    check_service_name(host, args[2])
+    host.transfer.request(session.pending_replies[-1], "", ErrorCodes(in_progress="INPROG", refused="NOGOODSLAVE"))
+    return LATER
+
+
+def _target(host: NodeHost, session: Session, options: Command) -> str:
+    """Return the id of the member that `TO host port` names, as in the member list or as SENTINEL reports it."""
+    if len(options) != 3 or keyword(options[0]) != b"TO":
+        if any(keyword(option) in (b"ABORT", b"FORCE", b"TIMEOUT") for option in options):
+            raise CommandError("ERR ABORT, FORCE and TIMEOUT are not supported: a transfer ends by itself")
+        raise syntax_error()
+    address = Address(printable(options[1], 255), parse_int64(options[2]))
+    config = host.sessions.config
+    ids = {str(announced_address(config, session, member)).lower(): member.id for member in config.members}
+    ids |= {member.client_address.lower(): member.id for member in config.members}
+    if (member_id := ids.get(str(address).lower())) is not None:
+        return member_id
+    addresses = ", ".join(member.client_address for member in config.members)
+    raise CommandError(f"ERR {address} is not a member of the cluster, whose client addresses are {addresses}")
