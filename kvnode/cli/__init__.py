@@ -54,6 +54,6 @@ def main() -> None:
     """
 
 
-for command in (start, cluster, status, transfer_leader, checkpoint, inspect_log, verify, repair, backup, restore):
+_CLUSTER_COMMANDS = start, cluster, status, transfer_leader, replace_member, checkpoint
+for command in (*_CLUSTER_COMMANDS, inspect_log, verify, repair, backup, restore):
     main.add_command(command)
-main.add_command(replace_member)

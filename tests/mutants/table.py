@@ -640,4 +640,21 @@ TABLE = {
     "M264": Row(_in(ONCE, "test_only_its_own_fence_settles_a_request"), unseen=TESTS_ONLY),
     "M265": Row(_in(ONCE, "test_the_outcome_is_kept_while_later_requests_come_and_go")),
     "M266": Row(_in(ONCE, "test_a_pipeline_that_survives_in_part_continues_after_its_last_logged_write")),
+    "M267": Row(
+        _in("unit/node/test_node_replacement", "test_every_former_address_leads_to_the_current_one"), unseen=TESTS_ONLY
+    ),
+    "M268": Row(
+        _in("cluster/test_replace_member", "test_a_new_address_is_used_only_after_it_is_saved"), unseen=TESTS_ONLY
+    ),
+    "M269": Row(
+        _in("unit/node/test_node_replacement", "test_a_second_process_with_a_members_id_does_not_displace_it"),
+        unseen=TESTS_ONLY,
+    ),
+    "M270": Row(
+        _in(
+            "unit/node/test_node_leader_transfer",
+            "test_a_pipeline_around_the_request_runs_once_and_changes_the_leader_once",
+        ),
+        unseen=TESTS_ONLY,
+    ),
 }
