@@ -329,7 +329,9 @@ def test_a_fence_does_not_settle_a_later_request():
 def test_only_its_own_fence_settles_a_request(member, offset):
     """The other fence may be an earlier one, or come from an earlier run of this node."""
     cluster = led_by("A")
-    client = send(cluster, "INCR n", lost="request")
+    cluster.hold_link(cluster.links["B", "A", "data"])
+    client = cluster.client("B").send("INCR n")
+    cluster.settle()
     cluster.lose("A>B")
     cluster.run(10)
     (request_id,) = cluster["B"].sender._requests
