@@ -71,6 +71,7 @@ class Link:
         self.is_reply_pending = False  # whether a request on this link is waiting for its reply
         self.info = PeerInfo()
         self.sent_origin = ""
+        self.held: list[wire.PeerMessage] = []  # messages to send once the handshake is complete
         self.frames = Frames(wire.HELLO_BYTES_MAX)
 
 
@@ -141,6 +142,12 @@ class Links:
         if link is not None:
             link.is_reply_pending = False
             self.send(link, answer)
+
+    def hold(self, peer: str, channel: str, message: wire.PeerMessage) -> None:
+        """Keep a message for a dialed link that is waiting for its welcome. Without such a link, drop it."""
+        for link in self._links.values():
+            if link.is_dialed and link.peer == peer and link.channel == channel:
+                link.held.append(message)
 
     def heard_ms(self, peer: str) -> float:
         """Return when data last arrived on a connection that the peer dialed."""

@@ -15,7 +15,7 @@ from kvnode.node import wire
 from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import ReadRecords
-from kvnode.node.forwarding.messages import ForwardReplies
+from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts
 from kvnode.node.links import Link, Links, Message
 from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
@@ -66,6 +66,9 @@ class Peers:
         return self.is_up(leader) and (leader, DATA) in self.links.accepted
 
     def _link_opened(self, link: Link) -> None:
+        held, link.held = link.held, []
+        for message in held:
+            self.send(link.peer, message)
         if link.is_dialed and link.channel != RECORDS and self.is_up(link.peer):
             self._turn.log_event("info", "member reached", {"member": link.peer, "address": link.address})
             self._queues[link.peer] = deque()
@@ -96,6 +99,10 @@ class Peers:
         """Send a message, or drop it if the channel is down. Senders never assume delivery without a reply."""
         link = self.links.dialed.get((peer, wire.channel_of(message)))
         if link is None:
+            # A follower forwards requests as soon as it has accepted this node's link. It would not notice the loss of
+            # a reply before its welcome arrives here.
+            if isinstance(message, (ForwardReplies, ForwardScripts)):
+                self.links.hold(peer, DATA, message)
             return
         if isinstance(message, m.Append):
             self._send_append(peer, link, message)

@@ -1,8 +1,8 @@
 """Restarts a node within the same process, to resync a diverged log or to install a received checkpoint.
 
 Safety: once a restart begins, the node takes no further part in the cluster. Disk writes that are already queued stay
-ahead of the truncation, and unsent peer messages are dropped. Every pending client request and forwarded request gets a
-reply.
+ahead of the truncation, and unsent peer messages are dropped. Every pending client request gets a reply. So does
+every forwarded request, unless its sender can settle it from the log.
 """
 
 from __future__ import annotations

@@ -657,4 +657,5 @@ TABLE = {
         ),
         unseen=TESTS_ONLY,
     ),
+    "M271": Row(_in(ONCE, "test_a_request_that_a_rollback_ended_does_not_resume"), unseen=TESTS_ONLY),
 }

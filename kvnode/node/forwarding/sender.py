@@ -13,6 +13,7 @@ lost then fails with -UNKNOWN and is never resent.
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from typing import Any, Final
 
 from kvnode import versions
@@ -68,7 +69,7 @@ class ForwardSender:
         # if a request must be settled.
         self._applied: deque[tuple[int, int, bytes]] = deque()
         self._applied_term = 0
-        self._fence: Fence | None = None  # the fence that this node is waiting for
+        self._fence: Fence | None = None  # the newest fence that this node needs
         self._applied_fence: Fence | None = None
         self.can_settle = False
         """Whether a record has been applied that may settle requests."""
@@ -171,7 +172,7 @@ class ForwardSender:
                 continue
             if request.is_logged and request.may_write:
                 if request.term == self._raft.term:
-                    self._fence = Fence(request.term, request_id)
+                    self._fence = Fence(request.term, self._request_id)
             elif all(map(_is_repeatable, request.pending.commands)):
                 self._run_again(request_id)
             else:
@@ -206,16 +207,13 @@ class ForwardSender:
             return
         if self._requests:
             self._applied.append((self._request_id, record.last_seq, record.outcomes))
-        fence = self._fence
-        if fence is not None and fence.term == record.term and self._has_fence(record.outcomes, fence):
-            self._fence, self._applied_fence = None, fence
-            self.can_settle = True
-
-    def _has_fence(self, encoded: bytes, fence: Fence) -> bool:
-        try:
-            return [self._raft.id, fence.request_id, 0, None] in outcomes.decode(encoded)
-        except FrameError:
-            return False
+        if self._fence is not None:
+            with suppress(FrameError):  # The requests then time out.
+                for member, request_id, done, _ in outcomes.decode(record.outcomes):
+                    # A higher id comes from an earlier run of this node.
+                    if not done and member == self._raft.id and request_id <= self._request_id:
+                        self._applied_fence = Fence(record.term, request_id)
+                        self.can_settle = True
 
     def _forget_outcomes(self) -> None:
         """Drop the outcomes that were applied before the oldest unresolved write was sent."""

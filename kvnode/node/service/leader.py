@@ -41,6 +41,8 @@ from kvnode.store.journal import OPEN
 
 EXPIRED_KEYS_MAX: Final = 100
 """Maximum keys to expire in one turn, small enough not to delay clients."""
+FREEING_REPLY_BYTES_MAX: Final = 4 * 1024
+"""Replaces UNLOGGED_BYTES_MAX on a full disk."""
 
 
 class LeaderService:
@@ -102,6 +104,9 @@ class LeaderService:
         """Run a command that frees space although the disk is full. Return False if it must wait.
 
         Its record is small enough for the reserved disk space (see runtime/log_writer.py)."""
+        if isinstance(session, RemoteSession) and session.unlogged_bytes() > FREEING_REPLY_BYTES_MAX:
+            self._sessions.cut_short(session)
+            return True
         if not self._can_evaluate() or not self._run_data_commands(session, batch, 1):
             return False
         self._has_freed = True

@@ -37,8 +37,8 @@ class Scheduler:
                     sessions.maybe_resume(session)
 
     def _is_current(self, session: RemoteSession) -> bool:
-        """Whether this node is still the leader of the term that the forwarded request was sent in."""
-        return session.term == self._raft.term and self._raft.leading is not None
+        """Whether the forwarded request may go on. This node must still be the leader of the request's term."""
+        return session.term == self._raft.term and self._raft.leading is not None and not session.is_cut_short
 
     def _run_remote(self, session: RemoteSession) -> None:
         """Handle a forwarded request that cannot run now.

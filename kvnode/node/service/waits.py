@@ -14,7 +14,7 @@ class Waits:
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self._turn = sessions.turn
-        self._pending: list[tuple[PendingReply, int, int]] = []  # (reply, followers required, seq)
+        self._pending: list[tuple[PendingReply, int, int, float]] = []  # (reply, followers required, seq, end)
 
     def start(self, pending: PendingReply) -> None:
         """Start `WAIT numreplicas timeout`. The timeout is in milliseconds, and 0 means no timeout."""
@@ -27,8 +27,9 @@ class Waits:
         except CommandError as error:
             self._sessions.answer(pending, error)
             return
-        pending.deadline_ms = self._turn.now_ms + timeout_ms if timeout_ms else inf
-        self._pending.append((pending, count, pending.session.last_write_seq))
+        end_ms = self._turn.now_ms + timeout_ms if timeout_ms else inf
+        pending.deadline_ms = max(pending.deadline_ms, end_ms)  # It applies if WAIT is retried on the next leader.
+        self._pending.append((pending, count, pending.session.last_write_seq, end_ms))
         self.check()
 
     def check(self) -> None:
@@ -37,11 +38,11 @@ class Waits:
         waiting, self._pending = self._pending, []
         if leader is None:
             return  # they were requeued when this node lost leadership
-        for pending, count_wanted, seq in waiting:
+        for pending, count_wanted, seq, end_ms in waiting:
             if pending.conditions == 0 or pending.session.is_gone:
                 continue
             count = sum(progress.voting and progress.match_seq >= seq for progress in leader.progress.values())
-            if count >= count_wanted or self._turn.now_ms >= pending.deadline_ms:
+            if count >= count_wanted or self._turn.now_ms >= end_ms:
                 self._sessions.answer(pending, count)
             else:
-                self._pending.append((pending, count_wanted, seq))
+                self._pending.append((pending, count_wanted, seq, end_ms))

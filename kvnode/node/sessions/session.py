@@ -25,9 +25,9 @@ REPLY_BYTES_MAX = 1024 * 1024
 single reply may exceed it."""
 OUTCOMES_BYTES_MAX = 4 * 1024 * 1024
 """Once the replies to a forwarded request exceed this size, they are sent and the remaining commands are not run."""
-UNLOGGED_BYTES_MAX = 4 * 1024
+UNLOGGED_BYTES_MAX = 256 * 1024
 """A forwarded request ends once the replies since its last write exceed this size, because its next write would have to
-log them. The follower then serves the following reads itself."""
+log them. Continuing in a new request costs a commit, so a much lower limit would make mixed pipelines time out."""
 
 # The unit of a turn's budget is one single-key command, about 4 microseconds. Other work is charged as follows.
 SLICE_COST: Final = 1_000
@@ -219,14 +219,15 @@ class RemoteSession(Session):
     """One request forwarded by a peer. It has a single batch of commands and gets a single response.
 
     `done` counts the commands that were answered. Later ones had no effect, so the peer may retry them. If
-    `logs_outcome` is set, `logged` counts the commands whose replies are in the log or in the open batch."""
+    `logs_outcome` is set, `logged` counts the commands whose replies are in the log or in the open batch. Once
+    `is_cut_short` is set, no command runs any more, not even one that is requeued."""
 
     def __init__(self, peer: str, request_id: int, term: int, now_ms: float) -> None:
         super().__init__(-request_id, f"member {peer}", Requests(), now_ms)
         self.peer = peer
         self.request_id = request_id
         self.term = term
-        self.logs_outcome = False
+        self.logs_outcome = self.is_cut_short = False
         self.logged = 0
         self.collected: list[bytes] = []
         self._collected_bytes = 0

@@ -301,7 +301,7 @@ class Sessions:
         if leader is not None and leader.is_transferring:
             return False
         # Peers that do not know the new leader yet still forward requests here. Stay up to refuse them, because a
-        # broken connection would leave their outcome unknown.
+        # broken connection would leave their outcome unknown below cluster version 2.
         if self.turn.now_ms - self.lost_leadership_ms < LINGER_HEARTBEATS * self.config.heartbeat_ms:
             return False
         if self.clients and not self.is_drain_period_over():
@@ -325,6 +325,7 @@ class Sessions:
 
     def cut_short(self, session: RemoteSession) -> None:
         """Run no more commands of a forwarded request. Its peer will send them again."""
+        session.is_cut_short = True
         session.batches.clear()
         self.release(session)
 

@@ -247,6 +247,35 @@ def test_a_leader_that_restarts_to_resync_leaves_the_answer_to_the_log():
     assert after(crash, cluster, client) == [1]
 
 
+def test_wait_after_a_write_is_retried_when_its_leader_is_deposed():
+    cluster = led_by("A")
+    cluster.hold("A")
+    client = cluster.client("A").send("INCR n", "WAIT 1 10")
+    cluster.run(50)
+    cluster.elect("C")
+    cluster.lose("A")
+    cluster.heal()
+    cluster.run(300)
+    assert client.take() in ([1, 1], [1, 2])
+
+
+def test_a_reply_waits_for_the_handshake_of_the_leaders_new_link():
+    cluster = led_by("A")
+    cluster.links["A", "B", "data"].close()
+    cluster.settle()
+    cluster._dial()
+    link = cluster.links["A", "B", "data"]
+    step_until(cluster, lambda: any(event[0] == "on_link_bytes" for event in cluster.hosts["B"].events))
+    cluster.hold_link(link)  # B has received the hello, and its welcome is delayed.
+    cluster.settle()
+    assert cluster["B"].peers.can_forward_to("A")
+    client = cluster.client("B").send("INCR n")
+    cluster.run(5)
+    assert (cluster.local("A", "n"), client.replies) == (b"1", [])
+    cluster.heal()
+    assert client.take() == [1]
+
+
 # Fences
 
 
@@ -325,6 +354,29 @@ def test_a_fence_does_not_settle_a_later_request():
     assert first.ask("MGET a b") == [b"1", b"1"]
 
 
+def test_an_earlier_fence_settles_its_requests_although_the_link_broke_again():
+    cluster = led_by("A")
+    first = send(cluster, "INCR a", lost="request")
+    cluster.stop_disk("A", "C")
+    cluster.lose("B>A")
+    cluster.heal()
+    cluster.run(60)
+    second = cluster.client("B").send("INCR b")
+    cluster.settle()
+    cluster.hold("A>B")
+    cluster.start_disk("A", "C")
+    cluster.run(60)  # The fence and the second write commit, but B does not know yet.
+    cluster.cut_off("B>A")
+    cluster.settle()
+    cluster.let_go("A>B")
+    cluster.run(60)
+    assert (second.take(), cluster["B"].sender._requests) == ([1], {})
+    cluster.lose("A>B")
+    cluster.heal()
+    cluster.run(100)
+    assert first.take() == [1]
+
+
 @pytest.mark.parametrize(("member", "offset"), [("C", 0), ("B", -1), ("B", 10**6)])
 def test_only_its_own_fence_settles_a_request(member, offset):
     """The other fence may be an earlier one, or come from an earlier run of this node."""
@@ -388,7 +440,61 @@ def test_a_write_that_was_rolled_back_leaves_no_outcome():
     assert after(crash, cluster, client) == [11]
 
 
+def test_a_request_that_a_rollback_ended_does_not_resume():
+    """The full disks first roll back INCR, and then requeue the DEL commands, which had no effect."""
+    cluster = led_by("A")
+    cluster.client("A").ask("SET k 1")
+    cluster.stop_disk("B", "C")
+    cluster.client("A").send("DEL k")
+    other = cluster.client("A")
+    cluster.settle()
+    cluster.hosts["A"].work_ms = 21  # one command per turn
+    client = cluster.client("B").send("DEL k", *["DEL none"] * 4, "INCR n")
+    step_until(cluster, lambda: any(each.pending_replies for each in cluster["A"].sessions._remote.values()))
+    other.send(f"SET k {'x' * 40_000}")
+    cluster.settle()
+    cluster.hosts["A"].work_ms = 0
+    assert cluster["A"].leader_service.evaluation.effects == [("SET", b"n", b"1")]
+    cluster.hold("A>B")
+    cluster.fill_disk("B", "C")
+    cluster.hosts["B"].post("on_disk_full", "No space left on device")
+    cluster.start_disk("B", "C")
+    cluster.run(100)
+    assert cluster["A"].disk.refusal
+    cluster.free_disk("B", "C")
+    cluster.lose("A>B")
+    cluster.let_go("A>B")
+    cluster.hold_link(cluster.links["B", "A", "data"])
+    cluster.run(1000)
+    assert all(row[3] for row in rows(cluster) if row[2])
+    cluster.heal()
+    cluster.run(200)
+    assert client.take() == [1, 0, 0, 0, 0, 1]
+
+
 # Limits
+def test_a_pipeline_of_writes_and_reads_needs_few_commits():
+    cluster = led_by("A")
+    cluster.client("A").ask(f"SET page {'x' * 5000}")
+    client = cluster.client("B").send(*["INCR views", "GET page"] * 1000)
+    cluster.run(100)
+    assert client.take()[::2] == list(range(1, 1001))
+    assert len(rows(cluster)) < 20
+
+
+def test_a_delete_on_full_disks_does_not_log_a_large_read():
+    cluster = led_by("A")
+    cluster.client("A").ask(f"MSET a 1 b 2 page {'x' * 100_000}")
+    cluster.fill_disk("A", "B", "C", reserve=10)
+    for member in "CBA":
+        cluster.hosts[member].post("on_disk_full", "No space left on device")
+        cluster.run(100)
+    assert cluster["A"].disk.refusal
+    cluster.hosts["A"].reader_is_stopped = True  # A checkpoint would replace the records.
+    client = cluster.client("B").send("DEL a", "GET page", "DEL b")
+    cluster.run(200)
+    assert client.take() == [1, b"x" * 100_000, 1]
+    assert [row[3] for row in rows(cluster)] == [b":1\r\n", b":1\r\n"]
 
 
 def test_replies_of_reads_after_the_last_write_are_not_logged():
