@@ -15,6 +15,8 @@ from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, cluster_opti
 from kvnode.config import Member, load_members, parse_members
 
 REQUEST_TIMEOUT_S = 5.0
+START_TIMEOUT_S = 10.0
+"""Time for a replacement that was started just before this command to begin answering."""
 POLL_S = 0.2
 
 Fields = Mapping[str, str | int]
@@ -46,9 +48,13 @@ def replace_member(ids: tuple[str, ...], cluster: str | None, file: Path | None,
         raise Refusal(f"{unknown[0]!r} is not a member of the cluster ({', '.join(known)})")
     with interruptible("run the command again to finish"):
         try:
-            changes = plan_changes(members, {member.id: _ask(member) for member in members}, ids)
+            started_s = time.monotonic() + min(timeout, START_TIMEOUT_S)
+            infos = {member.id: _ask(member, started_s if member.id in ids else 0.0) for member in members}
+            changes = plan_changes(members, infos, ids)
         except Failure as error:
             raise Failure(f"{error.message}. Nothing was changed.") from None
+        if not changes:
+            click.echo("No address has changed.")
         for member, wanted in changes.items():
             _set_members(member, wanted)
             click.echo(f"{member.id} has the new member list.")
@@ -77,7 +83,7 @@ def plan_changes(
             if new.client_address != given[new.id].client_address:
                 raise Failure(
                     f"{member.id} has {new.id} at {new.client_address}, but the given member list has it at "
-                    f"{given[new.id].client_address}"
+                    f"{given[new.id].client_address}. Correct the list, or pass {new.id} too if it is being replaced"
                 )
             if old == new:
                 continue
@@ -93,11 +99,15 @@ def plan_changes(
     return changes
 
 
-def _ask(member: Member) -> Fields:
-    try:
-        fields = ask_info(member.client_address, "raft", REQUEST_TIMEOUT_S)
-    except NoAnswer as error:
-        raise Failure(f"{member.id} at {member.client_address}: {error}") from None
+def _ask(member: Member, retry_until_s: float = 0.0) -> Fields:
+    while True:
+        try:
+            fields = ask_info(member.client_address, "raft", REQUEST_TIMEOUT_S)
+            break
+        except NoAnswer as error:
+            if time.monotonic() >= retry_until_s:
+                raise Failure(f"{member.id} at {member.client_address}: {error}") from None
+        time.sleep(POLL_S)
     if fields["node"] != member.id:
         raise Failure(f"the node at {member.client_address} is {fields['node']}, not {member.id}")
     if "members" not in fields:

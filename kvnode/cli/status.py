@@ -79,9 +79,22 @@ def ask_members(
 ) -> tuple[list[Status], list[str]]:
     """Return the status of each member, and the ids of the members that were discovered through another node."""
     statuses = _ask_all(_targets(cluster, file, nodes), timeout)
+    if not nodes:
+        statuses = _follow_moves(statuses, timeout)
     found = _ask_all(_others(statuses[0]), timeout) if len(nodes) == 1 else []
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
     return statuses, [member["id"] for member in found]
+
+
+def _follow_moves(statuses: list[Status], timeout: float) -> list[Status]:
+    """Ask each silent member again if the others list it at another address, as they do after `replace-member`."""
+    silent = {member["id"]: member["address"] for member in statuses if "node" not in member}
+    listed = sorted({target for member in statuses for target in _others(member)})
+    targets = [(id, address) for id, address in listed if silent.get(id, address) != address]
+    moved = {member["id"]: member for member in _ask_all(targets, timeout) if "node" in member}
+    for id, member in moved.items():
+        warn(f"{id} answers at {member['address']}, not at {silent[id]}; update the member list")
+    return [moved.get(member["id"], member) for member in statuses]
 
 
 def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str | None:

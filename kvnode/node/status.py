@@ -252,9 +252,13 @@ class NodeStatus:
     def expects_leader(self) -> bool:
         """Whether this node names no master but has a quorum and recently had a leader, so that one may follow soon."""
         raft, topology = self._raft, self.topology()
-        is_recent = self.turn.now_ms - self._leader_ms < ELECTION_TIMEOUTS * raft.options.election_timeout_max_ms
         has_quorum = len(topology.reachable) >= raft.quorum
-        return topology.master is None and has_quorum and is_recent and not raft.is_shutting_down
+        return topology.master is None and has_quorum and not self._is_leader_overdue() and not raft.is_shutting_down
+
+    def _is_leader_overdue(self) -> bool:
+        """Whether this node has been without a leader for longer than an election takes."""
+        waited_ms = self.turn.now_ms - self._leader_ms
+        return self._raft.leader is None and waited_ms >= ELECTION_TIMEOUTS * self._raft.options.election_timeout_max_ms
 
     def _is_catching_up(self) -> bool:
         """A follower also counts as catching up until it has matched its log with the leader's."""
@@ -310,6 +314,7 @@ class NodeStatus:
             "no vote": not raft.may_vote,
         }
         state = ", ".join(name for name, is_so in troubles.items() if is_so)
+        state = state or ("no leader" if self._is_leader_overdue() else "")
         state = state or ("catching up" if self.replication_info().is_syncing else "")
         if self._is_checkpoint_overdue or self.checkpoints.is_package_replaced:
             return f"{state}, no checkpoints" if state else "no checkpoints"
@@ -330,6 +335,8 @@ class NodeStatus:
                 others = f"the cluster name or member list is different on {differing}"
                 return f"{text}{others}; see the server logs for details"
             return f"{text}start the missing nodes, wait for them to finish loading, or check the network"
+        if raft.may_vote and away and self._is_leader_overdue():
+            return f"{raft.id} has no leader and cannot reach {', '.join(away)}: check the network"
         if raft.may_vote:
             is_restored = self._peers.links.compatibility.origin not in ("", EMPTY_ORIGIN)
             hint = "; after a restore, check that a quorum of the members was restored" if is_restored else ""

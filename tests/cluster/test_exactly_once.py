@@ -46,10 +46,12 @@ class Counting:
 
     def _run(self, number):
         increment = (command, pipeline, transaction, script)[number % 4]
-        node = None
+        node, client = None, None
         while not self.is_over:
             wanted = self.nodes[number % len(self.nodes)]
             if wanted != node:
+                if client:
+                    client.close()
                 node, client = wanted, self.cluster.client(wanted, socket_timeout=60)
             try:
                 self.numbers.extend(increment(client))
@@ -103,7 +105,7 @@ def fail_leader(cluster, clients, fault):
 
 
 def settlements(cluster):
-    return sum(log.count("forwarded requests settled from the log") for log in cluster.logs().values())
+    return sum(cluster.log_text(member).count("forwarded requests settled from the log") for member in cluster.ids)
 
 
 @pytest.mark.parametrize(

@@ -80,7 +80,7 @@ def follow_procedure(cluster: Machines, id: str) -> None:
     cluster.config_file(id).write_text(text.replace("/var/lib/kvnode", str(cluster.data(id))))
     for line in block("sh").splitlines():
         if line == "systemctl start kvnode":
-            cluster.start(id)
+            cluster.launch(id)  # Like systemd, this does not wait until the node is ready.
             continue
         words = [{"C": id, "/etc/kvnode.toml": str(cluster.config_file(id))}.get(word, word) for word in line.split()]
         assert words[0] == "kvnode"
@@ -97,7 +97,7 @@ def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
     for role in ("follower", "leader"):
         dead = cluster.followers()[0] if role == "follower" else cluster.wait_for_leader()
         survivors = [id for id in cluster.ids if id != dead]
-        pids = [cluster.pid(id) for id in survivors]
+        pids, old_list = [cluster.pid(id) for id in survivors], cluster.spec
         with load(cluster, role, *survivors, clients=1, pause_ms=2) as writers:
             writers.wait_for(50)
             lose_machine(cluster, make_cluster, dead)
@@ -106,6 +106,8 @@ def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
             writers.wait_for(50)
             told.append(writers.stop())
         assert [cluster.pid(id) for id in survivors] == pids
+        shown = kvnode("status", "--cluster", old_list, "--timeout", "10")
+        assert ("3 of 3 members up" in shown.stdout, f"{dead} answers at" in shown.stderr) == (True, True), shown
         assert all(cluster.info(id)["members"] == cluster.spec for id in cluster.ids)
 
     cluster.kill(cluster.wait_for_leader() if cluster.wait_for_leader() != dead else survivors[0])

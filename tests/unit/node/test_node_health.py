@@ -49,6 +49,17 @@ def test_who_hears_of_no_majority_names_the_members_that_are_missing() -> None:
     assert cluster["C"].status.why_no_writes() == cluster["C"].status.why_no_leader()
 
 
+def test_a_follower_that_is_cut_off_from_the_leader_alone_is_not_healthy() -> None:
+    cluster = led_by("A")
+    cluster.hold("A-B")
+    cluster.run(4000)
+    assert [cluster[member].status.state() for member in "ABC"] == ["", "no leader", ""]
+    assert cluster["B"].status.why_no_leader() == "B has no leader and cannot reach A: check the network"
+    cluster.heal()
+    cluster.run(200)
+    assert cluster["B"].status.state() == ""
+
+
 def test_a_new_cluster_waits_for_all_members() -> None:
     cluster = Cluster(may_vote=False, down="C")
     cluster.run(3000)
