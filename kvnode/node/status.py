@@ -232,19 +232,23 @@ class NodeStatus:
     def topology(self) -> Topology:
         """Return the cluster as this node sees it.
 
-        Followers do not exchange heartbeats, so only the leader notices a follower that is connected but silent."""
+        A member that should be sending heartbeats or replies counts as down after an election timeout of silence.
+        Followers do not exchange heartbeats, so they do not notice that about each other."""
         raft, here = self._raft, self.replication_info()
         reachable = set(raft.members).difference(self._unreachable_peers())
         seqs = {raft.id: here.seq}
+        oldest_ms, heard_ms = self.turn.now_ms - raft.options.election_timeout_ms, self._peers.links.heard_ms
         if raft.leading is not None:
-            oldest_ms = self.turn.now_ms - raft.options.election_timeout_max_ms
             for peer, progress in raft.leading.progress.items():
                 seqs[peer] = progress.match_seq
                 if progress.heard_ms < oldest_ms:
                     reachable.discard(peer)
+        elif raft.leader is None and self._sessions.lost_leadership_ms >= self._leader_ms:  # It was the last leader.
+            reachable.difference_update(peer for peer in raft.peers if heard_ms(peer) < oldest_ms)
         if len(reachable) < raft.quorum:
             return Topology(reachable=frozenset(reachable), seqs=seqs, term=raft.term)
-        master = self.config.me if here.is_master else here.master if here.is_linked else None
+        is_following = here.is_linked and heard_ms(raft.leader or "") >= oldest_ms
+        master = self.config.me if here.is_master else here.master if is_following else None
         is_serving = not (here.is_syncing or here.is_shutting_down) and raft.divergence is None
         serving = reachable if is_serving else reachable - {raft.id}
         return Topology(master, frozenset(reachable), frozenset(serving), seqs, raft.term)

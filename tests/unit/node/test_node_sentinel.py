@@ -108,6 +108,20 @@ def test_an_isolated_node_names_no_master_and_no_usable_replica(id: str, is_sile
     assert master_at(cluster, id) == ADDRESSES[cluster.leaders[0]]
 
 
+def test_after_an_election_timeout_no_node_sends_clients_to_a_partitioned_leader() -> None:
+    cluster = led_by("A", election_timeout_ms=500, election_timeout_max_ms=3000)
+    cluster.hold("A")
+    cluster.run(600)
+    assert cluster["B"].raft.leader == "A"
+    waiting = cluster.client("B").send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    while cluster.leaders in ([], ["A"]):
+        assert master_at(cluster, "A") is None
+        assert waiting.replies == []
+        cluster.run(100)
+    cluster.run(100)
+    assert waiting.take() == [ADDRESSES[cluster.leaders[-1]]]
+
+
 def test_a_follower_in_the_minority_does_not_name_the_leader_next_to_it() -> None:
     cluster = led_by("A", "ABCDE")
     cluster.cut_off("A-C A-D A-E B-C B-D B-E")
