@@ -27,6 +27,7 @@ ELIGIBLE_MARKERS = "not alone and not root"
 EXCLUDED_TESTS = (
     # These need npm or take at least 30 seconds each.
     "tests/programs/",
+    "tests/cluster/test_exactly_once.py::test_clients_of_surviving_nodes_",
     # These make three torture runs each and would use up most of the time.
     "tests/fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[D1]",
     "tests/fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[N10]",
@@ -34,6 +35,7 @@ EXCLUDED_TESTS = (
     "tests/fault_matrix/test_rows.py",
     # These assert an elapsed time or a rate, as the tests marked `alone` do.
     "tests/cluster/test_failover.py::test_two_of_three_killed_a_follower_survives",
+    "tests/cluster/test_haproxy.py::test_scripts_shorter_",
     "tests/fault_matrix/test_clocks.py",
     "tests/fault_matrix/test_network.py::test_n07_",
     "tests/fault_matrix/test_network.py::test_n11_",

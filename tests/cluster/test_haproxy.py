@@ -181,3 +181,4 @@ def test_scripts_shorter_than_the_check_timeout_close_no_connection(cluster: Clu
             assert max(durations_s) >= timeout_s
             return
         error.match("script_time_max_ms")
+        assert client.ping()  # A check that is answered in the same turn as the next script would wait for that too.

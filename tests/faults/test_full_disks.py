@@ -42,8 +42,15 @@ def check_no_half_record(cluster: Cluster, id: str) -> None:
 
 
 def wait_for_room(cluster: SmallDisks, *ids: str) -> None:
+    """A node that lags may install a checkpoint meanwhile. It then closes its connections and reports no disk state."""
+
+    def has_room(id: str) -> bool:
+        with suppress(redis.ConnectionError):
+            return cluster.info(id, "persistence").get("disk_full") == 0
+        return False
+
     for id in ids:
-        eventually(lambda id=id: not cluster.is_full(id), f"{id} has room again")  # type: ignore[misc]
+        eventually(lambda id=id: has_room(id), f"{id} has room again")  # type: ignore[misc]
 
 
 def test_one_is_full(small_disks: SmallDisks) -> None:
