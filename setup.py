@@ -30,9 +30,9 @@ COMPILED = {
     "kvnode/runtime": "connections disk log_writer loop",
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit scan_order "
-    "script_sources slices table view watches",
+    "script_sources sequence slices table view watches",
     "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",
-    "kvnode/store/types": "hashes interface registry strings tables",
+    "kvnode/store/types": "hashes interface lists registry sets sorted_sets streams strings tables",
 }
 """The modules on the hot path, and those that subclass their classes. Compiling more would only slow down the build.
 

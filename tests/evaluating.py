@@ -47,11 +47,12 @@ class Leader:
                 self.commit()
             bookmark = len(evaluation.effects)
             reply = command.evaluate(evaluation, words)
+            reply = drain(reply) if isinstance(reply, Generator) else reply
         except CommandError as error:
             assert len(evaluation.effects) == bookmark, "refused after it had taken effect"
             return plain_reply(error)
         evaluation.finish(bookmark)
-        return plain_reply(drain(reply) if isinstance(reply, Generator) else reply)
+        return plain_reply(reply)
 
     def log(self) -> list[Any]:
         """The entries of the open batch, which are logged now and not committed."""

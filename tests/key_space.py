@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import Any
 
+from kvnode.store.database import Database
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.expiries import Expiries
 from kvnode.store.journal import STEP
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.table import Table
-from kvnode.store.types.hashes import HASH
+from kvnode.store.table import Collection, Table
+from kvnode.store.types.hashes import HASH, Hash
+from kvnode.store.types.registry import type_name, type_of
 
 Content = dict[bytes, tuple[Any, int]]
-"""Maps each key to its value (bytes, or a dict of fields) and its expiry time."""
+"""Maps each key to its value and its expiry time. A value is bytes, a dict of hash fields, or its type and its dump."""
 
 
 def content(keyspace: KeySpace) -> Content:
@@ -19,12 +23,16 @@ def content(keyspace: KeySpace) -> Content:
 
 
 def committed_content(evaluation: Evaluation) -> Content:
-    """Return the content without uncommitted changes, by applying the journal to copies of the changed objects."""
-    db, copies = evaluation.keyspace.db, {}
+    """Return the content without uncommitted changes, by applying the journal to copies of the changed objects.
+
+    Collections other than hashes are rolled back in place and then restored."""
+    db, copies, redo = evaluation.keyspace.db, {}, []
     steps = [step for batch in evaluation.journal.batches for step in batch.steps]
     for at in range(len(steps) - STEP, -1, -STEP):
         target, where, old = steps[at : at + STEP]
-        if target is evaluation.keyspace:
+        if isinstance(target, Collection) and not isinstance(target, (Database, Expiries, Hash)):
+            redo.append((target, *_swap(target, where, old)))
+        elif target is evaluation.keyspace:
             db = old if where == "db" else db
         elif isinstance(target, Table):
             if id(target) not in copies:
@@ -32,12 +40,24 @@ def committed_content(evaluation: Evaluation) -> Content:
             copies[id(target)][where] = old
         else:
             copies.setdefault(id(target), target.copy())[where[0] : where[0] + where[1]] = old
-    return _content(db, copies)
+    found = _content(db, copies)
+    for step in reversed(redo):
+        _swap(*step)
+    return found
+
+
+def _swap(target: Any, where: Any, old: Any) -> tuple[Any, Any]:
+    """Apply a journal step to a collection, and return the step that reverses it."""
+    if isinstance(target, Table):
+        return where, target.put(where, old)
+    return (where[0], len(old)), target.splice(*where, old)
 
 
 def plain(value: Any, copies: dict[int, Any] | None = None) -> Any:
     if type(value) in (bytes, bytearray):
         return bytes((copies or {}).get(id(value), value))
+    if value is not None and type_of(value) is not HASH:
+        return type_name(value), *chain.from_iterable(type_of(value).dump(value))
     return None if value is None else dict(sorted(_items(HASH.read(value), copies or {}).items()))
 
 

@@ -128,9 +128,13 @@ def encode_in_slices(reply: Reply, protocol: int) -> Generator[None, None, bytes
             _append_pairs(parts, reply, reply.flat[begin : begin + SLICE_ELEMENTS], protocol)
             yield
         return b"".join(parts)
-    if not isinstance(reply, list):
+    if isinstance(reply, Members):
+        parts = [(b"~%d\r\n" if protocol == RESP3 else b"*%d\r\n") % len(reply.items)]
+        reply = reply.items
+    elif isinstance(reply, list):
+        parts = [b"*%d\r\n" % len(reply)]
+    else:
         return encode(reply, protocol)
-    parts = [b"*%d\r\n" % len(reply)]
     is_flat = not any(isinstance(element, (list, Pairs)) for element in reply[:SLICE_ELEMENTS])
     for begin in range(0, len(reply), SLICE_ELEMENTS):
         elements = reply[begin : begin + SLICE_ELEMENTS]

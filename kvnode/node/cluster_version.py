@@ -42,7 +42,7 @@ class ClusterVersion:
         self._reported = self._keyspace.level
         self._target = 0  # the version that all members have advertised since `_target_since_ms`
         self._target_since_ms = turn.now_ms
-        applier.evaluation.why_not_version_1 = self.why_not_version_1
+        applier.evaluation.why_not_version = self.why_not_version
         self._warn_if_not_held()
 
     def _warn_if_not_held(self) -> None:
@@ -60,15 +60,20 @@ class ClusterVersion:
             advertised[peer] = links.levels.get(peer, 0) if is_connected else 0
         return advertised
 
-    def why_not_version_1(self) -> str:
-        """Return why entries that need version 1 cannot be logged yet, or "" if they can."""
-        needed = versions.HASHES_AND_EXPIRY
+    def why_not_version(self, needed: int) -> str:
+        """Return why entries that need a version cannot be logged yet, or "" if they can.
+
+        The first entry that needs version 1 raises the version. Later versions wait for their VERSION entry."""
         if self._keyspace.level >= needed:
             return ""
-        if self._config.cluster_version_max < needed:
-            return f"this needs cluster version {needed}, but cluster_version_max holds it at 0 on {self._config.id}"
-        names = ", ".join(member for member, version in self._advertised().items() if version < needed)
-        return names and f"this needs cluster version {needed}, but {names} may be down or limited to an older version"
+        text, held = f"this needs cluster version {needed}", self._config.cluster_version_max
+        if held < needed:
+            return f"{text}, but cluster_version_max holds it at {held} on {self._config.id}"
+        if names := ", ".join(member for member, version in self._advertised().items() if version < needed):
+            return f"{text}, but {names} may be down or limited to an older version"
+        if needed == versions.HASHES_AND_EXPIRY:
+            return ""
+        return f"{text}, which takes effect once all members have been connected for {RAISE_DELAY_MS / 1000:g} seconds"
 
     def first_entry(self) -> Entry:
         """Return the entry that opens a leader's term. A new cluster starts at the highest common version.

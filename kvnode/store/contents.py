@@ -14,7 +14,8 @@ from typing import Any, Final
 from kvnode.store.database import Database
 from kvnode.store.journal import STEP, Journal
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
-from kvnode.store.table import Garbage, Table, free_some, memory_of
+from kvnode.store.sequence import Deque
+from kvnode.store.table import Garbage, Table, free_some
 from kvnode.store.watches import Watches
 
 KEEP: Final = -1
@@ -83,24 +84,31 @@ class Contents:
             self._record(self.db.expiries, key, old)
 
     def put_element(self, key: bytes, table: Table, name: bytes, value: Any) -> Any:
-        """Change one element of `table`, which is the value of `key`. Return the element's old value."""
+        """Change one element of `table`, which is (part of) the value of `key`. Return the element's old value."""
         self._will_change(key)
         old = self._put_element(table, name, value)
         self._record(table, name, old)
         return old
 
     def _put_element(self, table: Table, name: bytes, value: Any) -> Any:
-        before = memory_of(table)
+        before = table.footprint()
         old = table.put(name, value)
-        self.db.size += memory_of(table) - before
+        self.db.size += table.footprint() - before
         return old
 
-    def splice(self, key: bytes, sequence: bytearray, at: int, count: int, items: bytes) -> None:
-        """Replace `count` items from position `at` of `sequence`, which is the value of `key`."""
+    def splice(self, key: bytes, sequence: bytearray | Deque, at: int, count: int, items: Any) -> Any:
+        """Replace `count` items from position `at` of `sequence`, which is the value of `key`. Return those items."""
         self._will_change(key)
-        self._record(sequence, (at, len(items)), self._splice(sequence, at, count, items))
+        removed = self._splice(sequence, at, count, items)
+        self._record(sequence, (at, len(items)), removed)
+        return removed
 
-    def _splice(self, sequence: bytearray, at: int, count: int, items: bytes) -> bytes:
+    def _splice(self, sequence: bytearray | Deque, at: int, count: int, items: Any) -> Any:
+        if isinstance(sequence, Deque):
+            before = sequence.footprint()
+            elements = sequence.splice(at, count, items)
+            self.db.size += sequence.footprint() - before
+            return elements
         removed = bytes(sequence[at : at + count])
         sequence[at : at + count] = items
         self.db.size += len(items) - len(removed)

@@ -6,13 +6,17 @@ command is not logged. Replay therefore executes no commands, and does not depen
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Any, Final
 
 from kvnode.invariant import InvariantError
 from kvnode.store.contents import Contents
 
 Entry = tuple[Any, ...]
+
+ENTRY_BYTES: Final = 64 * 1024
+FIELD_BYTES: Final = 5  # the most that msgpack adds to a field
 
 
 class Effect:
@@ -29,6 +33,28 @@ class Effect:
         self.names = operands.replace(":int", "").split()
         self.form = "".join(["n" if name.endswith(":int") else "b" for name in operands.split()]) + "b" * (repeated - 1)
         """A letter for each required field: "b" for bytes and "n" for a number."""
+
+
+def split(verb: str, key: bytes, fields: Iterable[bytes], group: int = 1) -> Iterator[Entry]:
+    """Yield entries `(verb, key, *fields)` of up to ENTRY_BYTES, keeping each `group` consecutive fields together.
+
+    Raises ValueError if the last group is incomplete."""
+    taken: list[bytes] = []
+    size = 0
+    rest = iter(fields)
+    while together := list(islice(rest, group)):
+        if len(together) < group:
+            raise ValueError("the last element is incomplete")
+        more = FIELD_BYTES * group
+        for field in together:
+            more += len(field)
+        if size and size + more > ENTRY_BYTES:
+            yield (verb, key, *taken)
+            taken, size = [], 0
+        taken += together
+        size += more
+    if taken:
+        yield (verb, key, *taken)
 
 
 def existing(contents: Contents, entry: Entry) -> Any:

@@ -14,7 +14,7 @@ from kvnode import versions
 from kvnode.reply import CommandAborted
 from kvnode.store.effects import Entry
 from kvnode.store.journal import OPEN, STEP, Batch
-from kvnode.store.keyspace import KeySpace
+from kvnode.store.keyspace import EFFECTS, KeySpace
 from kvnode.store.memory_limit import MemoryLimit
 from kvnode.store.script_sources import RecentScripts
 from kvnode.store.view import View
@@ -51,7 +51,8 @@ class Evaluation(View):
         self.memory_limit = MemoryLimit(keyspace)
         self.is_partial = False
         """Whether a command that runs in slices has started and not finished."""
-        self.why_not_version_1: Callable[[], str] = str
+        self.why_not_version: Callable[[int], str] = lambda version: ""
+        """Returns why entries that need this cluster version cannot be logged yet, or "" if they can."""
         self.stopwatch: Callable[[], float] = float
         """Returns seconds, and decides when a transaction yields."""
         self.pulse: Callable[[], None] = lambda: None
@@ -73,14 +74,22 @@ class Evaluation(View):
 
     def require_version_1(self) -> None:
         """Raise NotYet while a member may not know hashes and expiry. Call this before a command's first effect."""
-        if not self.keyspace.level and (reason := self.why_not_version_1()):
+        self.require_version(versions.HASHES_AND_EXPIRY)
+
+    def require_version(self, version: int) -> None:
+        """Raise NotYet while a member may not support a cluster version. Call this before a command's first effect."""
+        if self.keyspace.level < version and (reason := self.why_not_version(version)):
             raise NotYet(f"CLUSTERDOWN {reason}; the command was not applied")
 
     def do(self, *effect: Any) -> None:
         self.take(effect)
 
     def take(self, effect: Entry) -> Any:
-        """Apply an effect, add it to the open batch and return its result."""
+        """Apply an effect, add it to the open batch and return its result.
+
+        Safety: an effect of cluster version 2 is refused until the log has that version."""
+        if self.keyspace.level < versions.SUPPORTED and EFFECTS[effect[0]].level > versions.HASHES_AND_EXPIRY:
+            self.require_version(EFFECTS[effect[0]].level)
         self.journal.begin()
         result = self.keyspace.take(effect)
         self.effects.append(effect)

@@ -100,6 +100,10 @@ def _nothing(keyspace: KeySpace, entry: Entry) -> None:
     (_,) = entry
 
 
+def _message(keyspace: KeySpace, entry: Entry) -> None:
+    _, _channel, _payload = entry
+
+
 def _level(keyspace: KeySpace, entry: Entry) -> None:
     _, level = entry
     if level > versions.SUPPORTED:
@@ -136,8 +140,14 @@ SCRIPT_EFFECTS: Final[dict[str, Effect]] = {
     "SCRIPTLOAD": Effect(_script_load, "source", level=versions.SHARED_SCRIPTS),
     "SCRIPTFLUSH": Effect(_script_flush, level=versions.SHARED_SCRIPTS),
 }
+MESSAGE_EFFECTS: Final[dict[str, Effect]] = {
+    "PUBLISH": Effect(_message, "channel message", level=versions.MESSAGES),
+    "SPUBLISH": Effect(_message, "channel message", level=versions.MESSAGES),
+}
+"""These change nothing. Each node delivers them to its subscribers once their record is applied."""
 EFFECTS: Final[dict[str, Effect]] = {
     **KEY_EFFECTS,
+    **MESSAGE_EFFECTS,
     **SCRIPT_EFFECTS,
     "RENAME": Effect(_rename, "key target", level=versions.RENAME_EFFECT),
     "FLUSHALL": Effect(_flushall),

@@ -35,8 +35,25 @@ Garbage = list[Any]
 """Dicts and lists that are no longer used. `free_some` empties them incrementally."""
 
 
-class Table:
-    """Maps names to values, which are never None. `size` is the memory of all names and values."""
+class Collection:
+    """A value that changes in place. `count` is the number of its elements, and `size` is the memory of their data."""
+
+    def __init__(self, garbage: Garbage) -> None:
+        self.garbage = garbage
+        self.count = 0
+        self.size = 0
+
+    def footprint(self) -> int:
+        """Return the bytes that the value counts for, in constant time and from the contents alone."""
+        raise NotImplementedError
+
+    def copy(self) -> Collection:
+        """Return a value with the same contents that later changes do not affect."""
+        raise NotImplementedError
+
+
+class Table(Collection):
+    """Maps names to values, which are never None."""
 
     def __init__(self, garbage: Garbage, items: dict[bytes, Any] | None = None) -> None:
         """`items` makes a read-only table, whose `size` is not computed."""
@@ -52,6 +69,9 @@ class Table:
         if self._mask or self.size >> FREE_BYTES_SHIFT > FREE_SLICE:
             self.garbage += self.dicts
         self._drop_order()
+
+    def footprint(self) -> int:
+        return TABLE_BYTES + ELEMENT_BYTES * self.count + self.size
 
     def _dict_of(self, name: bytes) -> dict[bytes, Any]:
         hash_: i64 = hash(name)  # A machine word avoids allocating an integer object.
@@ -164,8 +184,8 @@ def memory_of(value: Any) -> int:
     """Return the bytes that a value counts for. The result depends on the content alone, so all members agree on it."""
     if isinstance(value, bytes):
         return len(value)
-    if isinstance(value, Table):
-        return TABLE_BYTES + ELEMENT_BYTES * value.count + value.size
+    if isinstance(value, Collection):
+        return value.footprint()
     return len(value) if isinstance(value, bytearray) else 0
 
 
@@ -175,7 +195,7 @@ def free_some(garbage: Garbage, budget: int = FREE_SLICE) -> bool:
         container = garbage.pop()
         while container and budget > 0:
             freed = container.popitem()[1] if type(container) is dict else container.pop()
-            if not isinstance(freed, Table):
+            if not isinstance(freed, Collection):
                 budget -= memory_of(freed) >> FREE_BYTES_SHIFT
             elif type(container) is dict:  # A list of journal steps mostly refers to tables that live on.
                 budget -= min(freed.count, SPREAD_MIN)

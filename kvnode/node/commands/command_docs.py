@@ -124,6 +124,8 @@ def _info_of(spec: CommandSpec) -> Reply:
         readonly=spec.kind is READ,
         write=spec.kind is WRITE,
         denyoom=spec.grows,
+        blocking=spec.blocks is not None,
+        movablekeys=spec.more_keys is not None,
         loading=spec.loading,
         stale=spec.loading,
         fast=spec.complexity == "O(1)",

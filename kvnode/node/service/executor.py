@@ -159,14 +159,16 @@ class Executor:
             self._memory_limit.admit(spec.grows)
         first = len(evaluation.effects)
         try:
-            reply: Reply = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore
+            reply: Any = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore
         except CommandError:
             invariant(len(evaluation.effects) == first, "a command was refused after it had taken effect")
             raise
+        if not is_scalar(reply) and isinstance(reply, Generator):
+            raise TakesLong("ERR the write needs more than one time slice")
         if evaluation.finish(first):
             self.wrote = self._has_written = True
             self.is_full = evaluation.bytes > self._batch_bytes_max
-        return reply
+        return reply  # type: ignore[no-any-return]
 
     def _runs_later(self, error: CommandError, batch: RequestBatch) -> bool:
         """Whether the command that raised `error` is tried again instead of failing."""

@@ -143,6 +143,7 @@ class Session:
     def reset(self) -> None:
         """Set the connection's modes to their defaults, for a new connection or for RESET."""
         self.protocol = RESP2
+        self.database = 0
         self.is_readonly = self.tells_seq = False
         self.is_silent = self.skips_reply = False
         self.queue: Any = None  # the commands queued since MULTI, or None

@@ -11,12 +11,14 @@ from typing import Any, Final
 import google_crc32c
 import msgpack
 
+from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import each_option, parse_int64, syntax_error
 from kvnode.store.commands.expiry import parse_expiry
 from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.effects import Entry
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.keyspace import EFFECTS
 from kvnode.store.limits import Limits
 from kvnode.store.types.registry import TYPES, type_of
 from kvnode.store.view import View
@@ -31,7 +33,7 @@ def check_size(limits: Limits, value: Any) -> None:
     """Raise CommandError if the value is too large to copy in one command."""
     count, size = type_of(value).extent(value)
     if count > ELEMENTS_MAX:
-        raise CommandError(f"ERR value has too many fields ({count}, the limit for this command is {ELEMENTS_MAX})")
+        raise CommandError(f"ERR value has too many elements ({count}, the limit for this command is {ELEMENTS_MAX})")
     limits.check_value_bytes(size)
 
 
@@ -39,7 +41,7 @@ def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int
     """Replace whatever `key` holds with the value that `effects` create."""
     is_string = effects[0][0] == "SET"
     if expires_ms or not is_string:
-        store.require_version_1()
+        store.require_version(max(versions.HASHES_AND_EXPIRY, EFFECTS[effects[0][0]].level))
     if not is_string and store.lookup(key) is not None:
         store.do("DEL", key)
     for effect in effects:

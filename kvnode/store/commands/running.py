@@ -8,6 +8,7 @@ from typing import Final
 from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status
 from kvnode.store.commands.spec import WORDS_AT_ONCE, WRITE, CommandSpec, Reading, Slices, is_scalar
 from kvnode.store.commands.table import find, resolve
+from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 
@@ -48,7 +49,8 @@ def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: boo
             store.see_all()
         reply = evaluate(store, command)
         if not is_scalar(reply) and isinstance(reply, Generator):
-            return _all_or_nothing(store, _expire_all_and_read(store, reply) if spec.lists_keys else reply)
+            reading = _expire_all_and_read(store, reply) if spec.lists_keys else reply
+            return _all_or_nothing(store, _checked(store, spec, reading) if spec.kind is WRITE else reading)
         _check_changes(store)
         _check_overshoot(store, spec)
     except CommandAborted:
@@ -92,7 +94,8 @@ def _all_or_nothing(store: Evaluation, slices: Reading) -> Reading:
 
 def _check_changes(store: Evaluation) -> None:
     if store.bytes > CHANGED_BYTES_MAX:
-        raise CommandAborted(f"ERR transaction or script writes too much data (the limit is {CHANGED_BYTES_MAX} bytes)")
+        what = "the command, transaction or script"
+        raise CommandAborted(f"ERR {what} writes too much data (the limit is {CHANGED_BYTES_MAX} bytes)")
 
 
 def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
@@ -120,12 +123,33 @@ def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
     for start in range(0, len(keys), WORDS_AT_ONCE):
         store.expire(keys[start : start + WORDS_AT_ONCE])
         yield
-    with Slices(spec.in_slices(store, command)) as slices:
+    is_split = spec.is_wide(command) or spec.internal_name
+    with Slices(spec.in_slices(store, command) if is_split else _long_write(store, spec, command)) as slices:
         while slices.run_next():
             _check_overshoot(store, spec)
             yield
     _check_overshoot(store, spec)
     return slices.reply
+
+
+def _long_write(store: Evaluation, spec: CommandSpec, command: list[bytes]) -> Reading:
+    """Run a write whose handler has returned a Reading. It has the time and size limits of a transaction."""
+    reply = spec.evaluate(store, command)  # type: ignore[misc]
+    if isinstance(reply, Generator):
+        return (yield from Pace(store.stopwatch, "the command").through(_checked(store, spec, reply)))
+    return reply
+
+
+def _checked(store: Evaluation, spec: CommandSpec, reading: Reading) -> Reading:
+    """Check the limits on size and memory after each slice of a long write."""
+    with Slices(reading) as slices:
+        while True:
+            has_more = slices.run_next()
+            _check_changes(store)
+            _check_overshoot(store, spec)
+            if not has_more:
+                return slices.reply
+            yield
 
 
 def _check_overshoot(store: Evaluation, spec: CommandSpec) -> None:

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
+from itertools import pairwise
 from types import ModuleType
 from typing import Any, Final, TypeVar
 
-from kvnode.reply import OK, Reply
+from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.commands.blocking import Wait
 from kvnode.store.commands.syntax import Arg, count, key_positions, parse, without_types
 from kvnode.store.view import View
 
@@ -80,11 +83,16 @@ class CommandSpec:
     group: str = ""
     usage: str = ""  # the syntax of the arguments, without types
     arguments: tuple[Arg, ...] = ()
-    keys: tuple[int, int, int] = (0, 0, 0)  # first key, last key (-1 for the last argument) and step
+    keys: tuple[int, int, int] = (0, 0, 0)  # first key, last key (negative from the end) and step
+    more_keys: Callable[[list[bytes]], list[bytes]] | None = None
+    """Finds the keys that have no fixed position, and must not raise. It is derived from `numkeys key [key ...]`."""
     subcommands: tuple[CommandSpec, ...] = ()
     evaluate: Evaluate | None = None
     """The handler, or None for a session command. It takes a View (an Evaluation for a write) and arguments that match
-    the arity. A long read returns a Reading. A handler that raises CommandError must not have changed anything."""
+    the arity. A handler that raises CommandError must not have changed anything.
+
+    A long read or write returns a Reading instead, without having changed anything. It may be called again before that
+    Reading runs. Nothing else runs between the slices of a write, and a CommandError in any slice rolls it back."""
     answer: Any = None  # the handler of a session command (see node/commands/)
 
     # Options of any command
@@ -100,6 +108,9 @@ class CommandSpec:
     splits: bool | Callable[[Any, list[bytes]], Reading] = False
     """How to run a wide request in slices. True calls the handler for each slice of the last, repeated argument and
     adds up the replies. Safety: This is opt-in, because it is wrong for commands that need all arguments at once."""
+
+    blocks: Callable[[list[bytes]], Wait | None] | None = None
+    """Returns what a request waits for, or None if it does not block. It may raise CommandError for invalid syntax."""
 
     # Options of session commands
     loading: bool = False  # A node answers it while it is still replaying its log.
@@ -117,9 +128,15 @@ class CommandSpec:
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
         first, last, step = self.keys
-        if last == first:
-            return args[first : first + 1] if first else []
-        return args[first : last + 1 if last > 0 else None : step]
+        keys = args[first : last + 1 or None : step] if first else []
+        return keys if self.more_keys is None else keys + self.more_keys(args)
+
+    def wait_of(self, args: list[bytes]) -> Wait | None:
+        """Return what the request waits for, or None if it runs at once. The handler reports invalid syntax."""
+        try:
+            return None if self.blocks is None else self.blocks(args)
+        except CommandError:
+            return None
 
     def is_wide(self, args: list[bytes]) -> bool:
         """Whether the request has so many arguments that it must run in slices."""
@@ -146,6 +163,11 @@ class CommandSpec:
         return total  # type: ignore[no-any-return]
 
 
+def _counted_keys(at: int, args: list[bytes]) -> list[bytes]:
+    """Return the keys that follow their number at position `at`."""
+    return args[at + 1 : at + 1 + int(args[at])] if args[at].isdigit() and len(args[at]) < 10 else []
+
+
 def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: Any) -> CommandSpec:
     """Build a spec from a syntax string (see syntax.py). `options` set its fields; `arity` overrides the syntax."""
     name, _, usage = syntax.partition(" ")
@@ -153,6 +175,9 @@ def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: An
     least, is_open = count(arguments)
     arity = arity or (-(start + least) if is_open else start + least)
     keys = key_positions(arguments, start)
+    for index, (arg, following) in enumerate(pairwise(arguments)):
+        if arg.name == "numkeys" and not following.optional:
+            options.setdefault("more_keys", partial(_counted_keys, start + index))
     if options.get("splits"):
         options.setdefault("complexity", f"O(N) for N {arguments[-1].name.partition('_')[0]}s")
     return CommandSpec(
@@ -179,5 +204,5 @@ def command(syntax: str, kind: Kind, summary: str, **options: Any) -> Callable[[
 
 def declared_in(group: str, *modules: ModuleType) -> list[CommandSpec]:
     """Return the modules' commands, with `group` as the default group. Internal commands have no group."""
-    specs = [spec for module in modules for spec in _DECLARED[module.__name__]]
+    specs = [spec for module in modules for spec in _DECLARED.get(module.__name__, [])]
     return [spec if spec.group or spec.internal_name else replace(spec, group=group) for spec in specs]

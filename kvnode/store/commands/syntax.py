@@ -119,15 +119,20 @@ def count(arguments: tuple[Arg, ...]) -> tuple[int, bool]:
 
 
 def key_positions(arguments: tuple[Arg, ...], start: int) -> tuple[int, int, int]:
-    """Return the first key, last key and step of the required keys. `start` is the position of the first argument."""
+    """Return the first key, last key and step of the required keys. `start` is the position of the first argument.
+
+    A negative last key counts from the end. Keys after `numkeys` or after a keyword are not included."""
     first = last = 0
     for index, arg in enumerate(arguments):
+        if arg.name == "numkeys" or (arg.token and not arg.optional and arg.type in ("pure-token", "key", "block")):
+            break
         if arg.optional or (arg.arguments or (arg,))[0].type != "key":
             continue
         offset, is_open = count(arguments[:index])
-        if is_open or (first and start + offset != last + 1) or (arg.multiple and index != len(arguments) - 1):
-            raise ValueError("keys must be adjacent and at fixed positions, and repeated keys must come last")
+        after, is_open_after = count(arguments[index + 1 :])
+        if is_open or (first and start + offset != last + 1) or (arg.multiple and is_open_after):
+            raise ValueError("keys must be adjacent, and at fixed positions from the start and from the end")
         first, last = first or start + offset, start + offset
         if arg.multiple:
-            return first, -1, len(arg.arguments) or 1
+            return first, -1 - after, len(arg.arguments) or 1
     return first, last, int(first > 0)

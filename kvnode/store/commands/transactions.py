@@ -82,7 +82,7 @@ def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
         raise CommandError(f"EXECABORT Transaction discarded because of: {OOM}")
     replies: list[Reply] = []
     size = 0
-    pace = _Pace(store.stopwatch)
+    pace = Pace(store.stopwatch, "transaction")
     for queued in _unpack(args):
         if pace.is_due():
             yield from pace.pause()
@@ -125,10 +125,11 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
         raise
 
 
-class _Pace:
-    """Decides when a transaction yields. It measures time, because the costs of commands differ widely."""
+class Pace:
+    """Decides when a transaction or long write yields. It measures time, because the costs of commands vary."""
 
-    def __init__(self, stopwatch: Callable[[], float]) -> None:
+    def __init__(self, stopwatch: Callable[[], float], what: str) -> None:
+        self._what = what
         self._stopwatch = stopwatch
         self._since_s = stopwatch()
         self._spent_s = 0.0
@@ -139,7 +140,7 @@ class _Pace:
     def pause(self) -> Generator[None, None, None]:
         self._spent_s += self._stopwatch() - self._since_s
         if self._spent_s > SECONDS_MAX:
-            raise CommandAborted(f"ERR transaction took too long and was rolled back (the limit is {SECONDS_MAX:g} s)")
+            raise CommandAborted(f"ERR {self._what} took too long and was rolled back (the limit is {SECONDS_MAX:g} s)")
         yield
         self._since_s = self._stopwatch()
 

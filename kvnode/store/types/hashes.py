@@ -8,14 +8,11 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.store.contents import Contents
-from kvnode.store.effects import Effect, Entry, existing
+from kvnode.store.effects import Effect, Entry, existing, split
 from kvnode.store.table import Table
-from kvnode.store.types.interface import DIGEST_BYTES, length_of
+from kvnode.store.types.interface import DIGEST_BYTES, DIGEST_SLICE_BYTES, length_of
 from kvnode.store.types.tables import TableType
 
-ENTRY_BYTES: Final = 64 * 1024
-PAIR_BYTES: Final = 10  # the most that msgpack adds to a field and its value
-DIGEST_SLICE_BYTES: Final = 2 * 1024 * 1024
 DIGEST_FIELD_BYTES: Final = 1024  # the cost of hashing a field, as a number of bytes
 LISTPACK_FIELDS_MAX: Final = 512
 LISTPACK_BYTES_MAX: Final = 64
@@ -39,21 +36,7 @@ def _hdel(contents: Contents, entry: Entry) -> None:
 
 class HashType(TableType):
     def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
-        """Yield HSET entries of up to ENTRY_BYTES each."""
-        fields: list[bytes] = []
-        size = 0
-        rest = iter(items)
-        for field in rest:
-            value = next(rest, None)
-            if value is None:
-                raise ValueError("hash field has no value")
-            more = len(field) + len(value) + PAIR_BYTES
-            if size and size + more > ENTRY_BYTES:
-                yield ("HSET", key, *fields)
-                fields, size = [], 0
-            fields += (field, value)
-            size += more
-        yield ("HSET", key, *fields)
+        return split("HSET", key, items, 2)
 
     def digest(self, value: Any) -> Iterator[bytes]:
         """Yield `ff ff ff fe`, the number of fields (8 bytes) and the sum of their hashes modulo 2^128 (16 bytes).

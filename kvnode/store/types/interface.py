@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from hashlib import blake2b
 from typing import Any, Final
 
 from kvnode.store.effects import Effect, Entry
 
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 DIGEST_BYTES: Final = 16
+DIGEST_SLICE_BYTES: Final = 2 * 1024 * 1024
+DIGEST_ITEM_BYTES: Final = 256  # the cost of hashing an item, as a number of bytes
 
 
 def length_of(data: bytes) -> bytes:
@@ -18,8 +21,8 @@ def length_of(data: bytes) -> bytes:
 class ValueType:
     """`name` is the reply to TYPE, and `classes` are the Python classes of the type's values.
 
-    A value is either immutable bytes, or has a `copy` method and is known to `table.memory_of`. `effects` are the log
-    entries that change it, through the primitives of `Contents`."""
+    A value is either immutable bytes, a bytearray or a `Collection`. `effects` are the log entries that change it,
+    through the primitives of `Contents`."""
 
     def __init__(self, name: str, classes: tuple[type, ...], effects: dict[str, Effect]) -> None:
         self.name = name
@@ -37,8 +40,24 @@ class ValueType:
         raise NotImplementedError
 
     def digest(self, value: Any) -> Iterator[bytes]:
-        """Yield one or more pieces for the value's digest. An empty piece asks the caller to pause."""
-        raise NotImplementedError
+        """Yield one or more pieces for the value's digest. An empty piece asks the caller to pause.
+
+        The default is `ff ff ff fd` and the BLAKE2b of the type's name and its dump, each item after its length."""
+        hashed = blake2b(length_of(self.name.encode()) + self.name.encode(), digest_size=DIGEST_BYTES)
+        work = 0
+        for items in self.dump(value):
+            work += 0 if items else DIGEST_SLICE_BYTES
+            for item in items:
+                hashed.update(length_of(item))
+                hashed.update(item)
+                work += DIGEST_ITEM_BYTES + len(item)
+                if work > DIGEST_SLICE_BYTES:
+                    work = 0
+                    yield b""
+            if work >= DIGEST_SLICE_BYTES:
+                work = 0
+                yield b""
+        yield b"\xff\xff\xff\xfd" + hashed.digest()
 
     def extent(self, value: Any) -> tuple[int, int]:
         """Return the number of elements and the number of bytes in the dump."""

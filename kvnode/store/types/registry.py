@@ -9,9 +9,13 @@ from typing import Any, Final
 from kvnode.store.effects import Entry
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.interface import ValueType
+from kvnode.store.types.lists import LIST
+from kvnode.store.types.sets import SET
+from kvnode.store.types.sorted_sets import SORTED_SET
+from kvnode.store.types.streams import STREAM
 from kvnode.store.types.strings import STRING
 
-TYPES: Final[dict[str, ValueType]] = {type_.name: type_ for type_ in (STRING, HASH)}
+TYPES: Final[dict[str, ValueType]] = {type_.name: type_ for type_ in (STRING, HASH, LIST, SET, SORTED_SET, STREAM)}
 _BY_CLASS: Final = {class_: type_ for type_ in TYPES.values() for class_ in type_.classes}
 
 

@@ -280,7 +280,7 @@ def test_keys_count_for_what_a_transaction_changes_and_a_refused_one_for_nothing
     key = "k" * 64_000
     client.ask([b"SET", b"large", bytes(CHANGED_BYTES_MAX // 4 - 64_000)])
     commands = ["COPY large copy REPLACE"] * 4 + [f"SET {key} 1 EX 100"] * 3
-    assert str(execute(client, *commands)).startswith("-ERR transaction or script writes too much data")
+    assert str(execute(client, *commands)).startswith("-ERR the command, transaction or script writes too much data")
     assert execute(client, "EXISTS copy") == [0]
 
 

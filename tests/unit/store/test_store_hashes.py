@@ -230,7 +230,7 @@ def test_an_effect_is_made_only_of_what_changes() -> None:
 @pytest.mark.parametrize("name", ["HSET h a 1", "HSETNX h a 1", "HINCRBY h a 1", "HINCRBYFLOAT h a 1"])
 def test_nothing_is_written_that_a_member_may_not_know(name: str) -> None:
     evaluation = Evaluation(KeySpace())
-    evaluation.why_not_version_1 = lambda: "node B is of version 0.1.0"
+    evaluation.why_not_version = lambda version: "node B is of version 0.1.0"
     text = "CLUSTERDOWN node B is of version 0.1.0; the command was not applied"
     assert refusal(evaluation, *name.encode().split()) == text
     assert not evaluation.effects

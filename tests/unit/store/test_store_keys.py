@@ -15,10 +15,11 @@ from hypothesis import strategies as st
 from kvnode.node.commands import command_docs
 from kvnode.store.commands.dumps import ELEMENTS_MAX
 from kvnode.store.commands.scans import randomkey
+from kvnode.store.effects import ENTRY_BYTES
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.table import SPREAD_MIN
-from kvnode.store.types.hashes import ENTRY_BYTES, HASH
+from kvnode.store.types.hashes import HASH
 from kvnode.store.types.registry import effects_of
 from kvnode.store.types.strings import IN_PLACE_BYTES
 from kvnode.store.view import View
@@ -297,7 +298,7 @@ def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
     leader.ask("PEXPIREAT", "goes", "100")
     leader.commit()
     leader.keyspace.level = 0
-    leader.evaluation.why_not_version_1 = lambda: "B is of an older version"
+    leader.evaluation.why_not_version = lambda version: "B is of an older version"
     words = [leader.ask("DUMP", word[1:]) if word[0] == "$" else word for word in request_.split()]
     assert leader.ask(*words).startswith("-CLUSTERDOWN B is of an older version")
     assert leader.ask("RENAME", "s", "x") == b"OK"
@@ -308,7 +309,7 @@ def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
 
 def test_what_is_too_much_for_one_command() -> None:
     leader = with_hash(ELEMENTS_MAX + 1)
-    text = f"-ERR value has too many fields ({ELEMENTS_MAX + 1}, the limit for this command is {ELEMENTS_MAX})"
+    text = f"-ERR value has too many elements ({ELEMENTS_MAX + 1}, the limit for this command is {ELEMENTS_MAX})"
     assert {leader.ask(*words) for words in (("RENAME", "h", "x"), ("COPY", "h", "x"), ("DUMP", "h"))} == {text}
     leader.evaluation.do("HDEL", b"h", b"%08d" % 0)
     assert leader.ask("RESTORE", "x", "0", leader.ask("DUMP", "h")) == b"OK"
@@ -344,7 +345,7 @@ def test_a_damaged_dump_is_refused() -> None:
 
 
 @pytest.mark.parametrize("value", [None, {}, [], ["string"], ["hash"], ["hash", b"f"], ["string", b"a", b"b"],
-                                   ["list", b"a"], ["string", "text"], ["string", 1], ["string", [b"a"]],
+                                   ["bloom", b"a"], ["string", "text"], ["string", 1], ["string", [b"a"]],
                                    ["hash", b"f", {}], ["hash", b"f", None], [b"string", b"a"]])  # fmt: skip
 def test_a_checksum_is_no_proof(value: Any) -> None:
     assert Leader().ask("RESTORE", "x", "0", with_crc(value)) == NOT_OURS

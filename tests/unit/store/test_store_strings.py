@@ -169,7 +169,7 @@ def test_effects_of_a_new_kind_wait_for_all_members() -> None:
     evaluation = Evaluation(KeySpace())
     run(evaluation, "SET k v")
     evaluation.mark_logged(1)
-    evaluation.why_not_version_1 = lambda: "C has not said that it knows"
+    evaluation.why_not_version = lambda version: "C has not said that it knows"
     for request in (
         "SET k w EX 1",
         "SETEX k 1 w",

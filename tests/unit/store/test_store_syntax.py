@@ -79,7 +79,7 @@ def test_malformed_syntax_is_rejected(syntax: str) -> None:
         parse(syntax)
 
 
-@pytest.mark.parametrize("syntax", ["X [NX] key", "X key value other:key", "X key [key ...] timeout"])
+@pytest.mark.parametrize("syntax", ["X [NX] key", "X key value other:key", "X key [key ...] [timeout]"])
 def test_keys_that_positions_cannot_describe_are_rejected(syntax: str) -> None:
     with pytest.raises(ValueError, match="keys must be adjacent"):
         declare(syntax, WRITE, "Summary")

@@ -1,0 +1,1 @@
+"""Commands that pop from lists, with their blocking forms."""

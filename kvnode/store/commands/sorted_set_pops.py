@@ -1,0 +1,1 @@
+"""Commands that pop from sorted sets, with their blocking forms."""

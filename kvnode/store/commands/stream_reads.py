@@ -1,0 +1,1 @@
+"""XREAD and XREADGROUP."""

@@ -1,0 +1,7 @@
+"""The set type."""
+
+from typing import Final
+
+from kvnode.store.types.interface import ValueType
+
+SET: Final = ValueType("set", (), {})

@@ -1,0 +1,7 @@
+"""The stream type."""
+
+from typing import Final
+
+from kvnode.store.types.interface import ValueType
+
+STREAM: Final = ValueType("stream", (), {})
