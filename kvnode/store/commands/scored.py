@@ -1,0 +1,112 @@
+"""What the sorted set commands share: replies that list members, and the effects that add and remove them."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable
+from typing import Any, Final
+
+from kvnode import versions
+from kvnode.reply import CommandError, Pairs, Reply
+from kvnode.store.commands.scores import score_reply
+from kvnode.store.commands.spec import Reading
+from kvnode.store.effects import split
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.types.sorted_sets import SORTED_SET, Scored, SortedSet, fields_of
+from kvnode.store.view import DETACHED, View
+
+QUICK_MEMBERS_MAX: Final = 1_000
+QUICK_BYTES_MAX: Final = 1024 * 1024
+"""A command that handles more members, or writes more bytes, runs in slices."""
+KEYS_MAX: Final = 20_000
+
+
+def sorted_set(view: View, key: bytes) -> SortedSet:
+    return SORTED_SET.read(view.lookup(key))
+
+
+def check_key_count(count: int) -> None:
+    if count > KEYS_MAX:
+        raise CommandError(f"ERR too many keys ({count}, the limit is {KEYS_MAX})")
+
+
+def is_quick_write(zset: SortedSet, start: int, stop: int) -> bool:
+    """Whether the members with these ranks can be removed or stored in one step."""
+    if stop - start > QUICK_MEMBERS_MAX:
+        return False
+    return zset.size <= QUICK_BYTES_MAX or sum([len(pair[1]) for pair in zset.between(start, stop)]) <= QUICK_BYTES_MAX
+
+
+class Listing:
+    """Builds a reply of members, each followed by its score if `with_scores` is set, within the limit on its size."""
+
+    def __init__(self, view: View, with_scores: bool) -> None:
+        self.flat: list[Reply] = []
+        self._limits = view.limits
+        self._with_scores = with_scores
+        self._size = 0
+
+    def add(self, scored: Scored) -> None:
+        for pair in scored:
+            member: bytes = pair[1]
+            self.flat.append(member)
+            self._size += len(member)
+            if self._with_scores:
+                score = score_reply(pair[0])
+                self.flat.append(score)
+                self._size += len(score.data)
+        self._limits.check_reply_bytes(self._size)
+
+    def reply(self) -> Reply:
+        return Pairs(self.flat) if self._with_scores else self.flat
+
+
+def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> Reading:
+    """`slices` must have copied its references when it yields the first one."""
+    listing = Listing(view, with_scores)
+    for scored in slices:
+        listing.add(scored)
+        yield DETACHED
+    return listing.reply()
+
+
+def remove_members(store: Evaluation, key: bytes, members: list[bytes]) -> None:
+    if len(members) == 1:
+        store.take(("ZREM", key, members[0]))
+        return
+    for entry in split("ZREM", key, members):
+        store.take(entry)
+
+
+def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Generator[Any, None, int]:
+    """Remove the members with ranks in [start, stop), and return their number."""
+    zset = sorted_set(store, key)
+    if 0 < zset.count == stop - start:
+        store.do("DEL", key)
+        return stop - start
+    for scored in zset.slices(start, stop):
+        for entry in split("ZREM", key, [pair[1] for pair in scored]):
+            store.take(entry)
+            yield
+    return stop - start
+
+
+def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> Reading:
+    """Replace whatever `key` holds, and return the number of members. `slices` may have been read from that key."""
+    count = 0
+    for scored in slices:
+        if scored and not count:
+            store.limits.check(key, b"")
+            store.require_version(versions.COLLECTIONS)
+            _delete(store, key)
+        count += len(scored)
+        for entry in split("ZADD", key, fields_of(scored), 2):
+            store.take(entry)
+            yield
+    if not count:
+        _delete(store, key)
+    return count
+
+
+def _delete(store: Evaluation, key: bytes) -> None:
+    if store.lookup(key) is not None:
+        store.do("DEL", key)
