@@ -1,13 +1,13 @@
-"""Reads of many elements of a collection: all of them, a random sample, or a page of a scan."""
+"""What the commands of all collections share: counts, ranges, random samples and pages of a scan."""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from random import Random
 from typing import Any, Final
 
-from kvnode.reply import Reply
-from kvnode.store.commands.arguments import syntax_error
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.arguments import parse_int64, syntax_error
 from kvnode.store.commands.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.commands.spec import WORDS_AT_ONCE, Reading, Slices
 from kvnode.store.scan_order import PLACES
@@ -18,6 +18,24 @@ from kvnode.store.view import DETACHED, View
 PICKS_MAX: Final = 20
 """Up to this many random elements of a large table are picked one by one. For more, the table is copied."""
 ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
+
+NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
+
+
+def parse_at_least(data: bytes, least: int, error: str) -> int:
+    """Parse an integer. As in Redis, `error` also covers text that is not a number."""
+    number = parse_int64(data, error)
+    if number < least:
+        raise CommandError(error)
+    return number
+
+
+def at_once_if_short(start: Callable[[], Reading]) -> Reply | Reading:
+    """Return the reply of the Reading that `start` returns if it never yields. Otherwise return a new such Reading.
+
+    Safety: a Reading that yields must not have changed anything before its first yield."""
+    with Slices(start()) as slices:
+        return start() if slices.run_next() else slices.reply
 
 
 def collect(view: View, slices: Iterable[list[bytes]], wanted: slice) -> Generator[Any, None, list[Reply]]:
