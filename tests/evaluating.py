@@ -117,11 +117,10 @@ class Redis:
 
 @contextmanager
 def running_redis(directory: Path) -> Iterator[Redis]:
-    """With one database, as we have."""
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed (Debian: apt-get install redis-server)")
     path = directory / "socket"
-    options = ["--port", "0", "--unixsocket", path, "--dir", directory, "--save", "", "--databases", "1"]
+    options = ["--port", "0", "--unixsocket", path, "--dir", directory, "--save", ""]
     command = ["redis-server", *map(str, options)]
     with socket.socket(socket.AF_UNIX) as client, subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:

@@ -14,33 +14,36 @@ from kvnode.store.table import Collection, Table
 from kvnode.store.types.hashes import HASH, Hash
 from kvnode.store.types.registry import type_name, type_of
 
-Content = dict[bytes, tuple[Any, int]]
-"""Maps each key to its value and its expiry time. A value is bytes, a dict of hash fields, or its type and its dump."""
+Content = dict[Any, tuple[Any, int]]
+"""Maps each key to its value and its expiry time. A value is bytes, a dict of hash fields, or its type and its dump.
+
+A key outside database 0 is given as (number, key)."""
 
 
 def content(keyspace: KeySpace) -> Content:
-    return _content(keyspace.db, {})
+    return _content(keyspace.databases, {})
 
 
 def committed_content(evaluation: Evaluation) -> Content:
     """Return the content without uncommitted changes, by applying the journal to copies of the changed objects.
 
     Collections other than hashes are rolled back in place and then restored."""
-    db, copies, redo = evaluation.keyspace.db, {}, []
+    databases, copies, redo = evaluation.keyspace.databases, {}, []
     steps = [step for batch in evaluation.journal.batches for step in batch.steps]
     for at in range(len(steps) - STEP, -1, -STEP):
         target, where, old = steps[at : at + STEP]
+        target = target[1] if isinstance(target, tuple) else target
         if isinstance(target, Collection) and not isinstance(target, (Database, Expiries, Hash)):
             redo.append((target, *_swap(target, where, old)))
         elif target is evaluation.keyspace:
-            db = old if where == "db" else db
+            databases = old if where == "databases" else databases
         elif isinstance(target, Table):
             if id(target) not in copies:
                 copies[id(target)] = _items(target, {})
             copies[id(target)][where] = old
         else:
             copies.setdefault(id(target), target.copy())[where[0] : where[0] + where[1]] = old
-    found = _content(db, copies)
+    found = _content(databases, copies)
     for step in reversed(redo):
         _swap(*step)
     return found
@@ -66,6 +69,10 @@ def _items(table: Table, copies: dict[int, Any]) -> dict[bytes, Any]:
     return {name: value for dict_ in dicts for name, value in dict_.items() if value is not None}
 
 
-def _content(db: Any, copies: dict[int, Any]) -> Content:
-    expiries = _items(db.expiries, copies)
-    return {key: (plain(value, copies), expiries.get(key, 0)) for key, value in _items(db, copies).items()}
+def _content(databases: dict[int, Database], copies: dict[int, Any]) -> Content:
+    found: Content = {}
+    for number, db in databases.items():
+        expiries = _items(db.expiries, copies)
+        for key, value in _items(db, copies).items():
+            found[(number, key) if number else key] = plain(value, copies), expiries.get(key, 0)
+    return found

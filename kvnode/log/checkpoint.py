@@ -16,7 +16,8 @@ The header identifies the last record that the checkpoint covers. Keys are sorte
 it reaches BLOCK_BYTES. The digest is a 16-byte BLAKE2b hash of all bytes before the trailer.
 
 From cluster version 2 on, the format number is 2 and the header ends with the cluster version. Callers see that field
-as a first entry ["VERSION", version]. SCRIPTLOAD entries follow it, before the first key.
+as a first entry ["VERSION", version]. SCRIPTLOAD entries follow it, before the first key. The keys of database 0 come
+first. Those of the other databases follow in order, with each entry wrapped as ["IN", number, entry].
 
 The bytes depend only on the log up to that seq. Nodes can therefore compare digests, and a transfer that started from
 one peer can resume from another.
@@ -142,6 +143,9 @@ class _Writer:
     def add(self, entry: Sequence[Any]) -> None:
         """Add an entry to the current block. Its size is estimated, because the block is only packed when it ends."""
         self._block.append(entry)
+        if entry[0] == "IN":
+            self._block_bytes += 5
+            entry = entry[2]
         self._block_bytes += 2 + len(entry[0])
         for each in entry[1:]:
             self._block_bytes += _packed_bytes(len(each)) if type(each) is bytes else 9
@@ -237,6 +241,11 @@ def key_entries(entries: Iterable[Any]) -> Iterator[Any]:
     return dropwhile(lambda entry: entry[0] in PREAMBLE, entries)
 
 
+def place_of(entry: Sequence[Any]) -> tuple[int, bytes]:
+    """Return the database and the key of a key entry. A checkpoint is sorted by this."""
+    return (entry[1], entry[2][1]) if entry[0] == "IN" else (0, entry[1])
+
+
 def log_time(files: Files, path: Path) -> int:
     """Return the cluster time of a checkpoint in milliseconds, from its header. Raises BadRecord or OSError."""
     fd = files.open_read(path)
@@ -248,16 +257,17 @@ def log_time(files: Files, path: Path) -> int:
     return time_ms
 
 
-def find_key(files: Files, path: Path, key: bytes) -> list[Any]:
-    """Return the entries that recreate `key`, or an empty list if the key does not exist.
+def find_key(files: Files, path: Path, key: bytes, number: int = 0) -> list[Any]:
+    """Return the entries that recreate `key` in database `number`, or an empty list if the key does not exist.
 
     Raises the same exceptions as `blocks`, but stops reading once it has passed the key.
     """
     found: list[Any] = []
+    place = number, key
     for block in blocks(files, path):
-        if block[-1][0] not in PREAMBLE and block[-1][1] >= key:
-            found += [entry for entry in key_entries(block) if entry[1] == key]
-            if block[-1][1] > key:
+        if block[-1][0] not in PREAMBLE and place_of(block[-1]) >= place:
+            found += [entry for entry in key_entries(block) if place_of(entry) == place]
+            if place_of(block[-1]) > place:
                 break
     return found
 
@@ -273,24 +283,28 @@ class StoredState:
     def blocks(self) -> Iterator[Sequence[Any]]:
         return blocks(self.files, self.path, self.start)
 
-    def locate(self, keys: Container[bytes], rest: Callable[[], None]) -> dict[bytes, int]:
-        """Return the offset of the first block of each of `keys` that exists. The digest is not verified."""
+    def locate(self, number: int, keys: Container[bytes], rest: Callable[[], None]) -> dict[bytes, int]:
+        """Return the offset of the first block of each of `keys` in a database. The digest is not verified."""
         offsets: dict[bytes, int] = {}
         for offset, block in self._blocks_from(self.start):
             rest()
             for entry in key_entries(block):
-                if entry[1] in keys:
-                    offsets.setdefault(entry[1], offset)
+                its_number, key = place_of(entry)
+                if its_number > number:
+                    return offsets
+                if its_number == number and key in keys:
+                    offsets.setdefault(key, offset)
         return offsets
 
-    def read_key(self, key: bytes, offset: int) -> Iterator[Any]:
-        """Yield the entries of `key`. `offset` comes from `locate`."""
+    def read_key(self, number: int, key: bytes, offset: int) -> Iterator[Any]:
+        """Yield the entries of `key`, without their database. `offset` comes from `locate`."""
         for _, block in self._blocks_from(offset):
             for entry in key_entries(block):
-                if entry[1] > key:
+                place = place_of(entry)
+                if place > (number, key):
                     return
-                if entry[1] == key:
-                    yield entry
+                if place == (number, key):
+                    yield entry[2] if number else entry
 
     def _blocks_from(self, offset: int) -> Iterator[tuple[int, Sequence[Any]]]:
         fd = self.files.open_read(self.path)

@@ -13,7 +13,7 @@ from kvnode.log.record import Record
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.store.commands.running import evaluation_of
-from kvnode.store.effects import Entry
+from kvnode.store.effects import Entry, unwrap
 from kvnode.store.keyspace import KeySpace
 
 ENTRIES_PER_TURN = 20_000
@@ -112,9 +112,9 @@ class Applier:
             entries = record.entries
             if record.size >= WIDE_RECORD_BYTES and len(entries) < record.size >> WIDE_ENTRY_SHIFT:
                 entries = self._next_effects(record)
-            memory = keyspace.db.size
+            memory = keyspace.size
             keyspace.apply(entries)
-            self.budget -= len(entries) + (max(0, keyspace.db.size - memory) >> GROWTH_COST_SHIFT)
+            self.budget -= len(entries) + (max(0, keyspace.size - memory) >> GROWTH_COST_SHIFT)
             if not self._rest:
                 self._has_applied(records.popleft())
         if self.led_term:
@@ -136,7 +136,8 @@ class Applier:
         ]
         count = 0
         while count < len(effects) and count < self.budget:
-            self.budget -= max(0, len(effects[count]) - 3)  # Hash fields cost more than the same number of keys.
+            # Hash fields cost more than the same number of keys.
+            self.budget -= max(0, len(unwrap(effects[count])[1]) - 3)
             count += 1
         self._rest = effects[count:]
         return effects[:count]

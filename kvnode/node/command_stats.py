@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.table import find, resolve
+from kvnode.store.nested_calls import NestedCalls
 
 RUNS_PER_SAMPLE: Final = 256
 """Timing a run costs a few thousand instructions, compared with about 12,000 for a single GET."""
@@ -71,6 +72,16 @@ class CommandStats:
                 self.of(spec.name).rejected += 1
             return True
         return False
+
+    def take_nested(self, nested: NestedCalls) -> None:
+        """Count the commands of a transaction or script that has ended."""
+        for name, count in nested.calls.items():
+            self.of(name).calls += count
+        for name, count in nested.failed.items():
+            self.of(name).failed += count
+        self.misses += nested.misses
+        self._mget_keys += nested.mget_keys
+        nested.clear()
 
     def took(self, name: str, seconds: float) -> None:
         """Count one individually timed call."""

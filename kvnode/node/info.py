@@ -16,6 +16,7 @@ from kvnode import __version__
 from kvnode.config import SETTINGS, Config, Member
 from kvnode.node.slow_log import ENTRIES_MAX, SLOW_US
 from kvnode.reply import Reply
+from kvnode.store.database import DATABASES
 
 Fields = Iterable[tuple[str, object]]
 REDIS_VERSION: Final = "7.0.15"
@@ -175,7 +176,7 @@ def settings(config: Config) -> dict[bytes, bytes]:
         "save": "",
         "appendonly": "yes",
         "appendfsync": "always",
-        "databases": "1",
+        "databases": str(DATABASES),
         "maxmemory-policy": config.maxmemory_policy,
         "slowlog-log-slower-than": SLOW_US,
         "slowlog-max-len": ENTRIES_MAX,

@@ -12,7 +12,8 @@ from msgpack import packb
 
 from kvnode.log.record import HEADER_BYTES, BadRecord, unframe
 from kvnode.net.frames import FIXED_SIZES, FrameError, read_array_head, skip_binary
-from kvnode.store.keyspace import EFFECTS, MARKERS
+from kvnode.store.database import DATABASES
+from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, MARKERS
 
 RUN_BYTES_MAX: Final = 4 * 1024 * 1024
 """Limit on the total size of the records in one message. A single record may be larger."""
@@ -20,9 +21,11 @@ ENTRIES_MAX: Final = 4 * 1024 * 1024
 """Limit on the entries in one message, including the effects of each TX. A batch plus a request, both of the maximum
 configurable size, have fewer."""
 _TX: Final = b"\xa2TX"
+_IN: Final = b"\xa2IN"
+_IN_DATABASE: Final = frozenset(map(packb, DATABASE_EFFECTS))
 _TOP_LEVEL_ONLY: Final = frozenset(map(packb, MARKERS))
-_FORMS: Final[dict[bytes, str]] = {packb(verb): effect.form for verb, effect in EFFECTS.items() if verb != "TX"}
-"""The field types of each entry, by its msgpack-encoded verb. TX is omitted because it contains nested effects."""
+_FORMS: Final[dict[bytes, str]] = {packb(verb): each.form for verb, each in EFFECTS.items() if verb not in ("TX", "IN")}
+"""The field types of each entry, by its msgpack-encoded verb. TX and IN are omitted because they contain effects."""
 _REPEATED: Final[dict[bytes, int]] = {packb(verb): each.repeated for verb, each in EFFECTS.items() if each.repeated}
 _NUMBERS: Final = frozenset([*range(0x80), 0xCC, 0xCD, 0xCE, 0xCF])
 """The possible first bytes of a non-negative msgpack integer."""
@@ -111,6 +114,14 @@ class _Walk:
             effects, self._at = read_array_head(run, self._at)
             self._pass_entries(effects, is_within=True)
             return
+        if verb == _IN and fields == 3:
+            if not 0 < run[self._at] < DATABASES:  # A number below 128 is encoded as itself.
+                raise FrameError("unsupported database number")
+            fields, verb_at = read_array_head(run, self._at + 1)
+            self._at = verb_at + FIXED_SIZES[run[verb_at]]
+            verb = run[verb_at : self._at]
+            if verb not in _IN_DATABASE:
+                raise FrameError(f"unsupported entry {verb[1:]!r:.20} in a database")
         form = _FORMS.get(verb)
         more = fields - 1 - len(form or "")  # Extra fields are valid only as complete repeated groups.
         if form is None or (is_within and verb in _TOP_LEVEL_ONLY) or more < 0 or more % _REPEATED.get(verb, fields):

@@ -101,7 +101,7 @@ class NodeStatus:
     def _memory(self) -> Fields:
         scripts = self._applier.keyspace.scripts
         yield from info.memory(self.config)
-        yield "used_memory_dataset", self._applier.keyspace.db.memory
+        yield "used_memory_dataset", self._applier.keyspace.memory
         yield "loaded_scripts", scripts.count
         yield "loaded_scripts_bytes", source_bytes(scripts)
 
@@ -167,7 +167,7 @@ class NodeStatus:
         yield from self.checkpoints.retention_fields()
         yield "keys", len(self._applier.keyspace)
         yield "memory_bytes", info.resident_bytes()
-        yield "dataset_bytes", self._applier.keyspace.db.memory
+        yield "dataset_bytes", self._applier.keyspace.memory
         yield "maxmemory_bytes", self.config.maxmemory
         yield "members", info.members(self.config)
         yield "catch_up_entries_received", self._catch_up.entries_received
@@ -200,9 +200,9 @@ class NodeStatus:
             yield "alive", int(member in raft.links)
 
     def _keyspace(self) -> Fields:
-        keyspace = self._applier.keyspace
-        if len(keyspace):
-            yield "db0", f"keys={len(keyspace)},expires={keyspace.db.expiries.count},avg_ttl=0"
+        for number, db in sorted(self._applier.keyspace.databases.items()):
+            if db.count:
+                yield f"db{number}", f"keys={db.count},expires={db.expiries.count},avg_ttl=0"
 
     def replication_info(self) -> ReplicationInfo:
         """Return the node's role in Redis's terms.

@@ -18,6 +18,7 @@ from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward
 from kvnode.node.record_validation import find_damage
 from kvnode.raft import messages as m
+from kvnode.store.database import DATABASES
 
 CONTROL: Final = "control"
 DATA: Final = "data"
@@ -326,9 +327,13 @@ _REQUEST: Final[list[Rule]] = [
     _COMMANDS,
 ]
 _is_request: Final = row_of(*_REQUEST)
-_is_script_request: Final = row_of(*_REQUEST, some(row_of(is_a(bytes), lambda value: type(value) in (bytes, bool)), 1))
+_is_script: Final = row_of(is_a(bytes), lambda value: type(value) in (bytes, bool))
+_is_script_request: Final = row_of(*_REQUEST, some(_is_script, 1))
+_is_database_request: Final = row_of(*_REQUEST, some(_is_script), lambda n: type(n) is int and 0 < n < DATABASES)
 _BY_NAME: Final[dict[str, Rule]] = {
-    "requests": some(lambda value: _is_request(value) or _is_script_request(value), most=REQUESTS_MAX),
+    "requests": some(
+        lambda row: _is_request(row) or _is_script_request(row) or _is_database_request(row), most=REQUESTS_MAX
+    ),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
     "seqs": some(is_number, 1, COMPARED_SEQS_MAX),

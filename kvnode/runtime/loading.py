@@ -21,6 +21,7 @@ from kvnode.node.commands.table import answer
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.commands.arguments import keyword
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.commands.spec import finish
 from kvnode.store.commands.table import resolve
@@ -101,7 +102,7 @@ class LoadingClient(Host):
         replies: list[bytes] = []
         left = ANSWER_BYTES_MAX
         for command in session.requests.feed(data):
-            reply = self._answer(command, refusal) if left > 0 else refusal
+            reply = self._answer(command, refusal) if left > 0 or _is_select(command) else refusal
             replies.append(b"" if reply is NOTHING else session.encode(reply, 0))
             left -= COMMAND_BYTES + len(replies[-1])
             if session.is_ending:
@@ -140,7 +141,7 @@ class LoadingClient(Host):
         """
         session = self.session
         if name == "MULTI" and queue is None:
-            session.queue = Queue()
+            session.queue = Queue(session.database)
             return OK
         if queue is None:
             raise CommandError(f"ERR {name} without MULTI")
@@ -178,6 +179,11 @@ class LoadingClient(Host):
             "Replication": info.replication(info.ReplicationInfo()),
             "CPU": info.cpu(),
         }
+
+
+def _is_select(command: Command) -> bool:
+    """Safety: SELECT is never refused, because loading could finish before the commands that rely on it arrive."""
+    return len(command) == 2 and keyword(command[0]) == b"SELECT"
 
 
 def _refusal() -> CommandError:

@@ -4,6 +4,10 @@ Each primitive is its own inverse: `put` returns the old value, and `splice` ret
 the journal has an open batch, each call records that inverse. Value types therefore need no undo code.
 
 Safety: nothing changes the state except through the methods of `Contents`, and undo runs newest first.
+
+Lookups and primitives act on the selected database, so value types and commands need not know that there are several.
+
+Safety: database 0 is selected at rest. Code that selects another one goes back before it returns or yields.
 """
 
 from __future__ import annotations
@@ -11,7 +15,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Final
 
-from kvnode.store.database import Database
+from kvnode.store.database import MERGE_SLICE, Database
 from kvnode.store.journal import STEP, Journal
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.sequence import Deque
@@ -25,7 +29,9 @@ SCRIPTS: Final = "scripts"
 
 
 class Contents:
-    """`db` holds the keys, and `scripts` maps SHA1 to source for SCRIPT LOAD. `now_ms` is this turn's cluster time."""
+    """`databases` has those that were used, by number. `db` is the selected one, and `number` is its number.
+
+    `scripts` maps SHA1 to source for SCRIPT LOAD. `now_ms` is this turn's cluster time."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
         self.limits = limits
@@ -34,14 +40,57 @@ class Contents:
         self.garbage: Garbage = []
         self.journal = Journal(self.garbage)
         self.watches = Watches()
+        self.number = 0
         self.db = Database(self.garbage)
+        self.databases: dict[int, Database] = {0: self.db}
         self.scripts = Table(self.garbage)
 
     def __repr__(self) -> str:
-        return f"KeySpace keys={self.db.count} batches={[batch.last_seq for batch in self.journal.batches]}"
+        return f"KeySpace keys={len(self)} batches={[batch.last_seq for batch in self.journal.batches]}"
 
     def __len__(self) -> int:
-        return self.db.count
+        """Return the number of keys in all databases."""
+        return sum([db.count for db in self.databases.values()])
+
+    @property
+    def memory(self) -> int:
+        """The bytes that all databases count toward `maxmemory`."""
+        if len(self.databases) == 1:
+            return self.db.memory
+        return sum([db.memory for db in self.databases.values()])
+
+    @property
+    def size(self) -> int:
+        """The bytes of the keys and values in all databases."""
+        if len(self.databases) == 1:
+            return self.db.size
+        return sum([db.size for db in self.databases.values()])
+
+    # Databases
+
+    def select(self, number: int) -> None:
+        if number != self.number:
+            self.db = self.database(number)
+            self.number = self.watches.number = number
+
+    def database(self, number: int) -> Database:
+        """Return a database, which is created on its first use. A flush replaces it."""
+        if number == self.number:
+            return self.db
+        db = self.databases.get(number)
+        if db is None:
+            db = self.databases[number] = Database(self.garbage)
+        return db
+
+    def lookup_in(self, number: int, key: bytes) -> Any:
+        """Like `lookup`, in any database."""
+        return self.database(number).get(key)
+
+    def numbers_with_expiry(self) -> list[int]:
+        """Return the numbers of the databases in which a key has an expiry time."""
+        return [number for number, db in self.databases.items() if db.expiries.count]
+
+    # The selected database
 
     def lookup(self, key: bytes) -> Any:
         """Return the value of `key`, of any type, or None.
@@ -56,8 +105,21 @@ class Contents:
     def is_expired(self, key: bytes, ahead_ms: int = 0) -> bool:
         return 0 < self.db.expiries.time_of(key) <= self.now_ms + ahead_ms
 
+    # Deferred work
+
     def merge_some(self) -> bool:
-        return self.db.merge_some()
+        """Update the indexes of all databases for a slice of keys, and return whether more remain."""
+        left = MERGE_SLICE
+        for db in self.databases.values():
+            count = db.unmerged
+            if count and (left <= 0 or db.merge_some(left)):
+                return True
+            left -= count
+        return False
+
+    def limit_unmerged(self) -> None:
+        for db in self.databases.values():
+            db.limit_unmerged()
 
     def free_some(self) -> bool:
         return free_some(self.garbage)
@@ -115,14 +177,25 @@ class Contents:
         return removed
 
     def flush(self) -> None:
-        """Replace the database with an empty one."""
-        for key in list(self.watches.of):
-            if self.db.get(key) is not None:
-                self.watches.changed(key)
+        """Empty all databases."""
+        self._keep_only({})
+
+    def flush_selected(self) -> None:
+        self._keep_only({number: db for number, db in self.databases.items() if number != self.number})
+
+    def _keep_only(self, kept: dict[int, Database]) -> None:
+        for number, key in list(self.watches.of):
+            if number not in kept and self.lookup_in(number, key) is not None:
+                self.watches.changed_in(number, key)
         if self.journal.open is not None:
             self.journal.open.changes_all = True
-        self._record(self, "db", self.db)
-        self.db = Database(self.garbage)
+        self._record(self, "databases", self.databases)
+        self._set_databases(kept)
+
+    def _set_databases(self, databases: dict[int, Database]) -> None:
+        if self.number not in databases:
+            databases[self.number] = Database(self.garbage)
+        self.databases, self.db = databases, databases[self.number]
 
     def put_script(self, sha: bytes, source: bytes) -> None:
         self._scripts_will_change()
@@ -147,15 +220,25 @@ class Contents:
             self.db.save(key)
 
     def _record(self, target: Any, where: Any, old: Any) -> None:
+        """Safety: a step outside database 0 names its database, whose size changes when the step is undone."""
         batch = self.journal.open
         if batch is not None:
+            if self.number:
+                target = self.number, target
             batch.add(target, where, old)
 
     def undo(self, steps: list[Any], position: int) -> None:
         """Undo and remove the steps of a journal batch from `position` on."""
+        selected = self.number
         for i in range(len(steps) - STEP, position - 1, -STEP):
             target, where, old = steps[i], steps[i + 1], steps[i + 2]
-            if target is self:
+            number = 0
+            if isinstance(target, tuple):
+                number, target = target
+            self.select(number)
+            if target is self and where == "databases":
+                self._set_databases(old)
+            elif target is self:
                 setattr(self, where, old)
             elif not isinstance(target, Table):
                 self._splice(target, where[0], where[1], old)
@@ -163,4 +246,5 @@ class Contents:
                 target.put(where, old)
             else:
                 self._put_element(target, where, old)
+        self.select(selected)
         del steps[position:]

@@ -14,6 +14,8 @@ from kvnode.store.expiries import Expiries
 from kvnode.store.slices import take_last
 from kvnode.store.table import Garbage, Table
 
+DATABASES: Final = 16
+
 MERGE_SLICE: Final = 2_000  # keys, at 2 to 4 microseconds each
 MERGE_SLICE_BYTES: Final = 1024 * 1024
 UNMERGED_SPARE: Final = 10 * MERGE_SLICE
@@ -54,6 +56,10 @@ class Database(Table):
     @property
     def memory(self) -> int:
         return self.size + KEY_BYTES * self.count + self.expiries.size + EXPIRY_BYTES * self.expiries.count
+
+    @property
+    def unmerged(self) -> int:
+        return len(self._unmerged)
 
     def _count_changed(self, name: bytes, by: int) -> None:
         self._unmerged.append(name)

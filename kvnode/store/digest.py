@@ -4,21 +4,23 @@ It is the BLAKE2b hash of the keys in order. Each contributes the following, wit
 
     key length (4 bytes) | key | the value's `ValueType.digest`
     ff ff ff ff | expiry time in Unix milliseconds (8 bytes)        only if the key has one
+
+The databases follow in order. Each that has keys, except database 0, starts with `ff ff ff fc` and its number (1 byte).
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from contextlib import ExitStack
 from hashlib import blake2b
 from itertools import groupby
-from operator import itemgetter
 from typing import Any, Final
 
-from kvnode.store.effects import Entry
+from kvnode.store.effects import Entry, unwrap
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.interface import DIGEST_BYTES, length_of
 from kvnode.store.types.registry import type_of
-from kvnode.store.view import DETACHED, View, indexed
+from kvnode.store.view import DETACHED, Snapshot, View
 
 SLICE_BYTES: Final = 2 * 1024 * 1024  # hashed in 2 to 3 milliseconds
 PIECE_BYTES: Final = 500  # the cost of producing a piece, as a number of hashed bytes
@@ -28,19 +30,34 @@ def digest(view: View) -> Generator[Any, None, str]:
     """Compute the digest in slices, as 32 hexadecimal digits."""
     state = blake2b(digest_size=DIGEST_BYTES)
     work = 0
-    with (yield from indexed(view)) as snapshot:
+    while view.keyspace.merge_some():
+        yield
+    with ExitStack() as stack:
+        used = [(number, db) for number, db in sorted(view.keyspace.databases.items()) if db.count]
+        snapshots = {number: stack.enter_context(Snapshot(view, db=db)) for number, db in used}
         yield DETACHED
+        for piece in _pieces_of_all(snapshots):
+            for start in range(0, len(piece) or 1, SLICE_BYTES):
+                part = piece[start : start + SLICE_BYTES]
+                state.update(part)
+                work += PIECE_BYTES + len(part) if part else SLICE_BYTES
+                if work >= SLICE_BYTES:
+                    work = 0
+                    yield
+    return state.hexdigest()
+
+
+def _pieces_of_all(snapshots: dict[int, Snapshot]) -> Iterator[bytes]:
+    for number, snapshot in snapshots.items():
+        if number:
+            yield _heading(number)
         for keys in snapshot.slices():
             for key in keys:
-                for piece in _pieces(key, snapshot.lookup(key), snapshot.expires_ms(key)):
-                    for start in range(0, len(piece) or 1, SLICE_BYTES):
-                        part = piece[start : start + SLICE_BYTES]
-                        state.update(part)
-                        work += PIECE_BYTES + len(part) if part else SLICE_BYTES
-                        if work >= SLICE_BYTES:
-                            work = 0
-                            yield
-    return state.hexdigest()
+                yield from _pieces(key, snapshot.lookup(key), snapshot.expires_ms(key))
+
+
+def _heading(number: int) -> bytes:
+    return b"\xff\xff\xff\xfc" + bytes([number])
 
 
 def _pieces(key: bytes, value: Any, expires_ms: int) -> Iterator[bytes]:
@@ -55,10 +72,13 @@ def digest_of_log(folded: Iterable[Entry]) -> tuple[int, str]:
     """Return the number of keys and the digest of the state that a checkpoint's key entries create."""
     state = blake2b(digest_size=DIGEST_BYTES)
     scratch = KeySpace()
-    keys = 0
-    for key, entries in groupby(folded, key=itemgetter(1)):
+    keys = previous = 0
+    for (number, key), entries in groupby(map(unwrap, folded), key=lambda pair: (pair[0], pair[1][1])):
         keys += 1
-        for entry in entries:
+        if number != previous:
+            state.update(_heading(number))
+            previous = number
+        for _, entry in entries:
             scratch.take(entry)
         for piece in _pieces(key, scratch.lookup(key), scratch.expires_ms(key)):
             state.update(piece)

@@ -35,6 +35,18 @@ class Effect:
         """A letter for each required field: "b" for bytes and "n" for a number."""
 
 
+def wrap(number: int, effect: Entry) -> Entry:
+    """Return the entry for an effect in a database."""
+    return ("IN", number, effect) if number else effect
+
+
+def unwrap(entry: Entry) -> tuple[int, Entry]:
+    """Return the number of an entry's database and its effect. The number is 0 for an entry that names none."""
+    if entry[0] == "IN":
+        return entry[1], entry[2]
+    return 0, entry
+
+
 def split(verb: str, key: bytes, fields: Iterable[bytes], group: int = 1) -> Iterator[Entry]:
     """Yield entries `(verb, key, *fields)` of up to ENTRY_BYTES, keeping each `group` consecutive fields together.
 

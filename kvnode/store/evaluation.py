@@ -14,13 +14,15 @@ from kvnode import versions
 from kvnode.reply import CommandAborted
 from kvnode.store.effects import Entry
 from kvnode.store.journal import OPEN, STEP, Batch
-from kvnode.store.keyspace import EFFECTS, KeySpace
+from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, KeySpace
 from kvnode.store.memory_limit import MemoryLimit
+from kvnode.store.nested_calls import NestedCalls
 from kvnode.store.script_sources import RecentScripts
 from kvnode.store.view import View
 
 UNDO_SLICE: Final = 2_000  # steps
 EFFECT_BYTES: Final = 24  # the most that the log needs for an effect, besides its key and values
+IN_BYTES: Final = 5  # what the log needs to name an effect's database
 PADDING_SHIFT: Final = 4
 """Padding counts toward the size of a batch at 1/16, so that a transaction can still create several large bitmaps."""
 
@@ -49,6 +51,7 @@ class Evaluation(View):
         self.bytes = 0
         self.expired_keys = 0
         self.memory_limit = MemoryLimit(keyspace)
+        self.nested = NestedCalls()
         self.is_partial = False
         """Whether a command that runs in slices has started and not finished."""
         self.why_not_version: Callable[[int], str] = lambda version: ""
@@ -90,10 +93,14 @@ class Evaluation(View):
         Safety: an effect of cluster version 2 is refused until the log has that version."""
         if self.keyspace.level < versions.SUPPORTED and EFFECTS[effect[0]].level > versions.HASHES_AND_EXPIRY:
             self.require_version(EFFECTS[effect[0]].level)
+        entry, size = effect, EFFECT_BYTES
+        if self.keyspace.number and effect[0] in DATABASE_EFFECTS:
+            self.require_version(versions.DATABASES)
+            self.keyspace.raise_level(versions.DATABASES)
+            entry, size = ("IN", self.keyspace.number, effect), EFFECT_BYTES + IN_BYTES
         self.journal.begin()
         result = self.keyspace.take(effect)
-        self.effects.append(effect)
-        size = EFFECT_BYTES
+        self.effects.append(entry)
         for field in effect:
             if isinstance(field, bytes):
                 size += len(field)
@@ -102,6 +109,11 @@ class Evaluation(View):
 
     def set(self, key: bytes, value: bytes, expires_ms: int = 0) -> None:
         """The hot path of SET, followed by EXPIREAT if there is an expiry time. That needs `require_version_1`."""
+        if self.keyspace.number:
+            self.take(("SET", key, value))
+            if expires_ms:
+                self.take(("EXPIREAT", key, expires_ms))
+            return
         self.journal.begin()
         self.keyspace.put(key, value, expires_ms)
         self.effects.append(("SET", key, value))
@@ -113,6 +125,9 @@ class Evaluation(View):
 
     def upd(self, key: bytes, value: bytes) -> None:
         """The hot path of UPD, which replaces the value of an existing key and keeps its TTL."""
+        if self.keyspace.number:
+            self.take(("UPD", key, value))
+            return
         self.journal.begin()
         self.keyspace.put(key, value)
         self.effects.append(("UPD", key, value))
@@ -138,6 +153,15 @@ class Evaluation(View):
             if self.keyspace.is_expired(key):
                 self.take(("DEL", key))
                 self.expired_keys += 1
+
+    def expire_in(self, number: int, keys: Iterable[bytes]) -> None:
+        """Like `expire`, in any database."""
+        selected = self.keyspace.number
+        self.keyspace.select(number)
+        try:
+            self.expire(keys)
+        finally:
+            self.keyspace.select(selected)
 
     def finish(self, first: int) -> bool:
         """Combine a command's effects, from number `first` on, into one entry. Return whether there were any."""
@@ -173,7 +197,7 @@ class Evaluation(View):
         self.journal.close(last_seq)
         entries, self.effects = self.effects, []
         self.bytes = 0
-        self.keyspace.db.limit_unmerged()
+        self.keyspace.limit_unmerged()
         return entries
 
     def roll_back(self, *, logged: bool = False) -> None:

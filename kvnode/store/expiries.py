@@ -31,6 +31,10 @@ class Expiries(Table):
         found: int | None = self.get(key) if self.count else None
         return found or 0
 
+    def any_expired(self, keys: list[bytes], now_ms: int) -> bool:
+        """Return whether one of `keys` has expired by `now_ms`."""
+        return any(0 < self.time_of(key) <= now_ms for key in keys)
+
     def put(self, name: bytes, value: Any) -> Any:
         old = super().put(name, value)
         if old is not None and old in self._due:

@@ -15,8 +15,9 @@ class Batch:
     """The changes of one record.
 
     `steps` is a flat list with STEP items per change: the target, the name or position in it, and the old contents.
-    `changed` has the keys that changed, and `changes_all` is set if the whole database was replaced. `padding`
-    counts the zeros added to strings, which are not in the log but stay in memory until the batch is dropped."""
+    `changed` has the keys that changed, and `changes_all` is set if a database was replaced. Neither tells databases
+    apart, which at worst makes a read wait for one more commit. `padding` counts the zeros added to strings, which are
+    not in the log but stay in memory until the batch is dropped."""
 
     def __init__(self) -> None:
         self.last_seq = OPEN

@@ -11,6 +11,7 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.invariant import InvariantError
 from kvnode.store.contents import Contents
+from kvnode.store.database import DATABASES
 from kvnode.store.effects import Effect, Entry, existing
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.script_sources import sha_of
@@ -39,7 +40,7 @@ class KeySpace(Contents):
             self.apply_unchecked(entries)
         except (LookupError, TypeError, ValueError) as error:
             raise InvariantError(f"malformed entry in {entries!r:.200}") from error
-        self.db.limit_unmerged()
+        self.limit_unmerged()
 
     def apply_unchecked(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
@@ -91,6 +92,22 @@ def _tx(keyspace: KeySpace, entry: Entry) -> None:
     keyspace.apply_unchecked(effects)
 
 
+def _in(keyspace: KeySpace, entry: Entry) -> None:
+    _, number, effect = entry
+    if type(number) is not int or not 0 < number < DATABASES or effect[0] not in DATABASE_EFFECTS:
+        raise InvariantError(f"cannot apply entry: {entry!r:.200}")
+    keyspace.select(number)
+    try:
+        keyspace.take(effect)
+    finally:
+        keyspace.select(0)
+
+
+def _flushdb(keyspace: KeySpace, entry: Entry) -> None:
+    (_,) = entry
+    keyspace.flush_selected()
+
+
 def _flushall(keyspace: KeySpace, entry: Entry) -> None:
     (_,) = entry
     keyspace.flush()
@@ -129,6 +146,12 @@ KEY_EFFECTS: Final[dict[str, Effect]] = {
     "DEL": Effect(_del, "key"),
 }
 """Safety: each of these changes one key and depends only on that key, so checkpoints can fold keys separately."""
+DATABASE_EFFECTS: Final[dict[str, Effect]] = {
+    **KEY_EFFECTS,
+    "RENAME": Effect(_rename, "key target", level=versions.RENAME_EFFECT),
+    "FLUSHDB": Effect(_flushdb, level=versions.DATABASES),
+}
+"""These act on database 0, unless they are wrapped as ("IN", number, effect). No other entry is ever wrapped."""
 MARKERS: Final[dict[str, Effect]] = {
     "NOOP": Effect(_nothing),
     "CHECKPOINT": Effect(_nothing, level=versions.CHECKPOINTS),
@@ -146,11 +169,11 @@ MESSAGE_EFFECTS: Final[dict[str, Effect]] = {
 }
 """These change nothing. Each node delivers them to its subscribers once their record is applied."""
 EFFECTS: Final[dict[str, Effect]] = {
-    **KEY_EFFECTS,
+    **DATABASE_EFFECTS,
     **MESSAGE_EFFECTS,
     **SCRIPT_EFFECTS,
-    "RENAME": Effect(_rename, "key target", level=versions.RENAME_EFFECT),
     "FLUSHALL": Effect(_flushall),
     **MARKERS,
     "TX": Effect(_tx),
+    "IN": Effect(_in, level=versions.DATABASES),
 }

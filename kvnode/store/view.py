@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, Final
 
 from kvnode.store.contents import SCRIPTS
-from kvnode.store.database import Saved
+from kvnode.store.database import Database, Saved
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import Table
 from kvnode.store.types.strings import string_of
@@ -65,14 +65,15 @@ class View:
 
 
 class Snapshot(View):
-    """The key space at one moment, for a read that takes several turns. Use it in a `with` statement.
+    """A database at one moment, for a read that takes several turns. Use it in a `with` statement.
 
     It shares the database, which saves keys for it before they change. That costs memory only for concurrent writes."""
 
-    def __init__(self, view: View, *, copies_values: bool = True) -> None:
+    def __init__(self, view: View, *, copies_values: bool = True, db: Database | None = None) -> None:
+        """`db` defaults to the selected database."""
         super().__init__(view.keyspace, hides_expired=view.hides_expired)
         self._now_ms = view.now_ms
-        self._db = view.keyspace.db
+        self._db = view.keyspace.db if db is None else db
         self._saved = Saved(copies_values=copies_values)
 
     def __enter__(self) -> Snapshot:
@@ -114,6 +115,6 @@ class Snapshot(View):
 
 def indexed(view: View, *, copies_values: bool = True) -> Generator[None, None, Snapshot]:
     """Bring the index up to date in slices, and return a snapshot that can list its keys."""
-    while view.keyspace.merge_some():
+    while view.keyspace.db.merge_some():
         yield
     return Snapshot(view, copies_values=copies_values)

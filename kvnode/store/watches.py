@@ -12,22 +12,28 @@ from typing import Final
 KEYS_MAX: Final = 100_000
 """Limit on watched keys. The oldest watches are evicted first, which also removes those that clients have abandoned."""
 
+Place = tuple[int, bytes]
+"""The number of a database and a key in it."""
+
 
 class Watch:
     def __init__(self) -> None:
-        self.keys: list[bytes] = []
+        self.keys: list[Place] = []
         self.has_changed = False
 
 
 class Watches:
-    """All watches by name. `of` maps a key to the watches that have not yet seen it change."""
+    """All watches by name. `of` maps a key to the watches that have not yet seen it change.
+
+    `number` is that of the selected database, which `Contents` keeps current."""
 
     def __init__(self) -> None:
-        self.of: dict[bytes, set[Watch]] = {}
+        self.number = 0
+        self.of: dict[Place, set[Watch]] = {}
         self._by_name: OrderedDict[bytes, Watch] = OrderedDict()
         self._count = 0
 
-    def add(self, name: bytes, keys: Iterable[bytes], *, is_first: bool) -> None:
+    def add(self, name: bytes, keys: Iterable[Place], *, is_first: bool) -> None:
         """Add keys to a watch. `is_first` starts a new one; otherwise, a missing watch counts as changed."""
         watch = self._by_name.get(name)
         if is_first or watch is None:
@@ -41,7 +47,7 @@ class Watches:
         while self._count > KEYS_MAX:
             self.take(next(iter(self._by_name)))
 
-    def keys_of(self, name: bytes) -> list[bytes]:
+    def keys_of(self, name: bytes) -> list[Place]:
         watch = self._by_name.get(name)
         return [] if watch is None else watch.keys
 
@@ -60,9 +66,12 @@ class Watches:
         return not watch.has_changed
 
     def changed(self, key: bytes) -> None:
-        if key in self.of:
-            for watch in self.of.pop(key):
-                watch.has_changed = True
+        if self.of:
+            self.changed_in(self.number, key)
+
+    def changed_in(self, number: int, key: bytes) -> None:
+        for watch in self.of.pop((number, key), ()):
+            watch.has_changed = True
 
     def clear(self) -> None:
         """Drop all watches, which makes their transactions abort."""

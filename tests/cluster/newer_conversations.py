@@ -86,7 +86,7 @@ NAMES = [
     raw(b"int", "OBJECT", "ENCODING", "two"),
     raw(lambda got: got.startswith(b"KVN"), "DUMP", "two"),
     raw(Error("DUMP payload version or checksum are wrong"), "RESTORE", "four", "0", "nonsense"),
-    raw(lambda got: "out of range" in str(got), "MOVE", "two", "1"),
+    raw(lambda got: "out of range" in str(got), "MOVE", "two", "16"),
     step(2, "unlink", "two", "three"),
 ]
 SCRIPTS = [

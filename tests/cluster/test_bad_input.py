@@ -61,7 +61,7 @@ REFUSED = [
     (b"set a\r\n", b"-ERR wrong number of arguments for 'set' command"),
     (b"NOSUCH a 'b c'\r\n", b"-ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b c' "),
     (b"*1\r\n$0\r\n\r\n", b"-ERR unknown command '', with args beginning with: "),
-    (b"SELECT 1\r\n", b"-ERR DB index is out of range"),
+    (b"SELECT 16\r\n", b"-ERR DB index is out of range"),
     (b"SELECT x\r\n", b"-ERR value is not an integer or out of range"),
     (b"HELLO 99\r\n", b"-NOPROTO unsupported protocol version"),
     (b"HELLO x\r\n", b"-ERR Protocol version is not an integer or out of range"),

@@ -138,7 +138,7 @@ CONNECTION = [
     raw(arity("ping"), "PING", "a", "b"),
     step(b"hello", "echo", "hello"),
     step(True, "select", 0),
-    step(Error("DB index is out of range"), "select", 1),
+    step(Error("DB index is out of range"), "select", 16),
     step(True, "client_setname", "me"),
     step(lambda got: got in (b"me", "me"), "client_getname"),
     raw(Error("Client names cannot contain spaces, newlines or special characters."), "CLIENT", "SETNAME", "a b"),

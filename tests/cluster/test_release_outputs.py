@@ -30,7 +30,7 @@ WORKLOAD = split(r"""
     SETNX k x; SETNX new x; GETSET k e; APPEND k f; APPEND empty ""; APPEND appended x; GETDEL new; GETDEL missing
     INCR n; INCR n; DECR n; INCRBY n 0; DECRBY n 5; INCR k; MSET a 1; MSET a 1 b 2 a 3; DEL missing; DEL a b a
     SET "two words" "line\nbreak"; SET "\x00\xff" "\xfe"; SET unicode é; SET k; SET k v NX XX; NOSUCHCOMMAND x
-    GET k; MGET k missing; EXISTS k k; STRLEN k; TYPE k; DBSIZE; KEYS *; RANGE - +; DEBUG DIGEST; SELECT 1
+    GET k; MGET k missing; EXISTS k k; STRLEN k; TYPE k; DBSIZE; KEYS *; RANGE - +; DEBUG DIGEST; SELECT 16
 """)
 WORKLOAD_SINCE_0_2 = split("""
     SET t 1 EXAT 4000000000; INCR t; SET t 5 KEEPTTL; PERSIST t; SET t 6 KEEPTTL; EXPIREAT t 4000000001; EXPIRETIME t

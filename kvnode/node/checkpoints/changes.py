@@ -22,8 +22,9 @@ from typing import Any, Final
 import msgpack
 
 from kvnode.invariant import InvariantError
+from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry
-from kvnode.store.keyspace import KEY_EFFECTS, MARKERS, SCRIPT_EFFECTS, KeySpace
+from kvnode.store.keyspace import KEY_EFFECTS, MARKERS, MESSAGE_EFFECTS, SCRIPT_EFFECTS, KeySpace
 from kvnode.store.types.registry import effects_of
 
 Run = Iterable[tuple[bytes, Any]]
@@ -74,11 +75,58 @@ class Preamble:
 
 
 class Changes:
-    """The changes that consecutive entries make. `has_flushed` is set by FLUSHALL, and `has_renamed` by RENAME."""
+    """The changes that consecutive entries make, by database. `flushed` has the databases that they emptied."""
 
     def __init__(self, preamble: Preamble) -> None:
-        self.has_flushed = self.has_renamed = False
+        self.flushed: set[int] = set()
+        self.databases: dict[int, KeyChanges] = {0: KeyChanges()}
         self._preamble = preamble
+
+    @property
+    def overhead_bytes(self) -> int:
+        return sum([changes.overhead_bytes for changes in self.databases.values()])
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Add the next entries. Raises InvariantError for an unknown one."""
+        first = self.databases[0]
+        for entry in entries:
+            verb: str = entry[0]
+            if first.add(verb, entry):
+                continue
+            if verb == "TX":
+                self.add(entry[1])
+            elif verb == "IN":
+                self._add_in(entry[1], entry[2])
+            elif verb == "FLUSHDB":
+                self._flush(0)
+            elif verb == "FLUSHALL":
+                for number in range(DATABASES):
+                    self._flush(number)
+            elif verb == "VERSION" or verb in SCRIPT_EFFECTS:
+                self._preamble.add(entry)
+            elif verb not in MARKERS and verb not in MESSAGE_EFFECTS:
+                raise InvariantError(f"cannot compact entry into a checkpoint: {entry!r:.200}")
+
+    def _add_in(self, number: int, effect: Entry) -> None:
+        changes = self.databases.get(number)
+        if changes is None and 0 < number < DATABASES:
+            changes = self.databases[number] = KeyChanges()
+        if changes is not None and effect[0] == "FLUSHDB":
+            self._flush(number)
+        elif changes is None or not changes.add(effect[0], effect):
+            raise InvariantError(f"cannot compact entry into a checkpoint: {('IN', number, effect)!r:.200}")
+
+    def _flush(self, number: int) -> None:
+        self.flushed.add(number)
+        if number in self.databases:
+            self.databases[number].clear()
+
+
+class KeyChanges:
+    """The changes in one database. `has_renamed` is set by a RENAME of a value that precedes them."""
+
+    def __init__(self) -> None:
+        self.has_renamed = False
         self._changes: dict[bytes, Any] = {}
         self._triples = 0
         self._pack = msgpack.Packer().pack
@@ -89,28 +137,22 @@ class Changes:
         count = len(self._changes)
         return KEY_OVERHEAD_BYTES * count + TRIPLE_OVERHEAD_BYTES * min(count, self._triples)
 
-    def add(self, entries: Sequence[Entry]) -> None:
-        """Add the next entries. Raises InvariantError for an unknown one."""
-        changes = self._changes
-        for entry in entries:
-            verb: str = entry[0]
-            if verb == "SET":
-                changes[entry[1]] = entry[2]
-            elif verb == "DEL":
-                changes[entry[1]] = None
-            elif verb in KEY_EFFECTS:
-                self._edit(verb, entry)
-            elif verb == "TX":
-                self.add(entry[1])
-            elif verb == "RENAME":
-                self._rename(entry[1], entry[2])
-            elif verb == "FLUSHALL":
-                self.has_flushed = True
-                changes.clear()
-            elif verb == "VERSION" or verb in SCRIPT_EFFECTS:
-                self._preamble.add(entry)
-            elif verb not in MARKERS:
-                raise InvariantError(f"cannot compact entry into a checkpoint: {entry!r:.200}")
+    def add(self, verb: str, entry: Entry) -> bool:
+        """Add the next entry if it is an effect on keys, and return whether it is."""
+        if verb == "SET":
+            self._changes[entry[1]] = entry[2]
+        elif verb == "DEL":
+            self._changes[entry[1]] = None
+        elif verb in KEY_EFFECTS:
+            self._edit(verb, entry)
+        elif verb == "RENAME":
+            self._rename(entry[1], entry[2])
+        else:
+            return False
+        return True
+
+    def clear(self) -> None:
+        self._changes.clear()
 
     def _edit(self, verb: str, entry: Entry) -> None:
         key = entry[1]

@@ -8,6 +8,7 @@ that built it. Members rely on this to compare digests and to resume a transfer 
 
 Memory use is bounded by an external merge sort. Changes (changes.py) are collected until they take RUN_BYTES of memory,
 and then stored in key order as a run (runs.py). The runs are merged, and the keys are replayed one at a time.
+The databases share that memory, and are merged one after the other.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ from kvnode.log.viewing.reader import Found, Reader
 from kvnode.node.checkpoints.changes import Changes, Preamble, Run, fold, merge_runs
 from kvnode.node.checkpoints.renames import Renames
 from kvnode.node.checkpoints.runs import Extent, Spool, read_run, write_run
-from kvnode.store.effects import Entry
+from kvnode.store.database import DATABASES
+from kvnode.store.effects import Entry, wrap
 
 RUN_BYTES = 64 * 1024 * 1024
 """The memory that changes may take before they are stored as a run."""
@@ -45,6 +47,8 @@ MERGED_RUNS_MAX = 128
 """The number of runs that are read at the same time. More runs are merged in several passes."""
 
 Rest = Callable[[], None]
+StoredRun = dict[int, Extent]
+"""The part of a run for each database that has changes in it, in the order in which the parts were written."""
 
 
 class FoldError(LogError):
@@ -139,52 +143,83 @@ class Folding:
         self._rest = rest
         self._spools = 0
         self._spool = self._new_spool()
-        self._runs: list[Extent] = []
+        self._runs: list[StoredRun] = []
         self._preamble = Preamble()
         self._changes = Changes(self._preamble)
         self._size = 0
-        self._has_flushed = self._has_renamed = False
+        self._flushed: set[int] = set()
+        self._has_renamed = False
 
     def add(self, entries: Sequence[Entry], size: int) -> None:
         """Add the next entries, which take `size` bytes in the log."""
         changes = self._changes
         changes.add(entries)
         self._size += size
-        if changes.has_flushed:
-            self._has_flushed, changes.has_flushed = True, False
-            if self._runs:
-                self._replace_runs(self._new_spool(), [])
+        if changes.flushed:
+            self._drop(changes.flushed)
+            changes.flushed.clear()
         if self._size + changes.overhead_bytes >= RUN_BYTES:
             self._end_run()
+
+    def _drop(self, numbers: set[int]) -> None:
+        """Forget what precedes the current changes in the databases that were flushed."""
+        self._flushed |= numbers
+        for run in self._runs:
+            for number in numbers:
+                run.pop(number, None)
+        if self._runs and not any(self._runs):
+            self._replace_runs(self._new_spool(), [])
 
     def entries(self, before: StoredState | None, on_block: Callable[[Sequence[Entry]], None]) -> Iterator[Entry]:
         """Return the folded entries. Call this once, after the last `add`.
 
         `before` is the state that precedes the added entries, and `on_block` is called with each of its blocks."""
         preamble, keys = self._preamble.fold(_entries_of(before, on_block))
-        if self._has_flushed:
-            # Safety: FLUSHALL discards the earlier values of renamed keys too.
-            before, keys = None, iter(())
-        runs: list[Run] = []
-        if self._has_renamed or self._changes.has_renamed:
-            runs.append(self._resolve_renames().first_run(before, self._rest))
+        if len(self._flushed) == DATABASES:
+            keys = iter(())
+        renames: dict[int, Renames] = {}
+        if self._has_renamed or any(changes.has_renamed for changes in self._changes.databases.values()):
+            renames = self._resolve_renames()
         while len(self._runs) > MERGED_RUNS_MAX:
             self._merge_groups()
-        runs += [*map(read_run, self._runs), self._changes.in_order()]
-        return chain(preamble, fold(keys, runs, self._rest))
+        sections = _Sections(keys)
+        folded = (self._fold(number, before, sections, renames.get(number)) for number in range(DATABASES))
+        return chain(preamble, chain.from_iterable(folded))
+
+    def _fold(
+        self, number: int, before: StoredState | None, sections: _Sections, renames: Renames | None
+    ) -> Iterator[Entry]:
+        """Return the entries of one database."""
+        keys = sections.take(number)
+        if number in self._flushed:
+            for _ in keys:
+                pass
+            before = None  # Safety: A flush discards the earlier values of renamed keys too.
+        runs: list[Run] = [] if renames is None else [renames.first_run(before, self._rest)]
+        runs += [read_run(run[number]) for run in self._runs if number in run]
+        if number in self._changes.databases:
+            runs.append(self._changes.databases[number].in_order())
+        entries = fold(keys, runs, self._rest) if runs else keys
+        return (wrap(number, entry) for entry in entries) if number else entries
 
     def _end_run(self) -> None:
-        self._runs.append(write_run(self._spool, self._changes.in_order()))
-        self._has_renamed = self._has_renamed or self._changes.has_renamed
+        run: StoredRun = {}
+        for number, changes in self._changes.databases.items():
+            if extent := write_run(self._spool, changes.in_order()):
+                run[number] = extent
+            self._has_renamed = self._has_renamed or changes.has_renamed
+        self._runs.append(run)
         self._changes, self._size = Changes(self._preamble), 0
 
-    def _resolve_renames(self) -> Renames:
+    def _resolve_renames(self) -> dict[int, Renames]:
         self._end_run()
-        renames, spool = Renames(), self._new_spool()
-        resolved: list[Extent] = []
+        renames, spool = {number: Renames(number) for run in self._runs for number in run}, self._new_spool()
+        resolved: list[StoredRun] = []
         for run in reversed(self._runs):
-            resolved.append(write_run(spool, renames.resolve(read_run(run))))
-            self._spool.release(run.start)
+            resolved.append({})
+            for number in reversed(list(run)):
+                resolved[-1][number] = write_run(spool, renames[number].resolve(read_run(run[number])))
+                self._spool.release(run[number].start)
         self._replace_runs(spool, resolved[::-1])
         return renames
 
@@ -192,19 +227,38 @@ class Folding:
         """Replace each MERGED_RUNS_MAX consecutive runs by one, in which a key may have several changes."""
         self._end_run()
         spool = self._new_spool()
-        merged: list[Extent] = []
+        merged: list[StoredRun] = []
         for start in range(0, len(self._runs), MERGED_RUNS_MAX):
-            merged.append(write_run(spool, _merged(self._runs[start : start + MERGED_RUNS_MAX])))
+            group = self._runs[start : start + MERGED_RUNS_MAX]
+            merged.append({})
+            for number in sorted({number for run in group for number in run}):
+                merged[-1][number] = write_run(spool, _merged([run[number] for run in group if number in run]))
         self._replace_runs(spool, merged)
 
     def _new_spool(self) -> Spool:
         self._spools += 1
         return Spool(self._files, self._place.with_name(f"{self._place.name}.{self._spools}.run.tmp"), self._rest)
 
-    def _replace_runs(self, spool: Spool, runs: list[Extent]) -> None:
+    def _replace_runs(self, spool: Spool, runs: list[StoredRun]) -> None:
         """Two spools exist only before the checkpoint is written, so the second one can use its disk space."""
         self._spool.delete()
         self._spool, self._runs = spool, runs
+
+
+class _Sections:
+    """Divides the key entries of a checkpoint by database."""
+
+    def __init__(self, entries: Iterator[Entry]) -> None:
+        self._entries = entries
+        self._next: Entry | None = next(entries, None)
+
+    def take(self, number: int) -> Iterator[Entry]:
+        """Yield the entries of a database without their number. Those of all lower databases must have been taken."""
+        entry = self._next
+        while entry is not None and (entry[1] if entry[0] == "IN" else 0) == number:
+            yield entry[2] if number else entry
+            entry = next(self._entries, None)
+        self._next = entry
 
 
 def _merged(runs: list[Extent]) -> Iterator[tuple[bytes, Any]]:

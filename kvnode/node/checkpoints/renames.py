@@ -16,7 +16,10 @@ from kvnode.node.checkpoints.changes import KEEP, Run, base_of, pack_edits
 
 
 class Renames:
-    def __init__(self) -> None:
+    """Traces the values of database `number`."""
+
+    def __init__(self, number: int) -> None:
+        self._number = number
         self._final_names: dict[bytes, bytes] = {}
         """The final name of each value that is renamed in the runs visited so far, by its name before those runs."""
 
@@ -46,9 +49,10 @@ class Renames:
         """Return a run that precedes all others and gives each renamed value its contents from the checkpoint `before`.
 
         The contents are read in place when the key is replayed, so they need no temporary disk space."""
-        offsets = before.locate(self._final_names, rest) if before is not None and self._final_names else {}
+        number = self._number
+        offsets = before.locate(number, self._final_names, rest) if before is not None and self._final_names else {}
         for source, name in sorted(self._final_names.items(), key=itemgetter(1)):
             if before is not None and source in offsets:
-                yield name, (None, pack_edits(before.read_key(source, offsets[source])), None)
+                yield name, (None, pack_edits(before.read_key(number, source, offsets[source])), None)
             else:  # The log created the value.
                 yield name, None

@@ -116,7 +116,8 @@ def _describe(session: Session, context: CommandContext) -> str:
     return (
         f"id={session.id} addr={session.address} laddr={context.config.me.client_address} name={session.name.decode()} "
         f"age={age_s} idle={idle_s} flags={'r' if session.is_readonly else 'N'} "
-        f"db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
+        f"db={session.database} "
+        f"sub=0 psub=0 ssub=0 multi=-1 qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
         f"omem=0 tot-mem={unanswered + session.pending_bytes} events={'w' if session.is_backed_up else 'r'} "
         f"cmd={_command_under_way(session)} user=default redir=-1 resp={session.protocol} "
         f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}\n"

@@ -8,7 +8,8 @@ from kvnode.node import info
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status
-from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
+from kvnode.store.commands.arguments import keyword, printable, syntax_error
+from kvnode.store.commands.databases import parse_database
 from kvnode.store.commands.spec import SESSION, command
 
 PONG: Final = Status("PONG")
@@ -51,10 +52,12 @@ def reset(host: Host, session: Session, args: Command) -> Reply:
     return Status("RESET")
 
 
-@command("SELECT index:int", SESSION, "Select a database; only database 0 exists", loading=True)
+@command("SELECT index:int", SESSION, "Select one of the databases 0 to 15", loading=True, sets_mode=True)
 def select(host: Host, session: Session, args: Command) -> Reply:
-    if parse_int64(args[1]) != 0:
-        raise CommandError("ERR DB index is out of range")
+    """Safety: SELECT succeeds at every cluster version. A client that pipelines would otherwise go on in database 0.
+
+    Safety: It waits for earlier replies (`sets_mode`), because those commands may have to run again."""
+    session.database = parse_database(args[1])
     return OK
 
 

@@ -88,7 +88,7 @@ def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
         "peak.allocated": memory["used_memory_peak"],
         "total.allocated": memory["used_memory"],
         "keys.count": len(host.store.keyspace),
-        "dataset.bytes": host.store.keyspace.db.memory,
+        "dataset.bytes": host.store.keyspace.memory,
     }
 
 

@@ -37,15 +37,16 @@ class ForwardReceiver:
                 self._sessions.outcome(peer, [request[0], 0, b"", 0])
             return
         logs_outcome = isinstance(forward, LoggedForward)
-        for request_id, protocol, tells_seq, last_write_seq, left_ms, commands, *listed in forward.requests:
+        for request_id, protocol, tells_seq, last_write_seq, left_ms, commands, *more in forward.requests:
             session = RemoteSession(peer, request_id, forward.term, self._turn.now_ms)
-            reply = self._scripts.resolve(session, listed[0]) if listed else None
+            reply = self._scripts.resolve(session, more[0]) if more and more[0] else None
             if reply is not None:
                 self._peers.send(peer, reply)
                 if reply.is_refused:
                     continue
             session.logs_outcome = logs_outcome
             session.protocol = protocol
+            session.database = more[1] if len(more) > 1 else 0
             session.tells_seq = tells_seq
             session.last_write_seq = last_write_seq
             size = sum(sum(map(len, command)) for command in commands)

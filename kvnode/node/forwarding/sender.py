@@ -99,7 +99,9 @@ class ForwardSender:
         left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
         mode = [session.protocol, session.tells_seq, session.last_write_seq]
         self._unsent.append([self._request_id, *mode, left_ms, commands])
-        if listed:
+        if session.database:
+            self._unsent[-1] += [listed, session.database]
+        elif listed:
             self._unsent[-1].append(listed)
         self._unsent_bytes += size
         if self._unsent_bytes >= FORWARD_BYTES_MAX:

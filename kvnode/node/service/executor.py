@@ -63,6 +63,7 @@ class Executor:
         self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
         evaluation.seen = 0
         evaluation.caller_scripts = session.scripts
+        evaluation.keyspace.select(session.database)
         is_plain, reads_locally = session.is_plain, session.reads_locally
         # If all of the request fits in the open batch, its writes need not be measured one by one.
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
@@ -100,6 +101,7 @@ class Executor:
                 self.is_full |= evaluation.bytes + self._batches.outcomes.size + reply_bytes > self._batch_bytes_max
             if self.is_full or reply_bytes > self._reply_bytes_max:
                 break
+        evaluation.keyspace.select(0)
         self.is_cut_short = reply_bytes > cut_at
         pending.reply_bytes = reply_bytes
         if fits and pending.replies:
@@ -163,6 +165,8 @@ class Executor:
         except CommandError:
             invariant(len(evaluation.effects) == first, "a command was refused after it had taken effect")
             raise
+        if spec is not SET and evaluation.nested.calls:
+            self._stats.take_nested(evaluation.nested)
         if not is_scalar(reply) and isinstance(reply, Generator):
             raise TakesLong("ERR the write needs more than one time slice")
         if evaluation.finish(first):
@@ -175,6 +179,10 @@ class Executor:
         patience_ms = self._sessions.config.request_timeout_ms / 2
         self.takes_long = isinstance(error, TakesLong)
         self.is_stuck = isinstance(error, NotYet) and batch.deadline_ms > self._turn.now_ms + patience_ms
+        if self.takes_long or self.is_stuck:
+            self._evaluation.nested.clear()  # They are counted when they run again.
+        else:
+            self._stats.take_nested(self._evaluation.nested)
         return self.takes_long or self.is_stuck
 
     def seq_of_reply(self, session: Session, wrote: bool) -> int:

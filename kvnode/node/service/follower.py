@@ -14,6 +14,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from kvnode import versions
 from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, ForwardSender
@@ -110,12 +111,27 @@ class FollowerService:
         leader = self.raft.leader
         if leader is None or not self._peers.can_forward_to(leader):
             return False
+        if session.database and self._sessions.applier.keyspace.level < versions.DATABASES:
+            return self._refuse_database(session, batch)
         if spec.waits_for_replicas:
             pending = self._sessions.start(session, batch)
             pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
             self._sender.send(leader, pending, may_run_scripts=False)
         else:
             self._forward_writes(leader, session, batch)
+        return True
+
+    def _refuse_database(self, session: Session, batch: RequestBatch) -> bool:
+        """Safety: Below cluster version 2, nothing is forwarded for a database other than 0. The leader may run an
+        older release, which would use database 0.
+
+        Return False if the command should wait, because this node may just not have applied the version yet."""
+        sessions = self._sessions
+        if batch.deadline_ms > self._turn.now_ms + sessions.config.request_timeout_ms / 2:
+            return False
+        reason = sessions.applier.evaluation.why_not_version(versions.DATABASES)
+        error = CommandError(f"CLUSTERDOWN {reason}; the command was not applied")
+        sessions.answer(sessions.start(session, batch), error)
         return True
 
     def _end_of_wait_ms(self, command: Command) -> float:

@@ -33,6 +33,7 @@ from kvnode.node.sessions.session import (
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Encoded, Reply
+from kvnode.store.commands.databases import in_database
 from kvnode.store.commands.running import run_in_slices
 from kvnode.store.commands.spec import READ, WRITE, Reading
 from kvnode.store.commands.table import resolve
@@ -74,6 +75,7 @@ class LeaderService:
         self._wide: list[PendingReply] = []
         self._wide_ended_in = 0  # the turn in which the last large write finished
         self._has_freed = False
+        self._expiry_rounds = 0
         self.large_write: Reading | None = None
         """The large write in progress, if any. Safety: Until it ends, nothing else is evaluated, read or logged,
         because that would expose a partial write."""
@@ -221,27 +223,36 @@ class LeaderService:
             self._wide.append(pending)
         elif session.reads_locally:
             self._reads.read_locally(pending)
-        elif spec.is_wide(command) and any(map(self.evaluation.keyspace.is_expired, spec.keys_of(command))):
+        elif spec.is_wide(command) and self._has_expired(session.database, spec.keys_of(command)):
             self._wide.append(pending)  # the expired keys must be deleted first, which is a write
         else:
             self._reads.add(pending, self._ticket())
         return True
 
+    def _has_expired(self, number: int, keys: list[bytes]) -> bool:
+        keyspace = self.evaluation.keyspace
+        return keyspace.database(number).expiries.any_expired(keys, keyspace.now_ms)
+
     def expire_keys(self) -> None:
         """Actively delete some expired keys. If the disk is full, keep at most one such record in flight."""
         keyspace, raft = self.evaluation.keyspace, self.raft
-        if not keyspace.db.expiries.count or not self._batches.below_uncommitted_limit or not self._can_evaluate():
+        numbers = keyspace.numbers_with_expiry()
+        if not numbers or not self._batches.below_uncommitted_limit or not self._can_evaluate():
             return
         is_full = not self.can_serve()
         if is_full and (self._sessions.disk.refusal is None or raft.commit_seq < raft.index.last_seq):
             return
         left = EXPIRED_KEYS_MAX
-        while left > 0 and (expired := keyspace.db.expiries.expired(keyspace.now_ms, left)):
-            self.evaluation.expire(expired)
-            self._has_freed |= is_full
-            left -= len(expired)
-        if left <= 0 or not keyspace.db.expiries.is_indexed(keyspace.now_ms):
-            self._turn.outputs.wants_turn = True
+        self._expiry_rounds += 1
+        first = self._expiry_rounds % len(numbers)  # The databases take turns, so that none starves the others.
+        for number in numbers[first:] + numbers[:first]:
+            expiries = keyspace.database(number).expiries
+            while left > 0 and (expired := expiries.expired(keyspace.now_ms, left)):
+                self.evaluation.expire_in(number, expired)
+                self._has_freed |= is_full
+                left -= len(expired)
+            if left <= 0 or not expiries.is_indexed(keyspace.now_ms):
+                self._turn.outputs.wants_turn = True
 
     # Large writes and long transactions
 
@@ -279,7 +290,8 @@ class LeaderService:
                 self._finish_wide(pending, error)
 
     def _slices_of(self, pending: PendingReply) -> Reading:
-        reply = yield from run_in_slices(self.evaluation, pending.commands[0])
+        slices = run_in_slices(self.evaluation, pending.commands[0])
+        reply = yield from in_database(self.evaluation.keyspace, pending.session.database, slices)
         return Encoded((yield from encode_in_slices(reply, pending.session.protocol)))
 
     def _finish_wide(self, pending: PendingReply, reply: Reply) -> None:
@@ -288,6 +300,7 @@ class LeaderService:
         self.large_write = None
         session, evaluation = pending.session, self.evaluation
         evaluation.is_partial = False
+        self._stats.take_nested(evaluation.nested)
         wrote = evaluation.finish(0)
         pending.skips_reply = session.skips_reply
         pending.replies = [session.encode(reply, self._executor.seq_of_reply(session, wrote))]
@@ -307,6 +320,7 @@ class LeaderService:
     def _requeue_wide(self) -> None:
         """Return all queued large writes to their sessions. None has been logged, so they are safe to retry."""
         wide, self._wide = self._wide, []
+        self.evaluation.nested.clear()
         self.large_write = None
         for pending in wide:
             self._sessions.run_again(pending)

@@ -32,6 +32,7 @@ from kvnode.node.sessions.session import (
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.databases import in_database
 from kvnode.store.commands.spec import CommandSpec, Reading, is_scalar
 from kvnode.store.commands.table import GET, resolve
 from kvnode.store.journal import OPEN
@@ -133,12 +134,13 @@ class Reads:
         of keys that have expired or are about to. A leader that cannot evaluate commands waits until
         the expired key has been deleted."""
         keyspace = self._keyspace
-        if spec.whole or session.reads_locally or not keyspace.db.expiries.count:
+        expiries = keyspace.database(session.database).expiries
+        if spec.whole or session.reads_locally or not expiries.count:
             return False
         if not self._time.is_confirmed:
-            return any(map(keyspace.expires_ms, spec.keys_of(command)))
+            return any(map(expiries.time_of, spec.keys_of(command)))
         ahead_ms = 0 if self._sessions.raft.leading else EXPIRES_SOON_MS
-        return any(keyspace.is_expired(key, ahead_ms) for key in spec.keys_of(command))
+        return expiries.any_expired(spec.keys_of(command), keyspace.now_ms + ahead_ms)
 
     @property
     def waits_for_applying(self) -> bool:
@@ -176,6 +178,8 @@ class Reads:
         command = pending.commands[-1]
         pending.is_deferred, pending.is_detached = sees_keys, not sees_keys
         answering = self._answer_in_slices(pending, reading, resolve(command))
+        if pending.session.database:
+            answering = in_database(self._keyspace, pending.session.database, answering)
         pending.reading = self._slow_log.timed(pending.session, command, answering)
         self._long.append(pending)
         self._turn.outputs.wants_turn = True
@@ -236,6 +240,7 @@ class Reads:
         seq = self._seq_of(view.seen)
         reply: Any = None
         reply_bytes = count = 0
+        self._keyspace.select(session.database)
         for command in pending.commands:
             spec = resolve(command)
             is_enough = reply_bytes > REPLY_BYTES_MAX or (spec is not GET and not self._turn.has_time())
@@ -248,6 +253,7 @@ class Reads:
                 break
             pending.replies.append(self._encode(pending, reply, seq))
             reply_bytes += len(pending.replies[-1])
+        self._keyspace.select(0)
         if count < len(pending.commands):
             session.batches.insert(0, RequestBatch(pending.commands[count:], pending.deadline_ms, 0))
             pending.commands = pending.commands[:count]

@@ -21,6 +21,7 @@ from kvnode.node.commands.table import answer
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
+from kvnode.store.commands.databases import parse_database
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
 from kvnode.store.commands.spec import CommandSpec, Kind, finish
 from kvnode.store.commands.table import find, resolve
@@ -46,7 +47,8 @@ class Queue:
     `fault` is the error that EXEC will return, if any. `needs_node` is set if this node must run or rewrite some of the
     commands before they go to the leader."""
 
-    def __init__(self) -> None:
+    def __init__(self, database: int) -> None:
+        self._database = database
         self.commands: list[Command] = []
         self.words = self.size = 0
         self.fault = ""
@@ -58,7 +60,7 @@ class Queue:
         try:
             spec = resolve(command)
             if spec.sets_mode or spec.no_multi:
-                raise CommandError(f"ERR {spec.name.replace('|', ' ')} is not allowed inside a transaction")
+                self._check_mode(spec, command)
             if spec.kind is Kind.SESSION or spec.group == "scripting":
                 self.needs_node = True
             self.words += len(command) + 1
@@ -72,6 +74,17 @@ class Queue:
             self.fault = ABORTED
         self.commands.append(command)
         return reply
+
+    def _check_mode(self, spec: CommandSpec, command: Command) -> None:
+        """Safety: A change of database aborts the transaction, or its later commands would use the wrong one."""
+        if spec.name != "SELECT":
+            raise CommandError(f"ERR {spec.name.replace('|', ' ')} is not allowed inside a transaction")
+        try:
+            number = parse_database(command[1])
+        except CommandError:
+            return  # As in Redis, EXEC reports this.
+        if number != self._database:
+            raise CommandError("ERR SELECT cannot change the database inside a transaction")
 
 
 class Transactions:
@@ -100,7 +113,8 @@ class Transactions:
             if spec is not None and spec.not_queued:
                 if spec.name != "MULTI" or queue is not None or len(command) > 1:
                     break
-                session.queue = queue = Queue()
+                session.queue = queue = Queue(session.database)
+                self._sessions.stats.of("MULTI").calls += 1
                 replies.append(OK)
             elif queue is None:
                 break
@@ -216,6 +230,8 @@ class Transactions:
             reply = finish(reply) if isinstance(reply, Generator) else reply
         except CommandError as error:
             reply = error
+            self._sessions.stats.refused(command)
+        self._sessions.stats.of(spec.name).calls += 1
         return [ANSWERED, encode(reply, session.protocol)]
 
 

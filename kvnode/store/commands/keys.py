@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply, Status
-from kvnode.store.commands.arguments import each_option, parse_int64, syntax_error
+from kvnode.store.commands.arguments import each_option, syntax_error
+from kvnode.store.commands.databases import parse_database
 from kvnode.store.commands.dumps import check_size, replace
 from kvnode.store.commands.spec import READ, WRITE, command
 from kvnode.store.evaluation import Evaluation
@@ -14,7 +15,6 @@ from kvnode.store.table import memory_of
 from kvnode.store.types.registry import effects_of, type_name
 from kvnode.store.view import View
 
-INT32: Final = 2**31
 RENAME_COPIES_BYTES_MAX = 112 * 1024
 """RENAME logs a copy of a value that takes less memory, which is at most 1,000 elements. Checkpoints fold copies more
 cheaply than RENAME entries."""
@@ -37,21 +37,31 @@ def exists(view: View, args: list[bytes]) -> Reply:
     return sum([view.lookup(key) is not None for key in args[1:]])
 
 
-@command("TYPE key", READ, "Return a key's type: string, hash, or none if the key is missing")
+@command("TYPE key", READ, "Return a key's type, or none if the key is missing")
 def type_(view: View, args: list[bytes]) -> Reply:
     return Status(type_name(view.lookup(args[1])))
 
 
-@command("FLUSHALL [ASYNC|SYNC]", WRITE, "Delete every key in the cluster", frees=True, group="server")
-@command(
-    "FLUSHDB [ASYNC|SYNC]", WRITE, "Delete every key in the cluster; the same as FLUSHALL", frees=True, group="server"
-)
-def flush(store: Evaluation, args: list[bytes]) -> Reply:
+@command("FLUSHALL [ASYNC|SYNC]", WRITE, "Delete every key in every database", frees=True, group="server")
+def flushall(store: Evaluation, args: list[bytes]) -> Reply:
+    _check_flush(args)
+    store.do("FLUSHALL")
+    return OK
+
+
+@command("FLUSHDB [ASYNC|SYNC]", WRITE, "Delete every key in the selected database", frees=True, group="server")
+def flushdb(store: Evaluation, args: list[bytes]) -> Reply:
+    """Safety: FLUSHALL stands in only for database 0, and only while the cluster version allows no other one."""
+    _check_flush(args)
+    is_only_database = store.keyspace.level < versions.DATABASES and store.keyspace.number == 0
+    store.do("FLUSHALL" if is_only_database else "FLUSHDB")
+    return OK
+
+
+def _check_flush(args: list[bytes]) -> None:
     """ASYNC and SYNC make no difference, because memory is always freed incrementally."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
         raise syntax_error()
-    store.do("FLUSHALL")
-    return OK
 
 
 @command("RENAME key newkey:key", WRITE, "Rename a key, overwriting newkey if it exists")
@@ -90,12 +100,14 @@ def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) 
 )
 def copy(store: Evaluation, args: list[bytes]) -> Reply:
     _, source, target, *options = args
-    replaces = False
-    for option, number in each_option(options, [b"REPLACE"], [b"DB"]):
+    replaces, number = False, store.keyspace.number
+    for option, operand in each_option(options, [b"REPLACE"], [b"DB"]):
         if option == b"DB":
-            _check_database(number)
+            number = parse_database(operand)
         else:
             replaces = True
+    if number != store.keyspace.number:
+        return int(_copy_to(store, source, number, target, replaces=replaces))
     if source == target:
         raise _same_object()
     value = store.lookup(source)
@@ -111,18 +123,39 @@ def _copy(store: Evaluation, source: bytes, target: bytes, value: Any) -> None:
     replace(store, target, list(effects_of(target, value)), store.expires_ms(source))
 
 
-@command("MOVE key db:int", WRITE, "Always fails, because kvnode has only database 0")
+@command(
+    "MOVE key db:int",
+    WRITE,
+    "Move a key to another database; return 0 if it is missing or exists there",
+    complexity="O(N) for N bytes in the value",
+)
 def move(store: Evaluation, args: list[bytes]) -> Reply:
-    _check_database(args[2])
-    raise _same_object()
+    number = parse_database(args[2])
+    if number == store.keyspace.number:
+        raise _same_object()
+    if not _copy_to(store, args[1], number, args[1], replaces=False):
+        return 0
+    store.do("DEL", args[1])
+    return 1
 
 
-def _check_database(number: bytes) -> None:
-    index = parse_int64(number)
-    if not -INT32 <= index < INT32:
-        raise CommandError(f"ERR value is out of range, value must between {-INT32} and {INT32 - 1}")
-    if index != 0:
-        raise CommandError("ERR DB index is out of range")
+def _copy_to(store: Evaluation, source: bytes, number: int, target: bytes, *, replaces: bool) -> bool:
+    """Copy a key to another database. Return False if it is missing, or if the target exists and is kept."""
+    keyspace, value = store.keyspace, store.lookup(source)
+    if value is None:
+        return False
+    selected, expires_ms = keyspace.number, store.expires_ms(source)
+    keyspace.select(number)
+    try:
+        if not (replaces or store.lookup(target) is None or keyspace.is_expired(target)):
+            return False
+        store.limits.check(target, b"")
+        check_size(store.limits, value)
+        store.expire([target])  # This is an effect, so it must follow the checks.
+        replace(store, target, list(effects_of(target, value)), expires_ms)
+    finally:
+        keyspace.select(selected)
+    return True
 
 
 def _same_object() -> CommandError:

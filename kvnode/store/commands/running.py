@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Final
+from typing import Any, Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status
+from kvnode.store.commands.databases import parse_database
 from kvnode.store.commands.spec import WORDS_AT_ONCE, WRITE, CommandSpec, Reading, Slices, is_scalar
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.commands.transactions import Pace
@@ -15,10 +16,17 @@ from kvnode.store.keyspace import KeySpace
 CHANGED_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit on the effects of a transaction or script, which must fit in one record."""
 
+
+def _select(store: Evaluation, args: list[bytes]) -> Reply:
+    """As in Redis, the selection lasts until the script ends. A transaction's SELECT never comes here."""
+    store.keyspace.select(parse_database(args[1]))
+    return OK
+
+
 SIMPLE: Final[dict[str, Callable[[Evaluation, list[bytes]], Reply]]] = {
     "PING": lambda store, args: args[1] if len(args) == 2 else Status("PONG"),
     "ECHO": lambda store, args: args[1],
-    "SELECT": lambda store, args: OK if args[1] == b"0" else CommandError("ERR DB index is out of range"),
+    "SELECT": _select,
     "TIME": lambda store, args: [b"%d" % (store.now_ms // 1000), b"%d" % (store.now_ms % 1000 * 1000)],
 }
 """The session commands that scripts may call."""
@@ -36,8 +44,25 @@ def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: boo
     """Return a nested command's reply, or a Reading if it takes long. Errors are returned, except CommandAborted."""
     try:
         spec = _resolve_for_script(command, may_write) if is_script else resolve(command)
+    except CommandError as error:
+        return error
+    reply: Any = _run(store, spec, command, is_script)
+    if not is_scalar(reply) and isinstance(reply, Generator):
+        return _counted(store, spec, reply)
+    store.nested.add(spec.name, reply)
+    return reply  # type: ignore[no-any-return]
+
+
+def _counted(store: Evaluation, spec: CommandSpec, reading: Reading) -> Reading:
+    reply = yield from reading
+    store.nested.add(spec.name, reply)
+    return reply
+
+
+def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: bool) -> Reply | Reading:
+    try:
         evaluate = spec.evaluate or SIMPLE.get(spec.name)
-        if evaluate is None:
+        if evaluate is None or (evaluate is _select and not is_script):
             raise CommandError(f"ERR {spec.name.lower()} is not allowed in a transaction or script")
         if store.memory_limit.bytes_max and is_script and spec.kind is WRITE:
             store.memory_limit.admit_script_write(spec.grows)

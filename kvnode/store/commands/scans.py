@@ -27,9 +27,9 @@ CURSOR_OF_PLACE_0: Final = 1 << 51
 """Cursors stay below 2**52, because some clients parse them as floats. Lower ones are from 0.1.0 and are refused."""
 
 
-@command("DBSIZE", READ, "Count all keys", whole=True, group="server")
+@command("DBSIZE", READ, "Count the keys in the selected database", whole=True, group="server")
 def dbsize(view: View, args: list[bytes]) -> Reply:
-    return len(view.keyspace)
+    return view.keyspace.db.count
 
 
 @command(

@@ -82,7 +82,7 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
         return found  # type: ignore[no-any-return]
 
     reply: Reply
-    savepoint = store.savepoint()
+    savepoint, selected = store.savepoint(), store.keyspace.number
     try:
         reply = scripts.run(sha, args[3 : 3 + count], args[3 + count :], call)
     except CommandAborted:
@@ -90,6 +90,8 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
         raise
     except CommandError as error:
         reply = error
+    finally:
+        store.keyspace.select(selected)  # Safety: A script's SELECT must not affect the commands that follow it.
     return reply
 
 

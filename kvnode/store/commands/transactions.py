@@ -73,7 +73,8 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
 def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
     """Nothing else runs between the slices. If this raises CommandError, the caller must roll back."""
     if args[1]:
-        store.expire(store.watches.keys_of(args[1]))  # Expiry counts as a change.
+        for number, key in store.watches.keys_of(args[1]):
+            store.expire_in(number, [key])  # Expiry counts as a change.
         if not store.watches.take(args[1]):
             remember_scripts(store, store.caller_scripts, args)
             return NullArray()
@@ -186,5 +187,6 @@ def watch(store: Evaluation, args: list[bytes]) -> Reply:
     store.expire(args[3:])
     for key in args[3:]:
         store.lookup(key)
-    store.watches.add(args[1], args[3:], is_first=args[2] == b"1")
+    number = store.keyspace.number
+    store.watches.add(args[1], [(number, key) for key in args[3:]], is_first=args[2] == b"1")
     return OK

@@ -67,7 +67,7 @@ def test_a_command_is_counted_where_it_is_evaluated() -> None:
 def test_errors_tell_whether_a_command_was_run() -> None:
     cluster = led_by("A")
     for at in "AB":
-        ask_all(cluster.client(at), ["GET a", "GET", "GET a b", "SET a x", "INCR a", "nonsense", "SELECT 7", "GET a"])
+        ask_all(cluster.client(at), ["GET a", "GET", "GET a b", "SET a x", "INCR a", "nonsense", "SELECT 16", "GET a"])
     found = [stats(cluster, "A", name) for name in ("get", "incr", "select")]
     assert [(each["calls"], each["rejected_calls"], each["failed_calls"]) for each in found] == [
         (2, 2, 0),

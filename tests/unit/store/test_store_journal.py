@@ -8,18 +8,20 @@ from typing import Any
 import msgpack
 import pytest
 
-from kvnode.store.effects import Entry
+from kvnode.store.effects import Entry, wrap
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.keyspace import EFFECTS, MARKERS, KeySpace
+from kvnode.store.keyspace import KEY_EFFECTS, SCRIPT_EFFECTS, KeySpace
 from kvnode.store.table import SPREAD_MIN, free_some
-from kvnode.store.types.registry import effects_of, type_name
-from kvnode.store.types.strings import IN_PLACE_BYTES
+from kvnode.store.types.hashes import HASH
+from kvnode.store.types.registry import TYPES, effects_of, type_name
+from kvnode.store.types.strings import IN_PLACE_BYTES, STRING
 from kvnode.store.types.tables import PACKED_BYTES_MAX, PACKED_COUNT_MAX
 from kvnode.store.view import View, indexed
 from tests.evaluating import drain
 from tests.key_space import content
 
 KEYS = [b"a", b"b", b"c"]
+NUMBERS = [0, 1, 15]
 LENGTHS = [0, 1, IN_PLACE_BYTES // 2, IN_PLACE_BYTES - 1, IN_PLACE_BYTES, 3 * IN_PLACE_BYTES]
 COUNTS = [1, 2, PACKED_COUNT_MAX, PACKED_COUNT_MAX + 1, SPREAD_MIN // 4, SPREAD_MIN + 1]
 FIELDS = [b"%d" % number for number in range(max(COUNTS))]
@@ -29,7 +31,9 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
     """Return an effect that is valid in the key space's current state."""
     key, other = random.sample(KEYS, 2)
     if random.random() < 0.1:
-        return random.choice([("FLUSHALL",), ("SCRIPTFLUSH",), ("SCRIPTLOAD", key), ("SCRIPTLOAD", other)])
+        return random.choice(
+            [("FLUSHALL",), ("FLUSHDB",), ("SCRIPTFLUSH",), ("SCRIPTLOAD", key), ("SCRIPTLOAD", other)]
+        )
     data, count = random.randbytes(random.choice(LENGTHS)), random.choice(COUNTS)
     value = random.randbytes(random.choice([0, 3, PACKED_BYTES_MAX // 2] if count <= 2 else [0, 3]))
     set_, setrange = ("SET", key, data), ("SETRANGE", key, random.choice(LENGTHS), data)
@@ -46,12 +50,17 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
 
 def state_of(keyspace: KeySpace) -> tuple[Any, ...]:
     """Return the content, memory and scripts, after checking that the indexes agree with the content."""
-    found = content(keyspace)
-    with drain(indexed(View(keyspace))) as snapshot:
-        assert [key for keys in snapshot.slices() for key in keys] == sorted(found)
-    first_ms = min((expires_ms for _, expires_ms in found.values() if expires_ms), default=None)
-    assert keyspace.db.expiries.expired(10, len(KEYS)) == sorted(key for key in found if found[key][1] == first_ms)
-    return found, len(keyspace), keyspace.db.memory, keyspace.scripts.sorted_items()
+    selected, memory = keyspace.number, []
+    for number in NUMBERS:
+        keyspace.select(number)
+        expiries = {key: keyspace.expires_ms(key) for key in KEYS if keyspace.lookup(key) is not None}
+        with drain(indexed(View(keyspace))) as snapshot:
+            assert [key for keys in snapshot.slices() for key in keys] == list(expiries)
+        first_ms = min(filter(None, expiries.values()), default=None)
+        assert keyspace.db.expiries.expired(10, len(KEYS)) == [key for key in expiries if expiries[key] == first_ms]
+        memory.append(keyspace.db.memory)
+    keyspace.select(selected)
+    return content(keyspace), len(keyspace), memory, keyspace.scripts.sorted_items()
 
 
 def replayed(entries: list[Entry]) -> KeySpace:
@@ -63,8 +72,9 @@ def replayed(entries: list[Entry]) -> KeySpace:
 def check(keyspace: KeySpace, log: list[Entry]) -> None:
     """Compare the key space with a replay of `log`, and with a copy that is loaded from its own dump."""
     dump: list[Entry] = [("SCRIPTLOAD", source) for source in keyspace.scripts.sorted_items()[1::2]]
-    for key in content(keyspace):
-        dump += effects_of(key, keyspace.lookup(key), keyspace.expires_ms(key))
+    for number, db in keyspace.databases.items():
+        for key in filter(lambda key: db.get(key) is not None, KEYS):
+            dump += [wrap(number, effect) for effect in effects_of(key, db.get(key), db.expiries.time_of(key))]
     assert state_of(keyspace) == state_of(replayed(log)) == state_of(replayed(dump))
 
 
@@ -73,6 +83,8 @@ def run_command(random: Random, evaluation: Evaluation) -> None:
     first = len(evaluation.effects)
     savepoints = []
     for _ in range(random.randint(1, 6)):
+        if random.random() < 0.3:
+            evaluation.keyspace.select(random.choice(NUMBERS))
         if random.random() < 0.15:
             savepoints.append((evaluation.savepoint(), state_of(evaluation.keyspace)))
         effect = random_effect(random, evaluation.keyspace)
@@ -84,6 +96,7 @@ def run_command(random: Random, evaluation: Evaluation) -> None:
             savepoint, expected = savepoints.pop()
             evaluation.roll_back_to(savepoint)
             assert (evaluation.savepoint(), state_of(evaluation.keyspace)) == (savepoint, expected)
+    evaluation.keyspace.select(0)
     evaluation.finish(first)
 
 
@@ -120,7 +133,7 @@ def test_a_rollback_restores_the_state_of_the_remaining_log(seed: int, monkeypat
     check(keyspace, log + evaluation.effects)
 
 
-def test_the_random_effects_cover_every_verb_and_every_change_of_representation() -> None:
+def test_the_random_effects_cover_strings_and_hashes_in_every_representation() -> None:
     random, keyspace = Random(0), KeySpace()
 
     def form_of(key: bytes) -> str:
@@ -135,7 +148,8 @@ def test_the_random_effects_cover_every_verb_and_every_change_of_representation(
         verbs.add(effect[0])
         if effect[0] != "RENAME":
             changes.update(zip(before, map(form_of, KEYS), strict=True))
-    assert verbs == EFFECTS.keys() - MARKERS.keys() - {"TX"}
+    of_other_types = {verb for type_ in TYPES.values() if type_ not in (STRING, HASH) for verb in type_.effects}
+    assert verbs == {*KEY_EFFECTS, *SCRIPT_EFFECTS, "RENAME", "FLUSHDB", "FLUSHALL"} - of_other_types
     for one, other in (("bytes", "bytearray"), ("PackedHash", "Hash"), ("Hash", "spread"), ("PackedHash", "spread")):
         assert {(one, other), (other, one)} <= changes
 

@@ -119,7 +119,15 @@ def is_near(theirs: Any, ours: Any, tolerance: int) -> bool:
 
 
 def contents_differ(redis: Redis, leader: Leader) -> list[Any]:
-    ours = leader.content()
+    found = []
+    for number in (1, 0):
+        redis.ask("SELECT", number)
+        places = {place if type(place) is tuple else (0, place): each for place, each in leader.content().items()}
+        found += database_differs(redis, {key: each for (its, key), each in places.items() if its == number})
+    return found
+
+
+def database_differs(redis: Redis, ours: dict[bytes, Any]) -> list[Any]:
     found = [] if sorted(redis.ask("KEYS", "*")) == sorted(ours) else [(redis.ask("KEYS", "*"), ours)]
     for key, (value, deadline) in ours.items():
         if isinstance(value, dict):

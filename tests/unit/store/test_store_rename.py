@@ -74,7 +74,7 @@ def test_rename_changes_both_keys_for_watchers_and_readers(name: str, key: bytes
         view.lookup(key)
         return view.seen
 
-    leader.evaluation.watches.add(b"watch", [key], is_first=True)
+    leader.evaluation.watches.add(b"watch", [(0, key)], is_first=True)
     leader.ask("RENAME", "k", "to")
     assert leader.evaluation.watches.take(b"watch") != is_changed
     assert seen() == (OPEN if is_changed else 0)

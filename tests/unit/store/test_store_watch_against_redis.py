@@ -77,7 +77,7 @@ def aborts_in_kvnode(state, command, key):
     leader = Leader()
     leader.keyspace.now_ms = int(time.time() * 1000)
     command = prepare(leader, state, command)
-    leader.evaluation.watches.add(b"watch", [key.encode()], is_first=True)
+    leader.evaluation.watches.add(b"watch", [(0, key.encode())], is_first=True)
     leader.ask(*command)
     return not leader.evaluation.watches.take(b"watch")
 
