@@ -75,6 +75,7 @@ class Config:
     id: str
     data: Path
     members: tuple[Member, ...]
+    encoding_thresholds: dict[str, int] = field(default_factory=dict, compare=False, kw_only=True)  # from CONFIG SET
 
     cluster_name: str = _setting(
         "", "name that distinguishes clusters with the same member ids; part of the cluster id"

@@ -50,12 +50,12 @@ def server(config: Config, up_ms: float) -> Fields:
     yield "data_directory", " ".join(str(config.data).splitlines())
 
 
-def clients(config: Config, connected: int, waiting: int) -> Fields:
+def clients(config: Config, connected: int, waiting: int, blocked: int) -> Fields:
     """`waiting` is the number of clients whose next command is blocked, for example because there is no leader."""
     yield "connected_clients", connected
     yield "maxclients", config.clients_max
     yield "waiting_clients", waiting
-    yield "blocked_clients", waiting
+    yield "blocked_clients", blocked
 
 
 def memory(config: Config) -> Fields:

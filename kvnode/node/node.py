@@ -28,10 +28,6 @@ from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
 from kvnode.node.forwarding import messages as forwarding
-from kvnode.node.forwarding.receiver import ForwardReceiver
-from kvnode.node.forwarding.scripts import ForwardedScripts
-from kvnode.node.forwarding.sender import ForwardSender
-from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.links import Link, Message
 from kvnode.node.long_turns import LongTurns, Resend
 from kvnode.node.peers import Peers
@@ -39,17 +35,9 @@ from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.restart import INTERVAL_MS, Restart
-from kvnode.node.service.batches import Batches
-from kvnode.node.service.follower import FollowerService
-from kvnode.node.service.leader import LeaderService
-from kvnode.node.service.node_commands import NodeCommands
-from kvnode.node.service.reads import Reads
-from kvnode.node.service.scheduler import Scheduler
-from kvnode.node.service.transactions import Transactions
-from kvnode.node.service.waits import Waits
+from kvnode.node.service.services import Services
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.slow_log import SlowLog
 from kvnode.node.status import NodeStatus
 from kvnode.node.storage import Storage
 from kvnode.node.tail import Tail
@@ -114,10 +102,7 @@ class Node:
         self.tail = Tail(index.last_seq)
         self.catch_up = CatchUp(turn)
         self.disk = DiskHealth(turn, raft)
-        stats = CommandStats(clock)
-        self.slow_log = SlowLog(turn, stats)
-        self.sessions = Sessions(config, turn, raft, applier, self.disk, stats)
-        self.waits = Waits(self.sessions)
+        self.sessions = Sessions(config, turn, raft, applier, self.disk, CommandStats(clock))
         self.clients = Clients(config, self.sessions)
         clocks = Clocks(turn)
         compatibility = Compatibility(turn, config.id, recovered.identity.origin, lambda: applier.keyspace.level)
@@ -151,24 +136,16 @@ class Node:
             log_counters,
         )
         self.late_applier = DeferredApplier(turn, raft, applier)
-        self.batches = Batches(self.sessions, self.time)
-        self.reads = Reads(self.sessions, self.batches, self.late_applier, self.slow_log, self.time)
-        self.transfer = LeaderTransfer(self.sessions, self.peers, self.status, first_request)
-        commands = NodeCommands(self.sessions, self.reads, self.slow_log, self.status, self.transfer)
-        around = self.reads, self.waits, commands, Transactions(self.sessions, commands.host, first_request)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
-        self.leader_service = LeaderService(self.sessions, self.batches, self.time, self.slow_log, *around)
-        scripts = ForwardedScripts(turn, applier.evaluation)
-        self.sender = ForwardSender(self.sessions, self.peers, scripts, first_request)
-        self.receiver = ForwardReceiver(self.sessions, self.peers, scripts, self.batches, self.leader_service.can_serve)
-        following = FollowerService(self.sessions, self.peers, self.leader_service.free, self.sender, *around)
-        self.scheduler = Scheduler(self.sessions, self.leader_service, following, self.peers)
-        self.restart = Restart(self.sessions, self.receiving, self.scheduler, self._finish_stepping_down)
+        self.services = services = Services(
+            self.sessions, self.peers, self.time, self.status, self.late_applier, first_request
+        )
+        self.batches, self.reads, self.leader_service = services.batches, services.reads, services.leader
+        self.restart = Restart(self.sessions, self.receiving, services.scheduler, self._stop_serving)
 
-        waiting = self.batches.expire, self.leader_service.expire, self.sender.sweep, self.reads.expire
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
-        linked = self.peers.sweep, self.clients.sweep, self.transfer.sweep
-        self._sweeps = self.time.sweep, self.status.sweep, *waiting, *linked, *healing
+        linked = self.peers.sweep, self.clients.sweep
+        self._sweeps = self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
         self._deferred_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
@@ -197,21 +174,18 @@ class Node:
             "on_received": self.restart.on_received,
             **self.checkpoints.handlers(),
             "on_set_aside": self.restart.on_set_aside,
-            "on_shutdown": self.transfer.shut_down,
+            "on_shutdown": services.transfer.shut_down,
         }
         self._message_handlers: dict[type, Callable[..., object]] = {  # All other messages go to Raft.
             forwarding.Forward: self._on_forward,
             forwarding.LoggedForward: self._on_forward,
-            forwarding.Fence: self.receiver.on_fence,
-            forwarding.ForwardReplies: self.sender.on_replies,
-            forwarding.ForwardScripts: self.sender.on_scripts,
             **self.admission.message_handlers(),
             **dict.fromkeys(get_args(wire.ComparingMessage), self.divergence_detector.on_message),
             wire.Behind: self.restart.on_behind,
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
             **self.time.message_handlers(),
-            **self.transfer.message_handlers(),
+            **services.message_handlers(),
         }
 
     def __repr__(self) -> str:
@@ -254,7 +228,7 @@ class Node:
 
     def _deadline_ms(self) -> float:
         soon_ms = min(self.batches.deadline_ms(), self.late_applier.deadline_ms())
-        sweep_ms = max(self._sweep_due_ms, self.long_turns.cooldown_until_ms)
+        sweep_ms = max(min(self._sweep_due_ms, self.services.waiters.deadline_ms()), self.long_turns.cooldown_until_ms)
         return min(soon_ms, self.raft.deadline_ms(), self.admission.deadline_ms(), sweep_ms)
 
     def _do_what_is_due(self) -> None:
@@ -272,14 +246,10 @@ class Node:
             self._take_raft_output()
             self._apply()
             if runs_commands:
-                if self.receiver.unlogged_fences:
-                    self.receiver.log_fences()
-                self.leader_service.expire_keys()
-                self.scheduler.run()
-                self.leader_service.run_wide()
+                self.services.run_commands()
             if self.raft.leading:
                 self.leader_service.maybe_propose()
-            self.sender.flush()
+            self.services.flush()
             self.raft.flush()
             if not self._take_raft_output() and not (runs_commands and self.sessions.runnable):
                 break
@@ -287,7 +257,7 @@ class Node:
         has_work = self.applier.evaluation.is_rolling_back or (runs_commands and self.sessions.want_turn)
         if self._deferred_events or has_work:
             self.present.outputs.wants_turn = True
-        self.scheduler.send_outcomes()
+        self.services.scheduler.send_outcomes()
 
     def _handle_leader_change(self) -> None:
         """Handle a change of term or leader by invalidating all work that depended on the previous one."""
@@ -300,8 +270,7 @@ class Node:
             self.sessions.lost_leadership_ms = self.present.now_ms
         self.reads.void()
         self.admission.void()
-        self.sender.on_change()
-        self.receiver.on_change()
+        self.services.on_leader_change()
         self.peers.on_change()
         self.disk.on_change()
         self.divergence_detector.void()
@@ -353,12 +322,12 @@ class Node:
             self.batches.on_commit()
         if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
             self.late_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
-        if self.sender.can_settle:
-            self.sender.settle()
+        if self.services.sender.can_settle:
+            self.services.sender.settle()
         self.leader_service.maybe_resume()
         if self.applier.keyspace.free_some():
             self.present.outputs.wants_turn = True
-        self.waits.check()
+        self.services.waits.check()
         self.reads.on_applied(self.applier.applied_seq)
         leader = self.raft.leading
         if leader is not None and applied_before < leader.noop_seq <= self.applier.applied_seq:
@@ -417,7 +386,7 @@ class Node:
 
     def _on_forward(self, peer: str, forward: forwarding.Forward) -> None:
         self._handle_leader_change()
-        self.receiver.on_forward(peer, forward)
+        self.services.receiver.on_forward(peer, forward)
 
     def _on_link_lost(self, link: Link) -> None:
         if link.channel == wire.RECORDS:
@@ -425,9 +394,10 @@ class Node:
         elif link.channel == wire.DATA:
             # Forwarding stops when either data connection is lost. A killed leader's connections close one by one,
             # and a client's next command must not be forwarded over one that still looks open.
-            self.sender.on_link_down(link.peer)
+            self.services.sender.on_link_down(link.peer)
             if not link.is_dialed:
                 self.sessions.drop_remote(link.peer)
+                self.services.counts.forget(link.peer)
 
     # Disk events
 
@@ -439,9 +409,10 @@ class Node:
     def _set_aside(self, after_seq: int, reason: str) -> None:
         self.restart.set_aside(after_seq, reason)
 
-    def _finish_stepping_down(self) -> None:
+    def _stop_serving(self) -> None:
         self._handle_leader_change()
         self._take_raft_output()
+        self.services.stop()
 
     @property
     def is_drained(self) -> bool:

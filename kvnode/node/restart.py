@@ -28,7 +28,7 @@ class Restart:
     def __init__(
         self, sessions: Sessions, receiving: CheckpointReceiver, scheduler: Scheduler, follow: Callable[[], object]
     ) -> None:
-        """`follow` makes the node process its loss of leadership."""
+        """`follow` makes the node process its loss of leadership, and disconnect its waiters and subscribers."""
         self.is_over = False
         self._turn = sessions.turn
         self._raft = sessions.raft

@@ -85,9 +85,10 @@ class NodeStatus:
 
         Raft and Replication both have a `role` field. Replication comes later, so that a client that merges all
         sections ends up with the Redis value."""
+        sessions = self._sessions
         return {
             "Server": info.server(self.config, self.turn.now_ms - self._started_ms),
-            "Clients": info.clients(self.config, len(self._sessions.clients), len(self._sessions.waiting)),
+            "Clients": info.clients(self.config, len(sessions.clients), len(sessions.waiting), sessions.blocked),
             "Memory": self._memory(),
             "Persistence": self._persistence(),
             "Stats": self._counts(),

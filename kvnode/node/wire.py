@@ -16,6 +16,7 @@ from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported 
 from kvnode.net.frames import FrameError, frame, unpack
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward
+from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.record_validation import find_damage
 from kvnode.raft import messages as m
 from kvnode.store.database import DATABASES
@@ -247,6 +248,7 @@ PeerMessage = (
     | TransferRequest
     | TransferReply
     | ShuttingDown
+    | SubscriberCounts
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -295,6 +297,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     TransferRequest,
     TransferReply,
     ShuttingDown,
+    SubscriberCounts,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -334,6 +337,7 @@ _BY_NAME: Final[dict[str, Rule]] = {
     "requests": some(
         lambda row: _is_request(row) or _is_script_request(row) or _is_database_request(row), most=REQUESTS_MAX
     ),
+    "counts": some(row_of(lambda value: type(value) is int and value in KINDS, is_a(bytes), number(bits=32))),
     "sources": some(is_a(bytes)),
     "outcomes": some(row_of(is_number, is_number, is_a(bytes), is_number)),
     "seqs": some(is_number, 1, COMPARED_SEQS_MAX),
@@ -357,7 +361,7 @@ _RULES: Final = {
 
 
 def channel_of(message: PeerMessage | RecordsMessage) -> str:
-    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts, Fence)):
+    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts, Fence, SubscriberCounts)):
         return DATA
     return RECORDS if isinstance(message, RECORDS_MESSAGES) else CONTROL
 

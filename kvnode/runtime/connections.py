@@ -125,7 +125,7 @@ class ClientConnection:
         self.write: Callable[[bytes], None]
         self.loading: LoadingClient | None = None
         self.is_known = False
-        self.is_paused_by_node = False
+        self.is_paused_by_node = self.is_backed_up = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -188,11 +188,13 @@ class ClientConnection:
         self._post("on_client_gone")
 
     def pause_writing(self) -> None:
+        self.is_backed_up = True
         self.hub.unread.add(self.id, self.transport)
         self._post("on_client_backed_up", True)
         self.transport.pause_reading()
 
     def resume_writing(self) -> None:
+        self.is_backed_up = False
         self.hub.unread.discard(self.id)
         self._post("on_client_backed_up", False)
         if not self.is_paused_by_node:

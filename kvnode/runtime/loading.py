@@ -173,7 +173,7 @@ class LoadingClient(Host):
         about = [("node", self.config.id), ("state", state), ("members", info.members(self.config))]
         return {
             "Server": info.server(self.config, 1000 * (time.monotonic() - PROGRESS.started_s)),
-            "Clients": info.clients(self.config, len(self.all), 0),
+            "Clients": info.clients(self.config, len(self.all), 0, 0),
             "Memory": info.memory(self.config),
             "Persistence": [*PROGRESS.fields(), *about],
             "Replication": info.replication(info.ReplicationInfo()),

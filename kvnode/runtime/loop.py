@@ -235,7 +235,7 @@ class Runtime:
             client = clients.get(session_id)
             if client is not None:
                 client.write(data)
-                if len(data) > 65536:
+                if len(data) > 65536 or client.is_backed_up:  # Subscribers get messages even when backed up.
                     self.hub.unread.wrote(len(data))
         if outputs.client_pauses:
             self._pause(outputs.client_pauses, True)
@@ -290,7 +290,7 @@ class Runtime:
             "keeps this disk busy, or put the data directory on a faster one",
             ms=took_ms,
         )
-        node.slow_log.event("fsync", took_ms)
+        node.services.slow_log.event("fsync", took_ms)
 
     def _set_timer(self, deadline_ms: float) -> None:
         if self._timer is not None:

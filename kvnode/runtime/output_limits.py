@@ -1,7 +1,8 @@
 """Output buffer limits: disconnects clients whose unread replies use too much memory.
 
 The node stops executing a client's commands when its output backs up (`pause_writing`), so the buffer is either small
-or holds one large reply. Only these paused clients are tracked here. Every other client has less than 64 KiB buffered.
+or holds one large reply, unless the client is a subscriber. Only these paused clients are tracked here. Every other
+client has less than 64 KiB buffered.
 
     output_bytes_max            Limit per client. A client above it is disconnected if stalled for `STALLED_S`.
     unread_replies_bytes_max    Limit for all clients together. Above it, stalled clients are disconnected first, then
@@ -53,7 +54,7 @@ class OutputLimits:
         self._waiting.pop(client_id, None)
 
     def wrote(self, size: int) -> None:
-        """Account for a large write. Many of them could exceed the limit before the next periodic check."""
+        """Account for a large write, or one to a paused client. Many could exceed the limit before the next check."""
         self._written += size
         if self._written >= self._config.unread_replies_bytes_max // EARLY_CHECK_DIVISOR:
             self.look()

@@ -60,6 +60,7 @@ class Evaluation(View):
         """Returns seconds, and decides when a transaction yields."""
         self.pulse: Callable[[], None] = lambda: None
         """Keeps heartbeats going during work that cannot yield."""
+        self.count_subscribers: Callable[[bytes, bool], int] = lambda channel, is_shard: 0
         self.run: Any = None
         """Runs a command inside a transaction or script (commands/running.py)."""
         self.grows: Callable[[list[bytes]], bool] = bool

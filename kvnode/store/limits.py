@@ -28,6 +28,9 @@ class Limits:
     def check_reply_bytes(self, size: int) -> None:
         _check("reply", size, self.reply_bytes_max, "output_bytes_max")
 
+    def check_channel(self, channel: bytes) -> None:
+        _check("channel or pattern", len(channel), self.pattern_bytes_max, "pattern_bytes_max")
+
     def check_pattern(self, pattern: bytes) -> None:
         _check("pattern", len(pattern), self.pattern_bytes_max, "pattern_bytes_max")
 

@@ -1,11 +1,11 @@
-"""Commands that list and close the connections of this node."""
+"""Commands that list, unblock and close the connections of this node."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from kvnode.node.commands.host import CommandContext, Host
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.commands.host import CommandContext, Host, NodeHost
+from kvnode.node.sessions.session import Command, Session, Subscriber
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.commands.spec import SESSION, Reading, command
@@ -18,7 +18,7 @@ CLIENT_TYPES: Final = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
 
 @command("CLIENT|INFO", SESSION, "Describe this connection in one line", loading=True)
 def client_info(host: Host, session: Session, args: Command) -> Reply:
-    return Verbatim(_describe(session, host.context()))
+    return Verbatim(_describe(host, session, host.context()))
 
 
 @command(
@@ -33,7 +33,7 @@ def client_list(host: Host, session: Session, args: Command) -> Reading:
     context, options = host.context(), args[2:]
     chosen = list(host.clients().values())
     if len(options) > 1 and keyword(options[0]) == b"TYPE":
-        chosen = chosen if _is_normal(options[1]) else []
+        chosen = _of_type(chosen, options[1])
         options = options[2:]
     if len(options) > 1 and keyword(options[0]) == b"ID":
         ids = {parse_int64(value, "ERR Invalid client ID") for value in options[1:]}
@@ -42,7 +42,7 @@ def client_list(host: Host, session: Session, args: Command) -> Reading:
         raise syntax_error()
     lines: list[str] = []
     for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
-        lines += [_describe(each, context) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
+        lines += [_describe(host, each, context) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
         yield
     return Verbatim("".join(lines))
 
@@ -78,6 +78,20 @@ def client_kill(host: Host, session: Session, args: Command) -> Reading:
     return OK
 
 
+@command(
+    "CLIENT|UNBLOCK client-id:int [TIMEOUT|ERROR]",
+    SESSION,
+    "End a blocking command of a client of this node, as if it had timed out or with an error",
+)
+def client_unblock(host: NodeHost, session: Session, args: Command) -> Reply:
+    if len(args) > 4:
+        raise CommandError("ERR unknown subcommand or wrong number of arguments for 'unblock'. Try CLIENT HELP.")
+    reason = keyword(args[3]) if len(args) == 4 else b"TIMEOUT"
+    if reason not in (b"TIMEOUT", b"ERROR"):
+        raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    return int(host.waiters.unblock(parse_int64(args[2]), with_error=reason == b"ERROR"))
+
+
 def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, context: CommandContext) -> list[Session]:
     """Return the sessions in `among` that match one CLIENT KILL filter."""
     match option:
@@ -87,7 +101,7 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, cont
                 raise CommandError(wrong)
             return [each for each in among if each.id == number]
         case b"TYPE":
-            return among if _is_normal(value) else []
+            return _of_type(among, value)
         case b"ADDR":
             address = value.decode("utf-8", "surrogateescape")
             return [each for each in among if each.address == address]
@@ -108,16 +122,18 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, cont
             raise syntax_error()
 
 
-def _describe(session: Session, context: CommandContext) -> str:
+def _describe(host: Host, session: Session, context: CommandContext) -> str:
     """Return one line of CLIENT LIST, with the supported Redis 7.0 fields in Redis's order."""
     library = session.library
     age_s, idle_s = (int((context.now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
     unanswered = session.queued_bytes + session.requests.buffered_bytes
+    channels, patterns, shard_channels = map(len, (session.subscriber or Subscriber()).names)
+    flags = "P" * (session.subscriber is not None) + "b" * host.is_blocked(session) + "r" * session.is_readonly
     return (
         f"id={session.id} addr={session.address} laddr={context.config.me.client_address} name={session.name.decode()} "
-        f"age={age_s} idle={idle_s} flags={'r' if session.is_readonly else 'N'} "
-        f"db={session.database} "
-        f"sub=0 psub=0 ssub=0 multi=-1 qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
+        f"age={age_s} idle={idle_s} flags={flags or 'N'} "
+        f"db={session.database} sub={channels} psub={patterns} ssub={shard_channels} multi=-1 "
+        f"qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
         f"omem=0 tot-mem={unanswered + session.pending_bytes} events={'w' if session.is_backed_up else 'r'} "
         f"cmd={_command_under_way(session)} user=default redir=-1 resp={session.protocol} "
         f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}\n"
@@ -133,9 +149,9 @@ def _command_under_way(session: Session) -> str:
         return "NULL"
 
 
-def _is_normal(client_type: bytes) -> bool:
-    """Whether `client_type` is NORMAL, the only type that kvnode has. Raises CommandError if it is unknown."""
+def _of_type(among: list[Session], client_type: bytes) -> list[Session]:
+    """Return the sessions of one type, of which kvnode has NORMAL and PUBSUB. Raises CommandError if it is unknown."""
     word = keyword(client_type)
     if word not in CLIENT_TYPES:
         raise CommandError(f"ERR Unknown client type '{printable(client_type)}'")
-    return word == b"NORMAL"
+    return [each for each in among if word == (b"NORMAL" if each.subscriber is None else b"PUBSUB")]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvnode.net.replies import RESP2
 from kvnode.node import info
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
@@ -24,6 +25,8 @@ def ping(host: Host, session: Session, args: Command) -> Reply:
     """As in Redis, PING is refused while loading, because clients use it to check that data is available."""
     if len(args) > 2:
         raise CommandError("ERR wrong number of arguments for 'ping' command")
+    if session.subscriber is not None and session.protocol == RESP2:
+        return [b"pong", args[1] if len(args) == 2 else b""]
     return args[1] if len(args) == 2 else PONG
 
 
@@ -47,6 +50,7 @@ def quit_(host: Host, session: Session, args: Command) -> Reply:
 
 @command("RESET", SESSION, "Restore the connection's initial state", loading=True, sets_mode=True, not_queued=True)
 def reset(host: Host, session: Session, args: Command) -> Reply:
+    host.unsubscribe_all(session)
     session.reset()
     session.name = b""
     return Status("RESET")

@@ -5,10 +5,13 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
+from itertools import chain
 
 from kvnode.config import Config
 from kvnode.node import info
 from kvnode.node.leader_transfer import LeaderTransfer
+from kvnode.node.pubsub.subscriptions import Subscriptions
+from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
@@ -45,6 +48,13 @@ class Host(ABC):
         """Return the cluster as this node sees it. Without a running node, no member is reachable."""
         return info.Topology()
 
+    def is_blocked(self, session: Session) -> bool:
+        """Whether the client is in a blocking command."""
+        return False
+
+    def unsubscribe_all(self, session: Session) -> None:  # noqa: B027 - Without a running node, there are none.
+        """End the connection's subscriptions."""
+
     @abstractmethod
     def close_when_answered(self, session: Session) -> None: ...
 
@@ -56,12 +66,22 @@ class Host(ABC):
 class NodeHost(Host):
     """A running node."""
 
-    def __init__(self, sessions: Sessions, slow_log: SlowLog, status: NodeStatus, transfer: LeaderTransfer) -> None:
+    def __init__(
+        self,
+        sessions: Sessions,
+        slow_log: SlowLog,
+        status: NodeStatus,
+        transfer: LeaderTransfer,
+        waiters: Waiters,
+        subscriptions: Subscriptions,
+    ) -> None:
         self.sessions = sessions
         self.store = sessions.applier.evaluation
         self.slow_log = slow_log
         self.status = status
         self.transfer = transfer
+        self.waiters = waiters
+        self.subscriptions = subscriptions
 
     def context(self) -> CommandContext:
         turn = self.sessions.turn
@@ -71,7 +91,16 @@ class NodeHost(Host):
         return self.sessions.clients
 
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
-        return self.status.sections()
+        sections = self.status.sections()
+        names = "pubsub_channels", "pubsub_patterns", "pubsubshard_channels"
+        sections["Stats"] = chain(sections["Stats"], zip(names, map(len, self.subscriptions.by_name), strict=True))
+        return sections
+
+    def is_blocked(self, session: Session) -> bool:
+        return self.waiters.is_waiting(session)
+
+    def unsubscribe_all(self, session: Session) -> None:
+        self.subscriptions.unsubscribe_all(session)
 
     def topology(self) -> info.Topology:
         return self.status.topology()

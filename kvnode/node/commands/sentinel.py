@@ -16,7 +16,7 @@ from typing import Final
 
 from kvnode.config import Config, Member
 from kvnode.members import Address
-from kvnode.node.commands.host import Host
+from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.info import Fields, Topology
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, NullArray, Reply, Status
@@ -128,6 +128,17 @@ def ckquorum(host: Host, session: Session, args: Command) -> Reply:
 @command("SENTINEL|MYID", SESSION, "Return this node's member ID", loading=True)
 def myid(host: Host, session: Session, args: Command) -> Reply:
     return host.context().config.id
+
+
+def announce_switch(host: NodeHost, old: Member, new: Member) -> None:
+    """Send `+switch-master` to this node's subscribers."""
+    config = host.sessions.config
+
+    def message_for(session: Session) -> bytes:
+        addresses = *announced_address(config, session, old), *announced_address(config, session, new)
+        return " ".join(map(str, (config.sentinel_service_name, *addresses))).encode()
+
+    host.subscriptions.announce(b"+switch-master", message_for)
 
 
 def info_fields(host: Host, session: Session) -> Fields:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.config import CHANGEABLE, ConfigError, change
 from kvnode.members import parse_new_addresses
 from kvnode.node import info
-from kvnode.node.commands import sentinel
+from kvnode.node.commands import sentinel, thresholds
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
@@ -23,7 +23,7 @@ def config_get(host: Host, session: Session, args: Command) -> Reply:
     if size > limit:
         text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
         raise CommandError(text)
-    settings = info.settings(context.config)
+    settings = info.settings(context.config) | thresholds.values(context.config)
     wanted = {pattern.lower() for pattern in args[2:]}
     matches = [matcher(pattern) for pattern in wanted - settings.keys()]
     return {name: value for name, value in settings.items() if name in wanted or any(match(name) for match in matches)}
@@ -44,10 +44,14 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
     config = host.context().config
     settings = info.settings(config)
     wanted: dict[str, str] = {}
+    new_thresholds: dict[str, int] = {}
     for name, value in zip(args[2::2], args[3::2], strict=True):
         key = printable(name).lower()
         if key.replace("-", "_") in wanted:
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - duplicate parameter")
+        if key in thresholds.NAMES:
+            new_thresholds[thresholds.NAMES[key]] = thresholds.parse(key, value)
+            continue
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
         if key.replace("-", "_") in (*CHANGEABLE, "cluster"):  # Redis spells maxmemory-policy with a hyphen.
@@ -63,6 +67,7 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
         object.__setattr__(config, "members", members)  # Update in place, as `change` does.
     except ConfigError as error:
         raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
+    config.encoding_thresholds.update(new_thresholds)
     host.apply_settings()
     return OK
 

@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvnode.node.commands import clients, command_docs, connection, diagnostics, failover, scripts, sentinel, server
+from kvnode.node.commands import (
+    clients,
+    command_docs,
+    connection,
+    diagnostics,
+    failover,
+    pubsub,
+    scripts,
+    sentinel,
+    server,
+)
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
@@ -29,6 +39,7 @@ register(
     *declared_in("connection", connection, clients),
     *declared_in("server", server, diagnostics, command_docs, failover),
     *declared_in("scripting", scripts),
+    *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),
     # The remaining commands have no handler of their own.
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
@@ -37,6 +48,7 @@ register(
     _container("LATENCY", "server", "Inspect slow commands and slow fsyncs on this node"),
     _container("MEMORY", "server", "Inspect this node's memory usage"),
     _container("OBJECT", "generic", "Inspect a key's metadata, for compatibility with Redis"),
+    _container("PUBSUB", "pubsub", "Inspect the channels and subscribers of the whole cluster"),
     _container("SCRIPT", "scripting", "Manage Lua scripts"),
     _container("SENTINEL", "sentinel", "Find the leader and the other members with the Redis Sentinel protocol"),
     _container("SLOWLOG", "server", "Inspect the commands that took 10 ms or more on this node"),
@@ -61,7 +73,7 @@ COMMANDS: Final = all_commands()
 
 def answer(host: Host, session: Session, spec: CommandSpec, command: Command) -> Reply | Reading:
     """Run a session command and return its reply, `connection.NOTHING` or `connection.LATER`. Raises CommandError."""
-    if len(command) > WORDS_MAX:
+    if len(command) > WORDS_MAX and not spec.name.endswith("SUBSCRIBE"):
         name = spec.name.lower()
         raise CommandError(f"ERR too many arguments for '{name}' command ({len(command)}, the limit is {WORDS_MAX})")
     reply: Reply | Reading = spec.answer(host, session, command)

@@ -73,7 +73,6 @@ class ForwardSender:
         self._applied_fence: Fence | None = None
         self.can_settle = False
         """Whether a record has been applied that may settle requests."""
-        sessions.applier.on_applied = self._on_applied
 
     # Sending
 
@@ -200,7 +199,7 @@ class ForwardSender:
         if pending.conditions and not pending.session.is_gone:
             self._sessions.answer_unknown(pending)
 
-    def _on_applied(self, record: Record) -> None:
+    def on_applied(self, record: Record) -> None:
         """Note what an applied record says about this node's requests. `settle` acts on it later in the turn."""
         if record.term != self._applied_term:
             self._applied_term = record.term

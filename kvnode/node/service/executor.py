@@ -50,7 +50,8 @@ class Executor:
         self._batches = batches
         self._batch_bytes_max = sessions.config.batch_bytes_max
         self._reply_bytes_max = REPLY_BYTES_MAX
-        # Cache the last data command only. Name and length do not identify others (CLIENT ID vs. CLIENT BOGUS).
+        self._may_block = False  # Attempts and forwarded requests never block.
+        # Cache the last data command, unless its other arguments decide which it is or whether it blocks.
         self._last_spec: CommandSpec | None = None
         self._last_name = b""
         self._last_count = 0  # arguments, including the name
@@ -61,6 +62,7 @@ class Executor:
         """Execute the batch's commands up to position `end` at most, and add their replies to `pending`."""
         session, evaluation = pending.session, self._evaluation
         self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
+        self._may_block = session.id > 0
         evaluation.seen = 0
         evaluation.caller_scripts = session.scripts
         evaluation.keyspace.select(session.database)
@@ -114,7 +116,10 @@ class Executor:
             spec = resolve(command)
             if spec.kind is SESSION or spec.whole or spec.is_wide(command):
                 return None
-            self._last_spec, self._last_name, self._last_count = spec, command[0], len(command)
+            if spec.blocks is not None and self._may_block and spec.wait_of(command) is not None:
+                return None
+            is_cached = spec.blocks is None and "|" not in spec.name
+            self._last_spec, self._last_name, self._last_count = spec if is_cached else None, command[0], len(command)
             self._last_calls = self._stats.of(spec.name)
         return spec
 

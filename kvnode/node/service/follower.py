@@ -22,6 +22,7 @@ from kvnode.node.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.waiters import Waiters
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
@@ -42,6 +43,7 @@ class FollowerService:
         sender: ForwardSender,
         reads: Reads,
         waits: Waits,
+        waiters: Waiters,
         session_commands: NodeCommands,
         transactions: Transactions,
     ) -> None:
@@ -51,6 +53,7 @@ class FollowerService:
         self._turn = sessions.turn
         self._reads = reads
         self._waits = waits
+        self._waiters = waiters
         self._session_commands = session_commands
         self._transactions = transactions
         self._peers = peers
@@ -66,6 +69,8 @@ class FollowerService:
                 self._sessions.run_next_turn(session)
                 return
             command = batch.commands[batch.position]
+            if session.subscriber is not None and self._session_commands.refuse_for_subscriber(session, batch):
+                continue
             if session.queue is not None:
                 self._transactions.run(session, batch)
                 continue
@@ -77,6 +82,9 @@ class FollowerService:
                 continue
             if spec.controls_transaction:
                 self._transactions.run(session, batch)
+                continue
+            if spec.blocks is not None and session.id > 0 and (wait := spec.wait_of(command)) is not None:
+                self._waiters.start(session, batch, wait)
                 continue
             if self.raft.divergence is not None and not spec.is_local:
                 # Safety: This log has diverged from the leader's, so reads could return wrong data. Forwarding writes
@@ -99,8 +107,10 @@ class FollowerService:
             is_version_known = self._sessions.applier.applied_seq > 0
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
                 return False  # The cluster version decides whether SCRIPT LOAD is replicated.
-            may_wait = spec.waits_for_election and batch.deadline_ms > self._turn.now_ms
-            if may_wait and self._session_commands.host.status.expects_leader():
+            host, may_wait = self._session_commands.host, batch.deadline_ms > self._turn.now_ms
+            if may_wait and spec.waits_for_election and host.status.expects_leader():
+                return False
+            if may_wait and spec.subscribes and not host.subscriptions.is_current:
                 return False
             self._session_commands.run(session, batch, spec)
             return True
@@ -204,7 +214,9 @@ def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, C
     commands = batch.commands
     for end in range(batch.position, len(commands)):
         try:
-            if not fits(resolve(commands[end]), commands[end]):
+            spec = resolve(commands[end])
+            blocks = spec.blocks is not None and session.id > 0 and spec.wait_of(commands[end]) is not None
+            if blocks or not fits(spec, commands[end]):
                 return end - batch.position
         except CommandError:
             return end - batch.position

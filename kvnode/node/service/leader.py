@@ -20,6 +20,7 @@ from kvnode.node.service.executor import Executor
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.waiters import Waiters
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import (
     COPY_COST_SHIFT,
@@ -55,6 +56,7 @@ class LeaderService:
         slow_log: SlowLog,
         reads: Reads,
         waits: Waits,
+        waiters: Waiters,
         session_commands: NodeCommands,
         transactions: Transactions,
     ) -> None:
@@ -67,6 +69,7 @@ class LeaderService:
         self._stats = sessions.stats
         self._reads = reads
         self._waits = waits
+        self._waiters = waiters
         self._session_commands = session_commands
         self._transactions = transactions
         self._slow_log = slow_log
@@ -131,6 +134,8 @@ class LeaderService:
             if sessions.should_yield(session):
                 sessions.run_next_turn(session)
                 return
+            if session.subscriber is not None and self._session_commands.refuse_for_subscriber(session, batch):
+                continue
             if session.queue is not None:
                 if not self._transactions.run(session, batch):
                     return  # resumes once the pending replies are sent
@@ -206,6 +211,11 @@ class LeaderService:
             spec = resolve(command)
         except CommandError:
             return True  # `_run_data_commands` reports the error
+        if spec.blocks is not None and session.id > 0 and (wait := spec.wait_of(command)) is not None:
+            if session.pending_replies:
+                return False
+            self._waiters.start(session, batch, wait)
+            return True
         is_long = self._executor.takes_long or spec.is_wide(command)
         if not is_long and (spec.kind is WRITE or (spec.kind is READ and not spec.whole and not session.reads_locally)):
             return True

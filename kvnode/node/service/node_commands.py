@@ -5,38 +5,61 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
+from kvnode.config import Member
+from kvnode.net.refused import Refused
+from kvnode.net.replies import RESP2
 from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
+from kvnode.node.commands.pubsub import check_allowed
 from kvnode.node.commands.scripts import replicated
+from kvnode.node.commands.sentinel import announce_switch
 from kvnode.node.commands.table import answer
-from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.service.reads import Reads
 from kvnode.node.sessions.session import RequestBatch, Session
-from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.slow_log import SlowLog
-from kvnode.node.status import NodeStatus
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.commands.spec import CommandSpec, Reading
+from kvnode.store.commands.table import resolve
 
 COSTS: Final = {"CLIENT|KILL": 250, "CLIENT|LIST": 250, "COMMAND|INFO": 250, "CONFIG|GET": 1_000, "INFO": 25}
 """Worst-case costs, charged to the turn's budget (see sessions/session.py). They limit the long replies per turn."""
 
 
 class NodeCommands:
-    def __init__(
-        self, sessions: Sessions, reads: Reads, slow_log: SlowLog, status: NodeStatus, transfer: LeaderTransfer
-    ) -> None:
-        self._sessions = sessions
+    def __init__(self, host: NodeHost, reads: Reads) -> None:
+        self.host = host
+        self._sessions = sessions = host.sessions
         self._turn = sessions.turn
         self._reads = reads
-        self._slow_log = slow_log
-        self.host = NodeHost(sessions, slow_log, status, transfer)
+        self._slow_log = host.slow_log
+        self._announced: Member | None = None  # the last leader that this node has named to Sentinel clients
         config, evaluation = sessions.config, sessions.applier.evaluation
         clocks = sessions.stats.clock, evaluation.stopwatch, evaluation.pulse
         evaluation.scripts = Scripts(config.script_time_max_ms, config.script_memory_bytes_max, *clocks)
         evaluation.keyspace.on_script_flush = evaluation.scripts.flush
         self.host.apply_settings()
+
+    def announce_leader(self) -> None:
+        """Tell Sentinel clients if another member has become the leader. The node calls this periodically."""
+        old, leader = self._announced, self._sessions.raft.leader
+        if leader is not None and (old is None or old.id != leader) and (new := self.host.topology().master):
+            self._announced = new
+            if old is not None:
+                announce_switch(self.host, old, new)
+
+    def refuse_for_subscriber(self, session: Session, batch: RequestBatch) -> bool:
+        """Refuse the next command if a connection with subscriptions may not send it. Return whether it did."""
+        if session.protocol != RESP2:
+            return False
+        command = batch.commands[batch.position]
+        try:
+            if isinstance(command, Refused):
+                raise CommandError(command.text)
+            check_allowed(resolve(command))
+        except CommandError as error:
+            self._sessions.answer(self._sessions.start(session, batch), error)
+            return True
+        return False
 
     def run(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> None:
         """Evaluate the batch's next command, or replace it with an internal one for the caller to run."""

@@ -6,7 +6,7 @@ from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts
 from kvnode.node.peers import Peers
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
-from kvnode.node.sessions.session import RemoteSession
+from kvnode.node.sessions.session import Attempt, RemoteSession
 from kvnode.node.sessions.sessions import Sessions
 
 
@@ -27,7 +27,10 @@ class Scheduler:
                 session.is_queued = False
                 if sessions.turn.budget <= 0:
                     sessions.run_next_turn(session, is_reached=False)
-                elif serves and (session.id > 0 or (isinstance(session, RemoteSession) and self._is_current(session))):
+                elif isinstance(session, Attempt) and session.is_canceled:
+                    session.batches.clear()  # Safety: No pop starts for a client that has stopped waiting.
+                    sessions.release(session)
+                elif serves and (session.id >= 0 or (isinstance(session, RemoteSession) and self._is_current(session))):
                     self._leading.run(session)
                 elif isinstance(session, RemoteSession):
                     self._run_remote(session)

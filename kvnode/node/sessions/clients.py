@@ -70,6 +70,7 @@ class Clients:
             turn.log_event("info", "client dropped", {"address": session.address, "reason": fault})
             commands = [*commands, Refused(fault)]
             session.is_ending = True
+            self._sessions.on_input_end(session)
         if not commands:
             self.bytes_received += len(data)
             self._partial_bytes += len(data)
@@ -94,12 +95,14 @@ class Clients:
             self._turn.outputs.client_resumes += (session_id,)
 
     def on_eof(self, session_id: int) -> None:
-        """Handle a half-close: answer the commands already received, then close the connection."""
+        """Handle a half-close: answer the commands already received, up to a blocking one, and then close."""
         session = self._sessions.clients.get(session_id)
         if session is not None and not session.is_ending:
             session.is_ending = True
             if session.is_idle:
                 self._turn.outputs.client_closes.append(session_id)
+            else:
+                self._sessions.on_input_end(session)
 
     def on_backed_up(self, session_id: int, is_backed_up: bool) -> None:
         """Record whether the client has too many unread replies. While it does, none of its commands run."""

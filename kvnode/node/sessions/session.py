@@ -110,8 +110,15 @@ class PendingReply:
         self.waiters: CommitWaiters | None = None
 
 
+class Subscriber:
+    """A connection's subscriptions. `names` has its channels, its patterns and its shard channels, oldest first."""
+
+    def __init__(self) -> None:
+        self.names: list[dict[bytes, None]] = [{}, {}, {}]
+
+
 class Session:
-    """One client connection.
+    """One client connection. Its `id` is positive, unlike those of the subclasses.
 
     `protocol` is the RESP version, 2 or 3. READONLY sets `is_readonly`, and CLIENT REPLYSEQ ON sets `tells_seq`."""
 
@@ -138,6 +145,7 @@ class Session:
         self.name = b""
         self.library: dict[bytes, bytes] = {}
         self.scripts = RecentScripts()
+        self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
         self.reset()
 
     def reset(self) -> None:
@@ -214,6 +222,29 @@ class Session:
         if replies and self.kept_back:
             replies, self.kept_back = self.kept_back + replies, []
         return replies or []
+
+
+class Attempt(Session):
+    """Runs a blocked client's command once, without blocking (see service/waiters.py). Its `id` is 0.
+
+    `reply` is the encoded reply. It stays empty if `is_canceled` kept the command from running."""
+
+    def __init__(self, client: Session) -> None:
+        super().__init__(0, client.address, client.requests, client.heard_ms)
+        self.client = client
+        self.name = client.name
+        self.database = client.database
+        self.protocol = client.protocol
+        self.tells_seq = client.tells_seq
+        self.is_readonly = client.reads_locally
+        self.last_write_seq = client.last_write_seq
+        self.reported_seq = client.reported_seq
+        self.is_canceled = False
+        self.reply = b""
+
+    def take_replies(self) -> list[bytes]:
+        self.reply += b"".join(super().take_replies())
+        return []
 
 
 class RemoteSession(Session):

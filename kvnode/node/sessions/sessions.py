@@ -1,6 +1,7 @@
 """The node's sessions: which are runnable, which are waiting, and how their replies are sent.
 
-Each client connection has a session, and so does each request that a peer forwards.
+Each client connection has a session, and so does each request that a peer forwards and each attempt of a blocking
+command.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from kvnode.node.disk_health import DiskHealth
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
     WORDS_COST_SHIFT,
+    Attempt,
     Command,
     PendingReply,
     RemoteSession,
@@ -64,6 +66,11 @@ class Sessions:
         self.queue_bytes_max = SESSION_QUEUE_BYTES_MAX
         self.drains_since_ms = inf
         self.lost_leadership_ms = -inf
+        self.had_leader_ms = turn.now_ms  # when this node last led or could reach the leader
+        self.blocked = 0  # clients whose blocking command has found nothing yet
+        self.on_input_end: Callable[[Session], None] = lambda session: None
+        self.on_attempt_done: Callable[[Attempt], None] = lambda attempt: None
+        self._attempts: dict[Session, Attempt] = {}
         self._remote: dict[int, RemoteSession] = {}
         self.waiting: dict[int, Session] = {}
         self._next_turn: list[Session] = []
@@ -71,7 +78,12 @@ class Sessions:
         self._late_answers: list[tuple[PendingReply, Callable[[Command], str]]] = []
 
     def all(self) -> Iterable[Session]:
-        return [*self.clients.values(), *self._remote.values()]
+        return [*self.clients.values(), *self._attempts.values(), *self._remote.values()]
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node has been without a leader for so long that its clients should try another node."""
+        return self.turn.now_ms - self.had_leader_ms > self.config.request_timeout_ms
 
     @property
     def known_seq(self) -> int:
@@ -104,6 +116,10 @@ class Sessions:
         if not session.is_queued and session.batches:
             session.is_queued = True
             self.runnable.append(session)
+
+    def take_attempt(self, attempt: Attempt) -> None:
+        self._attempts[attempt] = attempt
+        self.enqueue(attempt)
 
     def wait(self, session: Session) -> None:
         """Park a session that cannot proceed until the next `retry_waiting`."""
@@ -176,6 +192,9 @@ class Sessions:
         elif not session.pending_replies:
             if session.id < 0:
                 self.finish(session)
+            elif session.id == 0:
+                if (attempt := self._attempts.pop(session, None)) is not None:
+                    self.on_attempt_done(attempt)
             elif is_here:
                 if session.is_ending:
                     self.turn.outputs.client_closes.append(session.id)
@@ -253,6 +272,8 @@ class Sessions:
         session.batches.clear()
         if session.is_idle:
             self.turn.outputs.client_closes.append(session.id)
+        else:
+            self.on_input_end(session)
 
     def forget_client(self, session_id: int) -> None:
         """Remove the session of a closed connection."""
@@ -261,6 +282,7 @@ class Sessions:
             session.is_ending = session.is_gone = True
             session.batches.clear()
             self.waiting.pop(id(session), None)
+            self.on_input_end(session)
 
     @property
     def is_draining(self) -> bool:

@@ -102,7 +102,7 @@ class CommandSpec:
     internal_name: bytes = b""  # Only nodes send the command, under this name.
     grows: bool = False  # It may increase memory usage (Redis's `denyoom`).
     frees: bool = False  # It only deletes data, so it is accepted when the disk is full.
-    whole: bool = False  # It reads the whole key space. Subcommands set this too, so that the leader never caches them.
+    whole: bool = False  # It reads the whole key space.
     lists_keys: bool = False
     """Safety: It runs after expired keys have been deleted, because it may neither return nor hide one."""
     splits: bool | Callable[[Any, list[bytes]], Reading] = False
@@ -116,6 +116,7 @@ class CommandSpec:
     loading: bool = False  # A node answers it while it is still replaying its log.
     waits_for_election: bool = False  # It names the leader, so it waits while one is being elected.
     sets_mode: bool = False  # It changes how later commands are run or answered, so MULTI refuses it.
+    subscribes: bool = False  # It waits while the node is catching up, or it would receive old messages.
     no_multi: bool = False  # MULTI refuses it for another reason.
     not_queued: bool = False  # It runs immediately inside MULTI.
     controls_transaction: bool = False  # It is handled by node/service/transactions.py.

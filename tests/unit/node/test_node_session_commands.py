@@ -281,3 +281,14 @@ def test_a_command_that_is_asked_for_again_and_again() -> None:
 def test_bytes_of_the_environment_that_are_no_utf_8_go_out_as_they_came_in() -> None:
     client = led_by("A", cluster_name="caf\udce9").client("A")
     assert client.ask("CONFIG GET cluster_name") == [b"cluster_name", b"caf\xe9"]
+
+
+def test_encoding_thresholds_are_accepted_under_both_spellings():
+    client = led_by("A").client("B")
+    assert client.ask("CONFIG GET list-max-listpack-size") == [b"list-max-listpack-size", b"-2"]
+    assert client.ask("CONFIG SET hash-max-ziplist-value 1kb list-max-ziplist-size -5") == b"OK"
+    both = [b"hash-max-listpack-value", b"1024", b"hash-max-ziplist-value", b"1024"]
+    assert client.ask("CONFIG GET hash-max-*-value") == both
+    for wrong in ("zset-max-ziplist-entries -1", "set-max-intset-entries 1kb", "unknown 1", "maxmemory x"):
+        assert client.ask(f"CONFIG SET hash-max-listpack-value 7 {wrong}").startswith("-ERR")
+    assert client.ask("CONFIG GET hash-max-*-value") == both

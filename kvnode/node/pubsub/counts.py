@@ -1,0 +1,96 @@
+"""Counts the subscribers of the whole cluster. Each member reports its own to all others, so any node can answer.
+
+The counts lag by a network delay. They only affect the replies to PUBLISH and PUBSUB, never the delivery of messages.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvnode import versions
+from kvnode.node.peers import Peers
+from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL, SubscriberCounts
+from kvnode.node.pubsub.patterns import Patterns
+from kvnode.node.wire import DATA
+from kvnode.store.evaluation import Evaluation
+
+ROWS_PER_MESSAGE: Final = 500
+
+Counts = dict[tuple[int, bytes], int]
+"""Maps a kind and a name to a number of subscribers, which is never 0."""
+
+
+class ClusterCounts:
+    """`totals[kind]` maps each name that has subscribers on any member to their number."""
+
+    def __init__(self, peers: Peers, evaluation: Evaluation) -> None:
+        self.totals: list[dict[bytes, int]] = [{} for _ in KINDS]
+        self.patterns = Patterns(lambda: evaluation.pulse())
+        self.has_changes = False
+        self._peers = peers
+        self._id = peers.raft.id
+        self._by_member: dict[str, Counts] = {member: {} for member in peers.raft.members}
+        self._unsent: dict[tuple[int, bytes], None] = {}
+        self._informed: dict[str, int] = {}  # for each peer, the id of the link that has carried all earlier counts
+        evaluation.count_subscribers = self._receivers
+
+    def _receivers(self, channel: bytes, is_shard: bool) -> int:
+        """Return the reply to PUBLISH or SPUBLISH."""
+        if is_shard:
+            return self.totals[SHARD_CHANNEL].get(channel, 0)
+        count, by_pattern = self.totals[CHANNEL].get(channel, 0), self.totals[PATTERN]
+        if by_pattern:
+            for pattern in self.patterns.matching(channel):
+                count += by_pattern[pattern]
+        return count
+
+    def set_local(self, kind: int, name: bytes, count: int) -> None:
+        self._set(self._id, kind, name, count)
+        self._unsent[kind, name] = None
+        self.has_changes = True
+
+    def on_counts(self, peer: str, message: SubscriberCounts) -> None:
+        for kind, name, count in message.counts:
+            self._set(peer, kind, name, count)
+
+    def forget(self, peer: str) -> None:
+        """Drop the counts of a peer whose connection has closed. It reports them again on its next one."""
+        for kind, name in list(self._by_member[peer]):
+            self._set(peer, kind, name, 0)
+
+    def _set(self, member: str, kind: int, name: bytes, count: int) -> None:
+        counts, totals = self._by_member[member], self.totals[kind]
+        before = totals.get(name, 0)
+        total = before + count - counts.pop((kind, name), 0)
+        if count:
+            counts[kind, name] = count
+        if total:
+            totals[name] = total
+        elif before:
+            del totals[name]
+        if kind == PATTERN and total and not before:
+            self.patterns.add(name)
+        elif kind == PATTERN and before and not total:
+            self.patterns.remove(name)
+
+    def flush(self) -> None:
+        """Send the changed counts to the peers, or all counts over a new link."""
+        links, local = self._peers.links, self._by_member[self._id]
+        for peer in self._peers.raft.peers:
+            link = links.dialed.get((peer, DATA))
+            if link is None or links.levels.get(peer, 0) < versions.MESSAGES:
+                continue
+            names = list(self._unsent if self._informed.get(peer) == link.id else local)
+            self._informed[peer] = link.id
+            for start in range(0, len(names), ROWS_PER_MESSAGE):
+                rows: list[list[Any]] = [
+                    [*name, local.get(name, 0)] for name in names[start : start + ROWS_PER_MESSAGE]
+                ]
+                self._peers.send(peer, SubscriberCounts(rows))
+        self._unsent.clear()
+        self.has_changes = False
+
+    def sweep(self) -> None:
+        """Inform peers that have connected since the last change."""
+        if self._by_member[self._id]:
+            self.flush()

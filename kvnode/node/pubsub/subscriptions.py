@@ -1,0 +1,189 @@
+"""This node's subscribers, and the delivery of messages to them in log order.
+
+Safety: An open subscription has no gaps. If this node cannot deliver a message, it closes the connection.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from kvnode.log.record import Record
+from kvnode.net.replies import RESP3, encode
+from kvnode.node.pubsub.counts import ClusterCounts
+from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL
+from kvnode.node.sessions.session import Session, Subscriber
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.reply import CommandError, Reply
+from kvnode.store.effects import Entry
+
+PATTERN_BYTES: Final = 32
+PATTERNS_BYTES_MAX: Final = 256 * 1024
+"""The limit on a node's distinct patterns, each counted with PATTERN_BYTES. New channels are matched against all."""
+MESSAGE_BYTES: Final = 200
+BACKLOG_BYTES_MAX = 256 * 1024 * 1024
+"""The limit on messages that are applied but not delivered yet, each counted with MESSAGE_BYTES."""
+DELIVERY_BYTES_PER_TURN: Final = 8 * 1024 * 1024
+JOINED_BYTES_MAX: Final = 16 * 1024
+"""Longer messages are written one by one, so that subscribers share their bytes."""
+
+
+def push(elements: list[Reply], protocol: int) -> bytes:
+    """Encode a message or confirmation, which RESP3 marks as a push."""
+    data = encode(elements, protocol)
+    return b">" + data[1:] if protocol == RESP3 else data
+
+
+class Subscriptions:
+    """`count` is the number of subscribed connections, and `backlog` holds the entries that they have yet to receive.
+
+    `is_current`: this node has caught up with a leader since it started or was cut off. Until then, it starts no
+    subscription, because the subscriber would receive old messages."""
+
+    def __init__(self, sessions: Sessions, counts: ClusterCounts) -> None:
+        self.counts = counts
+        self.count = 0
+        self.backlog: deque[Entry] = deque()
+        self.is_current = False
+        self.by_name: list[dict[bytes, dict[Session, None]]] = [{} for _ in KINDS]
+        self._sessions = sessions
+        self._turn = sessions.turn
+        self._backlog_bytes = self._patterns_bytes = 0
+        self._outboxes: dict[Session, list[bytes]] = {}
+        self._delivered_turn = self._delivered_bytes = 0
+
+    # Subscribing
+
+    def check_room(self, patterns: list[bytes]) -> None:
+        """Raise CommandError if these patterns would exceed this node's limit."""
+        new = set(patterns).difference(self.by_name[PATTERN])
+        if self._patterns_bytes + sum([len(pattern) + PATTERN_BYTES for pattern in new]) > PATTERNS_BYTES_MAX:
+            size = f"each counts {PATTERN_BYTES} bytes plus its length, the limit is {PATTERNS_BYTES_MAX}"
+            raise CommandError(f"ERR this node has too many subscribed patterns ({size})")
+
+    def subscribe(self, session: Session, kind: int, name: bytes) -> None:
+        """Safety: A subscription starts at once, without asking the leader.
+
+        Celery subscribes and then reads the result on another connection, without waiting for the confirmation."""
+        if session.subscriber is None:
+            session.subscriber = Subscriber()
+            self.count += 1
+        session.subscriber.names[kind][name] = None
+        if name not in self.by_name[kind]:
+            self.by_name[kind][name] = {}
+            self._patterns_bytes += len(name) + PATTERN_BYTES if kind == PATTERN else 0
+        subscribers = self.by_name[kind][name]
+        subscribers[session] = None
+        self.counts.set_local(kind, name, len(subscribers))
+
+    def unsubscribe(self, session: Session, kind: int, name: bytes) -> None:
+        subscriber = session.subscriber
+        if subscriber is None or name not in subscriber.names[kind]:
+            return
+        del subscriber.names[kind][name]
+        if not any(subscriber.names):
+            session.subscriber = None
+            self.count -= 1
+        subscribers = self.by_name[kind][name]
+        del subscribers[session]
+        if not subscribers:
+            del self.by_name[kind][name]
+            self._patterns_bytes -= len(name) + PATTERN_BYTES if kind == PATTERN else 0
+        self.counts.set_local(kind, name, len(subscribers))
+
+    def unsubscribe_all(self, session: Session) -> None:
+        if (subscriber := session.subscriber) is not None:
+            for kind in KINDS:
+                for name in list(subscriber.names[kind]):
+                    self.unsubscribe(session, kind, name)
+
+    # Delivering
+
+    def on_applied(self, record: Record) -> None:
+        self._collect(record.entries)
+        if self._backlog_bytes > BACKLOG_BYTES_MAX:
+            self.close_all("messages are published faster than this node can deliver them")
+
+    def _collect(self, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            verb: str = entry[0]
+            if verb == "TX":
+                self._collect(entry[1])
+            elif verb == "PUBLISH" or verb == "SPUBLISH":
+                self.backlog.append(entry)
+                self._backlog_bytes += MESSAGE_BYTES + len(entry[2])
+
+    def deliver(self) -> None:
+        """Send the backlog to the subscribers, as far as the turn allows."""
+        turn = self._turn
+        if self._delivered_turn != turn.number:
+            self._delivered_turn, self._delivered_bytes = turn.number, 0
+        while self.backlog and self._delivered_bytes < DELIVERY_BYTES_PER_TURN and turn.has_time():
+            verb, channel, message = self.backlog.popleft()
+            self._backlog_bytes -= MESSAGE_BYTES + len(message)
+            if verb == "SPUBLISH":
+                self._send(self.by_name[SHARD_CHANNEL].get(channel), [b"smessage", channel, message])
+                continue
+            self._send(self.by_name[CHANNEL].get(channel), [b"message", channel, message])
+            if self.by_name[PATTERN]:
+                for pattern in self.counts.patterns.matching(channel):
+                    self._send(self.by_name[PATTERN].get(pattern), [b"pmessage", pattern, channel, message])
+        self._flush()
+        if self.backlog:
+            turn.outputs.wants_turn = True
+
+    def announce(self, channel: bytes, message_for: Callable[[Session], bytes]) -> None:
+        """Send a message that is not in the log to this node's subscribers.
+
+        The pattern `*` does not receive it, because applications use that pattern for their own messages."""
+        for session in self.by_name[CHANNEL].get(channel, {}):
+            self._send({session: None}, [b"message", channel, message_for(session)])
+        for pattern in self.counts.patterns.matching(channel):
+            for session in self.by_name[PATTERN].get(pattern, {}) if pattern != b"*" else {}:
+                self._send({session: None}, [b"pmessage", pattern, channel, message_for(session)])
+        self._flush()
+
+    def _send(self, subscribers: dict[Session, None] | None, elements: list[Reply]) -> None:
+        if not subscribers:
+            return
+        protocol, data = 0, b""
+        encoded: dict[int, bytes] = {}
+        for session in subscribers:
+            if session.protocol != protocol:
+                protocol = session.protocol
+                data = encoded[protocol] = encoded.get(protocol) or push(elements, protocol)
+            outbox = self._outboxes.get(session)
+            if outbox is None:
+                outbox = self._outboxes[session] = []
+            outbox.append(data)
+        self._delivered_bytes += len(subscribers) * (len(data) + MESSAGE_BYTES)
+
+    def _flush(self) -> None:
+        writes = self._turn.outputs.client_writes
+        for session, outbox in self._outboxes.items():
+            if session.is_ending and session.is_idle:
+                continue  # The connection is closing.
+            for data in outbox if max(map(len, outbox)) > JOINED_BYTES_MAX else [b"".join(outbox)]:
+                writes.append((session.id, data))
+                self._sessions.bytes_sent += len(data)
+        self._outboxes.clear()
+
+    # Closing
+
+    def sweep(self) -> None:
+        """Close all subscriptions if this node is cut off, so that their clients can go elsewhere."""
+        if self._sessions.is_cut_off:
+            self.is_current = False
+            self.close_all("this node has no leader")
+
+    def close_all(self, reason: str) -> None:
+        self.backlog.clear()
+        self._backlog_bytes = 0
+        if not self.count:
+            return
+        self._turn.log_event("warning", "subscribers disconnected", {"count": self.count, "reason": reason})
+        for session in list(self._sessions.clients.values()):
+            if session.subscriber is not None:
+                self.unsubscribe_all(session)
+                self._sessions.close_when_answered(session)

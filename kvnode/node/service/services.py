@@ -1,0 +1,142 @@
+"""Builds the components that serve clients, and runs them in the right order."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvnode.log.record import Record
+from kvnode.node.applying import DeferredApplier
+from kvnode.node.cluster_time import ClusterTime
+from kvnode.node.commands.host import NodeHost
+from kvnode.node.forwarding import messages as forwarding
+from kvnode.node.forwarding.receiver import ForwardReceiver
+from kvnode.node.forwarding.scripts import ForwardedScripts
+from kvnode.node.forwarding.sender import ForwardSender
+from kvnode.node.leader_transfer import LeaderTransfer
+from kvnode.node.peers import Peers
+from kvnode.node.pubsub.counts import ClusterCounts
+from kvnode.node.pubsub.messages import SubscriberCounts
+from kvnode.node.pubsub.subscriptions import Subscriptions
+from kvnode.node.service.batches import Batches
+from kvnode.node.service.follower import FollowerService
+from kvnode.node.service.leader import LeaderService
+from kvnode.node.service.node_commands import NodeCommands
+from kvnode.node.service.reads import Reads
+from kvnode.node.service.scheduler import Scheduler
+from kvnode.node.service.transactions import Transactions
+from kvnode.node.service.waiters import Waiters
+from kvnode.node.service.waits import Waits
+from kvnode.node.sessions.session import Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.slow_log import SlowLog
+from kvnode.node.status import NodeStatus
+
+
+class Services:
+    def __init__(
+        self,
+        sessions: Sessions,
+        peers: Peers,
+        time: ClusterTime,
+        status: NodeStatus,
+        late_applier: DeferredApplier,
+        nonce: int,
+    ) -> None:
+        """`nonce` differs on every start, so that a late reply from before a restart cannot match a new request."""
+        self._sessions = sessions
+        self._raft = sessions.raft
+        self._peers = peers
+        self._status = status
+        self.slow_log = slow_log = SlowLog(sessions.turn, sessions.stats)
+        self.batches = batches = Batches(sessions, time)
+        self.reads = Reads(sessions, batches, late_applier, slow_log, time)
+        self.waits = Waits(sessions)
+        self.waiters = Waiters(sessions)
+        self.counts = ClusterCounts(peers, sessions.applier.evaluation)
+        self.subscriptions = Subscriptions(sessions, self.counts)
+        self.transfer = LeaderTransfer(sessions, peers, status, nonce)
+        host = NodeHost(sessions, slow_log, status, self.transfer, self.waiters, self.subscriptions)
+        self._commands = NodeCommands(host, self.reads)
+        shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)
+        self.leader = LeaderService(sessions, batches, time, slow_log, *shared)
+        scripts = ForwardedScripts(sessions.turn, sessions.applier.evaluation)
+        self.sender = ForwardSender(sessions, peers, scripts, nonce)
+        self.receiver = ForwardReceiver(sessions, peers, scripts, batches, self.leader.can_serve)
+        follower = FollowerService(sessions, peers, self.leader.free, self.sender, *shared)
+        self.scheduler = Scheduler(sessions, self.leader, follower, peers)
+        sessions.applier.on_applied = self._on_applied
+        sessions.on_input_end = self._on_input_end
+
+    def message_handlers(self) -> dict[type, Callable[..., object]]:
+        return {
+            forwarding.Fence: self.receiver.on_fence,
+            forwarding.ForwardReplies: self.sender.on_replies,
+            forwarding.ForwardScripts: self.sender.on_scripts,
+            SubscriberCounts: self.counts.on_counts,
+            **self.transfer.message_handlers(),
+        }
+
+    def run_commands(self) -> None:
+        if self.receiver.unlogged_fences:
+            self.receiver.log_fences()
+        self.leader.expire_keys()
+        if not self.subscriptions.is_current:
+            self._check_current()
+        if self.subscriptions.backlog:
+            self.subscriptions.deliver()
+        if self.waiters.count:
+            self.waiters.run()
+        self.scheduler.run()
+        self.leader.run_wide()
+
+    def flush(self) -> None:
+        """Send this turn's messages. Counts go first, so that a forwarded PUBLISH counts earlier subscriptions."""
+        if self.counts.has_changes:
+            self.counts.flush()
+        self.sender.flush()
+
+    def _on_applied(self, record: Record) -> None:
+        """Safety: Waiters and subscribers hear of a record only when all of it is committed and applied."""
+        self.sender.on_applied(record)
+        if self.waiters.count:
+            self.waiters.on_applied(record)
+        if self.subscriptions.count:
+            self.subscriptions.on_applied(record)
+
+    def _on_input_end(self, session: Session) -> None:
+        self.waiters.disconnect(session)
+        if session.is_gone:
+            self.subscriptions.unsubscribe_all(session)
+
+    def on_leader_change(self) -> None:
+        self.sender.on_change()
+        self.receiver.on_change()
+        self.waiters.check_all_keys()  # A pop may have been rolled back.
+
+    def sweep(self) -> None:
+        """Check all timeouts."""
+        sessions, raft = self._sessions, self._raft
+        self.batches.expire()
+        self.leader.expire()
+        self.sender.sweep()
+        self.reads.expire()
+        self.transfer.sweep()
+        is_linked = raft.leader is not None and raft.divergence is None and self._peers.can_forward_to(raft.leader)
+        if is_linked or raft.leading is not None:
+            sessions.had_leader_ms = sessions.turn.now_ms
+        self.waiters.sweep()
+        self.subscriptions.sweep()
+        self.counts.sweep()
+        self._commands.announce_leader()
+
+    def _check_current(self) -> None:
+        replication = self._status.replication_info()
+        if replication.is_master or (replication.is_linked and not replication.is_syncing):
+            self.subscriptions.is_current = True
+            self._sessions.had_leader_ms = self._sessions.turn.now_ms
+            self._sessions.retry_waiting()
+
+    def stop(self) -> None:
+        """Close the connections of waiters and subscribers, because this node will apply no more records."""
+        self.waiters.close_all()
+        self.subscriptions.close_all("this node is restarting")

@@ -1,0 +1,305 @@
+"""Blocking commands. The client's own node keeps the waiter, so a failover loses no waiting state.
+
+A waiter runs its command as an *attempt*, which never blocks and takes the path of any other read or write. If the
+attempt finds nothing, the waiter stays queued under its keys. When an applied record changes one of them, the oldest
+waiters that its value can serve make another attempt. docs/design/queues.md has the details.
+
+Safety: A waiter is queued before its first attempt, and a wake-up during an attempt causes another one. Otherwise an
+element that arrives while the attempt's reply is in flight would wake nobody.
+
+Safety: A waiter has at most one attempt in flight and does not end before it, because the attempt may pop an element.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from heapq import heapify, heappop, heappush
+from itertools import islice
+from math import inf
+from typing import Final
+
+from kvnode.log.record import Record
+from kvnode.net.replies import encode
+from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.reply import CommandError, NullArray
+from kvnode.store.commands.blocking import Demand, Wait
+from kvnode.store.effects import Entry
+
+NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
+REFUSALS: Final = (b"-CLUSTERDOWN ", b"-MISCONF ")
+"""The errors of attempts that had no effect and may succeed later."""
+UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
+CLOSE: Final = b""
+"""As a waiter's last reply: close the connection instead."""
+STALE_TIMERS_MAX: Final = 1_000
+
+
+class Waiter:
+    """A client in a blocking command.
+
+    `is_woken`: it needs a new attempt. `is_blocked`: an attempt has found nothing, at `seq_prefix` if the client uses
+    CLIENT REPLYSEQ. `last_reply` is set once it must stop waiting. It is sent unless the attempt in flight succeeds."""
+
+    def __init__(self, pending: PendingReply, wait: Wait, end_ms: float) -> None:
+        self.pending = pending
+        self.session = pending.session
+        self.database = pending.session.database
+        self.wait = wait
+        self.end_ms = end_ms
+        self.attempt: Attempt | None = None
+        self.is_woken = self.is_blocked = self.is_over = False
+        self.seq_prefix = b""
+        self.last_reply: bytes | None = None
+
+
+class WaitQueue:
+    """The waiters that compete for the same elements of one key, oldest first."""
+
+    def __init__(self, database: int, demand: Demand) -> None:
+        self.database = database
+        self.demand = demand
+        self.waiters: dict[Waiter, None] = {}
+
+
+class Waiters:
+    """`count` is the number of waiters. While it is 0, the node need not call `run` or `on_applied`."""
+
+    def __init__(self, sessions: Sessions) -> None:
+        self.count = 0
+        self._sessions = sessions
+        self._turn = sessions.turn
+        self._applier = sessions.applier
+        self._waiters: dict[int, Waiter] = {}  # by session id
+        self._queues: dict[bytes, dict[tuple[int, object], WaitQueue]] = {}  # by key, then by database and queue
+        self._changed: dict[bytes, None] = {}  # the keys whose queues must be checked
+        self._woken: deque[Waiter] = deque()
+        self._refused: list[Waiter] = []
+        self._timers: list[tuple[float, int]] = []  # a heap of (end, session id), which may be stale
+        sessions.on_attempt_done = self._on_attempt_done
+
+    def start(self, session: Session, batch: RequestBatch, wait: Wait) -> None:
+        """Start the batch's next command, which blocks. All of the session's earlier commands must be answered."""
+        end_ms = self._turn.now_ms + wait.timeout_ms if wait.timeout_ms else inf
+        waiter = self._waiters[session.id] = Waiter(self._sessions.start(session, batch), wait, end_ms)
+        self.count += 1
+        if session.is_ending or self._sessions.is_draining:
+            self._end(waiter, CLOSE)  # Safety: No pop starts for a client that has disconnected.
+            return
+        if wait.timeout_ms:
+            self._add_timer(waiter)
+        if wait.question is None:
+            self._join_queues(waiter)
+        self._attempt(waiter)
+
+    # Queues
+
+    def _join_queues(self, waiter: Waiter) -> None:
+        for demand in waiter.wait.demands:
+            queues = self._queues.setdefault(demand.key, {})
+            name = waiter.database, demand.queue
+            queue = queues.get(name)
+            if queue is None:
+                queue = queues[name] = WaitQueue(waiter.database, demand)
+            queue.waiters[waiter] = None
+
+    def _leave_queues(self, waiter: Waiter) -> None:
+        """Safety: The waiter may have been woken for an element that it did not take, so its keys are checked again."""
+        for demand in waiter.wait.demands:
+            queues = self._queues.get(demand.key)
+            name = waiter.database, demand.queue
+            if queues is None or name not in queues:
+                continue
+            waiters = queues[name].waiters
+            waiters.pop(waiter, None)
+            if waiters:
+                self._changed[demand.key] = None
+            elif len(queues) > 1:
+                del queues[name]
+            else:
+                del self._queues[demand.key]
+
+    def on_applied(self, record: Record) -> None:
+        self._note_changes(record.entries)
+
+    def _note_changes(self, entries: Sequence[Entry]) -> None:
+        """Note the keys that may have changed. A false positive, such as a key in another database, is harmless."""
+        for entry in entries:
+            verb: str = entry[0]
+            if verb == "TX":
+                self._note_changes(entry[1])
+            elif verb == "IN":
+                self._note_changes(entry[2:])
+            elif len(entry) == 1:
+                if verb.startswith("FLUSH"):
+                    self.check_all_keys()
+            else:
+                if entry[1] in self._queues:
+                    self._changed[entry[1]] = None
+                if verb == "RENAME":
+                    self._changed[entry[2]] = None
+
+    def check_all_keys(self) -> None:
+        self._changed.update(dict.fromkeys(self._queues))
+
+    def run(self) -> None:
+        """Wake the waiters of changed keys, start their attempts and handle timeouts, as far as the turn allows."""
+        turn = self._turn
+        while self._timers and self._timers[0][0] <= turn.now_ms and turn.has_time():
+            end_ms, session_id = heappop(self._timers)
+            waiter = self._waiters.get(session_id)
+            if waiter is not None and waiter.end_ms == end_ms and waiter.is_blocked:
+                self._stop(waiter, self._null(waiter))
+        while self._changed and not self._applier.is_halfway and turn.has_time():
+            self._wake_oldest(self._changed.popitem()[0])
+        while self._woken and turn.has_time():
+            waiter = self._woken.popleft()
+            if not waiter.is_over:
+                self._attempt(waiter)
+
+    def _wake_oldest(self, key: bytes) -> None:
+        for queue in self._queues.get(key, {}).values():
+            supply = queue.demand.supply(self._applier.keyspace.lookup_in(queue.database, key))
+            for waiter in islice(queue.waiters, min(supply, len(queue.waiters))):
+                self._wake(waiter)
+
+    def _wake(self, waiter: Waiter) -> None:
+        if not waiter.is_woken:
+            waiter.is_woken = True
+            if waiter.attempt is None:
+                self._woken.append(waiter)
+
+    def deadline_ms(self) -> float:
+        """Return the time at which `run` has work."""
+        if not self.count:
+            return inf
+        if self._woken or (self._changed and not self._applier.is_halfway):
+            return self._turn.now_ms
+        return self._timers[0][0] if self._timers else inf
+
+    def _add_timer(self, waiter: Waiter) -> None:
+        if len(self._timers) > STALE_TIMERS_MAX + 2 * self.count:
+            self._timers = [(each.end_ms, id) for id, each in self._waiters.items() if each.end_ms < inf]
+            heapify(self._timers)
+        else:
+            heappush(self._timers, (waiter.end_ms, waiter.session.id))
+
+    # Attempts
+
+    def _attempt(self, waiter: Waiter) -> None:
+        """Each attempt gets the full request timeout."""
+        waiter.is_woken = False
+        waiter.attempt = attempt = Attempt(waiter.session)
+        command = waiter.wait.question or waiter.wait.attempt
+        deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
+        attempt.batches.append(RequestBatch([command], deadline_ms, 0))
+        self._sessions.take_attempt(attempt)
+
+    def _on_attempt_done(self, attempt: Attempt) -> None:
+        session = attempt.client
+        waiter = self._waiters.get(session.id)
+        if waiter is None or waiter.attempt is not attempt:
+            return  # `close_all` has ended it.
+        waiter.attempt = None
+        session.last_write_seq, session.reported_seq = attempt.last_write_seq, attempt.reported_seq
+        start = attempt.reply.find(b"\n", len(b"*2\r\n")) + 1 if attempt.tells_seq else 0
+        reply = attempt.reply[start:]
+        if reply.startswith(b"-UNKNOWN "):
+            self._end(waiter, CLOSE)  # Workers reconnect after a lost connection, but most exit on an unknown error.
+        elif not reply or reply.startswith(REFUSALS):
+            if not self._end_if_due(waiter, self._null(waiter) if waiter.is_blocked else attempt.reply):
+                waiter.is_woken = True
+                self._refused.append(waiter)
+        elif reply in NULLS:
+            self._sessions.blocked += not waiter.is_blocked
+            waiter.is_blocked, waiter.seq_prefix = True, attempt.reply[:start]
+            if not self._end_if_due(waiter, self._null(waiter)) and waiter.is_woken:
+                self._woken.append(waiter)
+        elif waiter.wait.question is None or reply.startswith(b"-"):
+            self._end(waiter, attempt.reply)
+        elif waiter.last_reply is not None:
+            self._end(waiter, waiter.last_reply)
+        else:
+            waiter.wait.resolve(reply[reply.find(b"\n") + 1 : -2])
+            waiter.wait.question = None
+            self._join_queues(waiter)
+            self._attempt(waiter)
+
+    # Ending
+
+    def _null(self, waiter: Waiter) -> bytes:
+        if waiter.session.tells_seq and not waiter.seq_prefix:
+            waiter.seq_prefix = b"*2\r\n:%d\r\n" % self._sessions.known_seq
+        return waiter.seq_prefix + encode(NullArray(), waiter.session.protocol)
+
+    def _end_if_due(self, waiter: Waiter, on_timeout: bytes) -> bool:
+        if waiter.last_reply is not None:
+            self._end(waiter, waiter.last_reply)
+        elif waiter.end_ms <= self._turn.now_ms:
+            self._end(waiter, CLOSE if self._sessions.is_cut_off else on_timeout)
+        return waiter.is_over
+
+    def _stop(self, waiter: Waiter, last_reply: bytes) -> None:
+        """End the wait now, or after the attempt in flight. That attempt is not started or retried any more."""
+        attempt = waiter.attempt
+        if attempt is None:
+            self._end(waiter, last_reply)
+        else:
+            if waiter.last_reply != CLOSE:
+                waiter.last_reply = last_reply
+            attempt.is_canceled = True
+            self._sessions.enqueue(attempt)
+
+    def _end(self, waiter: Waiter, reply: bytes) -> None:
+        session, pending = waiter.session, waiter.pending
+        waiter.is_over = True
+        del self._waiters[session.id]
+        self.count -= 1
+        self._sessions.blocked -= waiter.is_blocked
+        self._leave_queues(waiter)
+        if reply == CLOSE or waiter.last_reply == CLOSE:
+            session.is_ending = True
+            session.batches.clear()
+        deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
+        for batch in session.batches:  # The time that these commands spent behind the waiter does not count.
+            batch.deadline_ms = max(batch.deadline_ms, deadline_ms)
+        pending.replies = [b"" if session.drops_reply() else reply]
+        pending.conditions = 0
+        self._sessions.release(session)
+
+    def disconnect(self, session: Session) -> None:
+        """Safety: The end of a client's input ends its wait. Otherwise a dead client would take an element."""
+        waiter = self._waiters.get(session.id)
+        if waiter is not None:
+            self._stop(waiter, CLOSE)
+
+    def unblock(self, session_id: int, *, with_error: bool) -> bool:
+        """Handle CLIENT UNBLOCK. Return whether the client was waiting."""
+        waiter = self._waiters.get(session_id)
+        if waiter is None or waiter.last_reply is not None:
+            return False
+        null = self._null(waiter)
+        error = waiter.seq_prefix + encode(CommandError(UNBLOCKED), waiter.session.protocol)
+        self._stop(waiter, error if with_error else null)
+        return True
+
+    def is_waiting(self, session: Session) -> bool:
+        return session.id in self._waiters
+
+    def sweep(self) -> None:
+        """Retry refused attempts. Close all waiters if this node cannot serve them, so that they can go elsewhere."""
+        sessions = self._sessions
+        if sessions.is_draining or sessions.is_cut_off:
+            for waiter in list(self._waiters.values()):
+                if sessions.is_draining or waiter.is_blocked or waiter.attempt is None:
+                    self._stop(waiter, CLOSE)
+        self._woken += self._refused
+        self._refused.clear()
+        if sessions.disk.refusal is not None:
+            self.check_all_keys()  # A pop may have been rolled back.
+
+    def close_all(self) -> None:
+        """Close all waiters without waiting for their attempts, whose outcomes this node will never learn."""
+        for waiter in list(self._waiters.values()):
+            self._end(waiter, CLOSE)
