@@ -83,6 +83,7 @@ class Waiters:
         """Start the batch's next command, which blocks. All of the session's earlier commands must be answered."""
         end_ms = self._turn.now_ms + wait.timeout_ms if wait.timeout_ms else inf
         waiter = self._waiters[session.id] = Waiter(self._sessions.start(session, batch), wait, end_ms)
+        waiter.pending.is_waiter = True
         self.count += 1
         if session.is_ending or self._sessions.is_draining:
             self._end(waiter, CLOSE)  # Safety: No pop starts for a client that has disconnected.

@@ -84,6 +84,8 @@ class PendingReply:
     defaults, which keeps construction cheap."""
 
     is_blocker = False
+    is_waiter = False
+    """Whether it stands for a blocking command. Only its attempts are ever retried."""
     is_logged = False
     """Whether the commands may take effect. True if they were forwarded, or if they wrote to or read from the batch of
     `waiters` while it was open."""

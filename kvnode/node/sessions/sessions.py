@@ -165,7 +165,7 @@ class Sessions:
     def run_again(self, pending: PendingReply) -> None:
         """Requeue commands that are known to have had no effect. To preserve their order, requeue the newest first."""
         session = pending.session
-        if session.is_gone:
+        if session.is_gone or pending.is_waiter:
             return
         session.put_back(pending)
         self.enqueue(session)

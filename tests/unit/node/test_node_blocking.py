@@ -78,7 +78,7 @@ def test_a_push_starts_few_attempts_however_many_clients_wait():
     cluster = led_by("A")
     for _ in range(50):
         blocked(cluster, "B", "BLPOP k 0")
-    cluster.hold("B>A")
+    cluster.hold_link(cluster.links["B", "A", "data"])
     write(cluster, "RPUSH k a")
     assert sum(len(message.requests) for message in cluster.messages("B>A", Forward)) == 1
 
