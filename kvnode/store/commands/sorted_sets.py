@@ -8,7 +8,6 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.commands.elements import ONE_PAGE_BYTES_MAX, PICKS_MAX, random_slices
-from kvnode.store.commands.hashes import REPEATED_MAX
 from kvnode.store.commands.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.commands.scored import QUICK_MEMBERS_MAX, list_in_slices, remove_members, sorted_set
 from kvnode.store.commands.scores import format_score, parse_score, score_reply
@@ -19,6 +18,8 @@ from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.sorted_sets import Scored, fields_of, logged_score
 from kvnode.store.view import View
+
+REPEATED_MAX: Final = 1_000_000
 
 NX: Final = 1
 XX: Final = 2
