@@ -7,7 +7,8 @@ int             an integer
 None            null
 list            an array of replies
 dict            a map (RESP3), a flat array (RESP2)
-Pairs           an array of pairs or a map (RESP3), a flat array (RESP2)
+Pairs           an array of pairs or a map (RESP3), a flat array or an array of pairs (RESP2)
+Rows            an array whose elements are built while it is encoded
 Members         a set (RESP3), an array (RESP2)
 Resp3Value      a double, boolean, big number or verbatim string (RESP3), a bulk string or an integer (RESP2)
 Verbatim        human-readable text, "=txt:…" (RESP3), a bulk string (RESP2)
@@ -15,7 +16,8 @@ Verbatim        human-readable text, "=txt:…" (RESP3), a bulk string (RESP2)
 
 from __future__ import annotations
 
-from typing import Final, Union
+from collections.abc import Callable, Iterator
+from typing import Any, Final, Union
 
 
 class Status:
@@ -64,16 +66,34 @@ class Pairs:
     """A list of field-value pairs, stored in `flat` as alternating fields and values.
 
     Unlike a dict, it may repeat a field and never pauses to rehash. If `is_map` is set, RESP3 clients receive a map.
+    If `is_nested` is set, RESP2 clients receive an array of pairs instead of a flat array.
     """
 
-    __slots__ = ("flat", "is_map")
+    __slots__ = ("flat", "is_map", "is_nested")
 
-    def __init__(self, flat: list[Reply], *, is_map: bool = False) -> None:
+    def __init__(self, flat: list[Reply], *, is_map: bool = False, is_nested: bool = False) -> None:
         self.flat = flat
         self.is_map = is_map
+        self.is_nested = is_nested
 
     def __repr__(self) -> str:
         return f"Pairs is_map={self.is_map} {self.flat!r}"
+
+
+class Rows(Pairs):
+    """An array with one element for each pair of bytes in `flat`. `decode` builds the element from the pair alone.
+
+    The elements never exist all at once. Collecting or freeing a million nested lists would pause the node."""
+
+    __slots__ = ("decode",)
+
+    def __init__(self, flat: list[Reply], decode: Callable[[Any, Any], Reply]) -> None:
+        super().__init__(flat)
+        self.decode = decode
+
+    def elements(self) -> Iterator[Reply]:
+        for i in range(0, len(self.flat), 2):
+            yield self.decode(self.flat[i], self.flat[i + 1])
 
 
 class Members:

@@ -9,7 +9,8 @@
     NullArray       *-1                 _
     list            *2 …                *2 …
     dict            *4, flat            %2 …
-    Pairs           *4, flat            *2 *2 … or %2 …
+    Pairs           *4, flat or *2 *2 … *2 *2 … or %2 …
+    Rows            *2 …                *2 …
     Members         *2 …                ~2 …
     Resp3Value      its fallback        its data
     Verbatim        $5 CRLF hello       =9 CRLF txt:hello
@@ -25,7 +26,7 @@ from collections.abc import Generator
 from typing import Final
 
 from kvnode.invariant import InvariantError
-from kvnode.reply import OK, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value, Status, Verbatim
+from kvnode.reply import OK, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value, Rows, Status, Verbatim
 
 RESP2: Final = 2
 RESP3: Final = 3
@@ -33,7 +34,10 @@ RESP3: Final = 3
 OK_BYTES: Final = b"+OK\r\n"
 NULL_BYTES: Final = {RESP2: b"$-1\r\n", RESP3: b"_\r\n"}
 SLICE_ELEMENTS: Final = 5_000
-"""Array elements encoded between pauses, about 1 to 2 ms of work. Must be even so that pairs are not split."""
+"""Array elements encoded between pauses, about 1 to 2 ms of work."""
+ROW_ELEMENTS: Final = 4
+ROW_BYTES_PER_ELEMENT: Final = 16
+"""A row of `Rows` counts as a few elements, and as more the longer its encoding is."""
 
 SMALL_BULKS: Final = [b"$%d\r\n" % size for size in range(1024)]
 # Most integer replies are small, such as the results of EXISTS and DEL.
@@ -91,11 +95,9 @@ def _encode_rare(reply: Reply, protocol: int) -> bytes:
         header = b"%%%d\r\n" % len(reply) if protocol == RESP3 else b"*%d\r\n" % (2 * len(reply))
         return header + b"".join([encode(part, protocol) for pair in reply.items() for part in pair])
     if isinstance(reply, Pairs):
-        parts = [_pairs_header(reply, protocol)]
-        _append_pairs(parts, reply, reply.flat, protocol)
-        return b"".join(parts)
+        return _encode_pairs(reply, protocol)
     if isinstance(reply, Members):
-        parts = [(b"~%d\r\n" if protocol == RESP3 else b"*%d\r\n") % len(reply.items)]
+        parts = [_header(reply, protocol)]
         _append_all(parts, reply.items, protocol)
         return b"".join(parts)
     if isinstance(reply, Resp3Value):
@@ -103,48 +105,88 @@ def _encode_rare(reply: Reply, protocol: int) -> bytes:
     raise InvariantError(f"not a reply: {reply!r}")
 
 
-def _pairs_header(reply: Pairs, protocol: int) -> bytes:
-    size = len(reply.flat)
-    if protocol == RESP2:
-        return b"*%d\r\n" % size
-    return b"%%%d\r\n" % (size // 2) if reply.is_map else b"*%d\r\n" % (size // 2)
+def _header(reply: list[Reply] | Pairs | Members, protocol: int) -> bytes:
+    if isinstance(reply, list):
+        return b"*%d\r\n" % len(reply)
+    if isinstance(reply, Members):
+        return (b"~%d\r\n" if protocol == RESP3 else b"*%d\r\n") % len(reply.items)
+    if isinstance(reply, Rows) or _has_pair_headers(reply, protocol):
+        return b"*%d\r\n" % (len(reply.flat) // 2)
+    return b"%%%d\r\n" % (len(reply.flat) // 2) if protocol == RESP3 else b"*%d\r\n" % len(reply.flat)
 
 
-def _append_pairs(parts: list[bytes], reply: Pairs, elements: list[Reply], protocol: int) -> None:
-    """Append `elements`, which is all or a slice of `reply.flat`."""
-    if protocol == RESP2 or reply.is_map:
-        _append_all(parts, elements, protocol)
-    else:
-        for i in range(0, len(elements), 2):
+def _has_pair_headers(reply: Pairs, protocol: int) -> bool:
+    return reply.is_nested if protocol == RESP2 else not reply.is_map
+
+
+def _encode_pairs(reply: Pairs, protocol: int) -> bytes:
+    parts, flat = [_header(reply, protocol)], reply.flat
+    if isinstance(reply, Rows):
+        for i in range(0, len(flat), 2):
+            parts.append(encode(reply.decode(flat[i], flat[i + 1]), protocol))
+    elif _has_pair_headers(reply, protocol):
+        for i in range(0, len(flat), 2):
             parts.append(b"*2\r\n")
-            _append_all(parts, elements[i : i + 2], protocol)
+            _append_all(parts, flat[i : i + 2], protocol)
+    else:
+        _append_all(parts, flat, protocol)
+    return b"".join(parts)
 
 
 def encode_in_slices(reply: Reply, protocol: int) -> Generator[None, None, bytes]:
     """Encode a reply of any size incrementally. The generator yields every few milliseconds and returns the bytes."""
-    if isinstance(reply, Pairs):
-        parts = [_pairs_header(reply, protocol)]
-        for begin in range(0, len(reply.flat), SLICE_ELEMENTS):
-            _append_pairs(parts, reply, reply.flat[begin : begin + SLICE_ELEMENTS], protocol)
-            yield
-        return b"".join(parts)
-    if isinstance(reply, Members):
-        parts = [(b"~%d\r\n" if protocol == RESP3 else b"*%d\r\n") % len(reply.items)]
-        reply = reply.items
-    elif isinstance(reply, list):
-        parts = [b"*%d\r\n" % len(reply)]
-    else:
+    if not isinstance(reply, (list, Pairs, Members)):
         return encode(reply, protocol)
-    is_flat = not any(isinstance(element, (list, Pairs)) for element in reply[:SLICE_ELEMENTS])
-    for begin in range(0, len(reply), SLICE_ELEMENTS):
-        elements = reply[begin : begin + SLICE_ELEMENTS]
-        if is_flat:
-            _append_all(parts, elements, protocol)
-            yield
-        else:
-            for element in elements:
-                parts.append((yield from encode_in_slices(element, protocol)))
-    return b"".join(parts)
+    encoder = _SlicedEncoder(protocol)
+    yield from encoder.add(reply)
+    yield
+    return b"".join(encoder.done + encoder.parts)
+
+
+class _SlicedEncoder:
+    """`parts` is the output of the current slice, and `done` is that of the earlier ones."""
+
+    def __init__(self, protocol: int) -> None:
+        self.parts: list[bytes] = []
+        self.done: list[bytes] = []
+        self._protocol = protocol
+        self._work = 0  # elements in this slice, at any depth
+        self._has_long = False
+
+    def add(self, reply: list[Reply] | Pairs | Members) -> Generator[None, None, None]:
+        protocol, parts = self._protocol, self.parts
+        parts.append(_header(reply, protocol))
+        if isinstance(reply, Rows):
+            for row in reply.elements():
+                parts.append(encode(row, protocol))
+                if self._is_due(ROW_ELEMENTS + len(parts[-1]) // ROW_BYTES_PER_ELEMENT):
+                    yield
+            return
+        elements = reply if isinstance(reply, list) else reply.items if isinstance(reply, Members) else reply.flat
+        has_pair_headers = isinstance(reply, Pairs) and _has_pair_headers(reply, protocol)
+        for i in range(len(elements)):
+            element = elements[i]
+            if has_pair_headers and i % 2 == 0:
+                parts.append(b"*2\r\n")
+            if isinstance(element, bytes) and len(element) >= LONG_BYTES:
+                parts += (b"$%d\r\n" % len(element), element, b"\r\n")
+                self._has_long = True
+            elif isinstance(element, bytes) or not isinstance(element, (list, Pairs, Members)):
+                parts.append(encode(element, protocol))
+            else:
+                yield from self.add(element)
+            if self._is_due(1):
+                yield
+
+    def _is_due(self, work: int) -> bool:
+        """Count work, and end the slice if it is full. Large values are copied only by the final join."""
+        self._work += work
+        if self._work < SLICE_ELEMENTS:
+            return False
+        self.done += self.parts if self._has_long else [b"".join(self.parts)]
+        self.parts.clear()
+        self._work, self._has_long = 0, False
+        return True
 
 
 def _line(text: str) -> bytes:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgpack
 
-from kvnode.reply import CommandError, Members, NullArray, Pairs, Reply, Resp3Value, Status, Verbatim
+from kvnode.reply import CommandError, Members, NullArray, Pairs, Reply, Resp3Value, Rows, Status, Verbatim
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES
 
 STATUS: Final = 1
@@ -73,7 +73,7 @@ class TableBuilder:
         if isinstance(reply, int):
             return float(reply)
         if isinstance(reply, list):
-            return self._array(reply)
+            return self._array(reply, len(reply))
         if reply is None or isinstance(reply, NullArray):
             return None if self._is_resp3 else False
         if isinstance(reply, Status):
@@ -82,6 +82,8 @@ class TableBuilder:
             return self._table([(b"err", reply.text)])
         if isinstance(reply, str):
             return self.convert(to_bytes(reply))
+        if isinstance(reply, Rows):
+            return self._array(reply.elements(), len(reply.flat) // 2)
         return self._convert_resp3(reply) if self._is_resp3 else self.convert(_as_resp2(reply))
 
     def _convert_resp3(self, reply: Any) -> Any:
@@ -94,7 +96,7 @@ class TableBuilder:
         if isinstance(reply, dict):
             return self._wrap(b"map", self._table(list(reply.items())))
         pairs = list(zip(reply.flat[::2], reply.flat[1::2], strict=True))
-        return self._wrap(b"map", self._table(pairs)) if reply.is_map else self._array([list(pair) for pair in pairs])
+        return self._wrap(b"map", self._table(pairs)) if reply.is_map else self._array(map(list, pairs), len(pairs))
 
     def _convert_scalar(self, reply: Resp3Value) -> Any:
         marker = reply.data[:1]
@@ -109,13 +111,13 @@ class TableBuilder:
     def _verbatim(self, text_format: bytes, text: Reply) -> Any:
         return self._wrap(b"verbatim_string", self._table([(b"format", text_format), (b"string", text)]))
 
-    def _array(self, items: list[Reply]) -> Any:
-        slots = self._reserve_slots(ARRAY_SLOT_BYTES * len(items))
+    def _array(self, items: Iterable[Reply], count: int) -> Any:
+        slots = self._reserve_slots(ARRAY_SLOT_BYTES * count)
         table = self._table_from(self._each(items))
         self._slots -= slots
         return table
 
-    def _each(self, items: list[Reply]) -> Iterator[Any]:
+    def _each(self, items: Iterable[Reply]) -> Iterator[Any]:
         """Yield the items one by one, so that each is in Lua's memory before space for the next is checked."""
         for item in items:
             yield self.convert(item)
@@ -157,7 +159,7 @@ def _as_resp2(reply: Any) -> Reply:
     if isinstance(reply, dict):
         return [part for pair in reply.items() for part in pair]
     flat: list[Reply] = reply.flat
-    return flat
+    return [flat[i : i + 2] for i in range(0, len(flat), 2)] if reply.is_nested else flat
 
 
 def to_bytes(text: str) -> bytes:

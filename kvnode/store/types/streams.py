@@ -1,7 +1,164 @@
-"""The stream type."""
+"""The stream type and its log entries, which hold ids as text. An empty stream keeps its key."""
 
-from typing import Final
+from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+from kvnode import versions
+from kvnode.store.contents import Contents
+from kvnode.store.effects import Effect, Entry, existing
 from kvnode.store.types.interface import ValueType
+from kvnode.store.types.stream_dumps import dump_stream, extent_of, load_stream
+from kvnode.store.types.stream_value import (
+    DELIVERY,
+    GROUP,
+    HEADER,
+    ID,
+    NUMBER_MAX,
+    SEEN,
+    Stream,
+    owned_name,
+    pack_fields,
+    scope,
+)
 
-STREAM: Final = ValueType("stream", (), {})
+
+def _id(text: bytes) -> bytes:
+    ms, _, seq = text.partition(b"-")
+    return ID.pack(int(ms), int(seq))
+
+
+def _stream(contents: Contents, entry: Entry) -> Stream:
+    value = existing(contents, entry)
+    if not isinstance(value, Stream):
+        raise TypeError("the value is not a stream")
+    return value
+
+
+def _created(contents: Contents, entry: Entry) -> Stream:
+    if contents.lookup(entry[1]) is None:
+        contents.put(entry[1], Stream(contents.garbage))
+    return _stream(contents, entry)
+
+
+def _xadd(contents: Contents, entry: Entry) -> None:
+    stream, key, id_ = _created(contents, entry), entry[1], _id(entry[2])
+    last_id, deleted_id, added = HEADER.unpack(stream.packed_header())
+    if id_ <= last_id:
+        raise ValueError("the id is not above the stream's last id")
+    contents.put_element(key, stream.entries, id_, pack_fields(entry[3:]))
+    contents.put_element(key, stream.header, b"", HEADER.pack(id_, deleted_id, min(added + 1, NUMBER_MAX)))
+
+
+def _xtrim(contents: Contents, entry: Entry) -> None:
+    entries = _stream(contents, entry).entries
+    _, key, count = entry
+    for _number in range(count):
+        contents.put_element(key, entries, entries.first(), None)
+
+
+def _xdel(contents: Contents, entry: Entry) -> None:
+    stream, key = _stream(contents, entry), entry[1]
+    last_id, deleted_id, added = HEADER.unpack(stream.packed_header())
+    for text in entry[2:]:
+        id_ = _id(text)
+        contents.put_element(key, stream.entries, id_, None)
+        deleted_id = max(deleted_id, id_)
+    contents.put_element(key, stream.header, b"", HEADER.pack(last_id, deleted_id, added))
+
+
+def _xsetid(contents: Contents, entry: Entry) -> None:
+    _, key, last_id, added, deleted_id = entry
+    contents.put_element(key, _created(contents, entry).header, b"", HEADER.pack(_id(last_id), _id(deleted_id), added))
+
+
+def _xgroup(contents: Contents, entry: Entry) -> None:
+    _, key, group, last_id, read = entry
+    contents.put_element(key, _created(contents, entry).groups, group, GROUP.pack(_id(last_id), int(read)))
+
+
+def _xdelgroup(contents: Contents, entry: Entry) -> None:
+    """Earlier entries have deleted the group's consumers."""
+    _, key, group = entry
+    contents.put_element(key, _stream(contents, entry).groups, group, None)
+
+
+def _xconsumer(contents: Contents, entry: Entry) -> None:
+    _, key, group, consumer, seen_ms = entry
+    contents.put_element(key, _stream(contents, entry).consumers, scope(group) + consumer, SEEN.pack(seen_ms))
+
+
+def _xdelconsumer(contents: Contents, entry: Entry) -> None:
+    """Earlier entries have acknowledged the consumer's pending entries."""
+    _, key, group, consumer = entry
+    contents.put_element(key, _stream(contents, entry).consumers, scope(group) + consumer, None)
+
+
+def _put_pending(contents: Contents, key: bytes, stream: Stream, name: bytes, delivery: bytes | None) -> None:
+    """Safety: a pending entry has one owner, so it leaves the index of its previous consumer."""
+    old = contents.put_element(key, stream.pending, name, delivery)
+    if old is not None:
+        contents.put_element(key, stream.owned, owned_name(name, old), None)
+    if delivery is not None:
+        contents.put_element(key, stream.owned, owned_name(name, delivery), delivery)
+
+
+def _xclaim(contents: Contents, entry: Entry) -> None:
+    stream, group = _stream(contents, entry), scope(entry[2])
+    for i in range(5, len(entry), 2):
+        delivery = DELIVERY.pack(entry[4], int(entry[i + 1])) + entry[3]
+        _put_pending(contents, entry[1], stream, group + _id(entry[i]), delivery)
+
+
+def _xack(contents: Contents, entry: Entry) -> None:
+    stream, group = _stream(contents, entry), scope(entry[2])
+    for text in entry[3:]:
+        _put_pending(contents, entry[1], stream, group + _id(text), None)
+
+
+def _xload(contents: Contents, entry: Entry) -> None:
+    stream = _stream(contents, entry)
+    table = stream.dumped_tables()[entry[2]]
+    for i in range(3, len(entry), 2):
+        if table is stream.pending:
+            _put_pending(contents, entry[1], stream, entry[i], entry[i + 1])
+        else:
+            contents.put_element(entry[1], table, entry[i], entry[i + 1])
+
+
+class StreamType(ValueType):
+    def dump(self, value: Any) -> Iterator[list[bytes]]:
+        return dump_stream(value)
+
+    def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
+        return load_stream(key, items)
+
+    def extent(self, value: Any) -> tuple[int, int]:
+        return extent_of(value)
+
+    def encoding(self, value: Any) -> str:
+        return "stream"
+
+
+def _effect(apply: Callable[[Any, Entry], Any], operands: str, repeated: int = 0) -> Effect:
+    return Effect(apply, operands, repeated=repeated, level=versions.COLLECTIONS)
+
+
+STREAM: Final = StreamType(
+    "stream",
+    (Stream,),
+    {
+        "XADD": _effect(_xadd, "key id fields", 2),
+        "XTRIM": _effect(_xtrim, "key count:int"),
+        "XDEL": _effect(_xdel, "key ids", 1),
+        "XSETID": _effect(_xsetid, "key last_id entries_added:int max_deleted_id"),
+        "XGROUP": _effect(_xgroup, "key group last_id entries_read"),
+        "XDELGROUP": _effect(_xdelgroup, "key group"),
+        "XCONSUMER": _effect(_xconsumer, "key group consumer seen_ms:int"),
+        "XDELCONSUMER": _effect(_xdelconsumer, "key group consumer"),
+        "XCLAIM": _effect(_xclaim, "key group consumer delivered_ms:int deliveries", 2),
+        "XACK": _effect(_xack, "key group ids", 1),
+        "XLOAD": _effect(_xload, "key table:int rows", 2),
+    },
+)
