@@ -81,7 +81,7 @@ class SideBySide:
         if command[0].upper() in self._unordered:
             assert sorted(reply.split(b"\r\n")) == sorted(expected.split(b"\r\n")), command[:20]
         else:
-            assert reply == expected, command[:20]
+            assert reply == expected, (command[:20], reply[:200], expected[:200])
 
     def compare_lines(self, lines: str) -> None:
         for line in lines.strip().splitlines():

@@ -23,6 +23,8 @@ PARTITIONS: Final = 128
 HASH_SHIFT: Final = 48
 """The upper bits of a name's hash choose its dict, because the dict itself uses the lower bits."""
 SORT_SLICE: Final = 4_096
+REMOVED_SHIFT: Final = 3
+"""A list for random picks is dropped when more than an eighth of its names have been removed."""
 FREE_SLICE: Final = 10_000
 FREE_BYTES_SHIFT: Final = 11
 """Freeing 2 KiB costs about as much as freeing one small element."""
@@ -52,6 +54,32 @@ class Collection:
         raise NotImplementedError
 
 
+class _Candidates:
+    """The names of one dict in a list, for random picks.
+
+    Safety: `names` has each name of the dict exactly once. Its other names are in `removed`."""
+
+    def __init__(self, dict_: dict[bytes, Any]) -> None:
+        self.names = list(dict_)
+        self.removed: set[bytes] = set()
+
+    def update(self, name: bytes, is_added: bool) -> bool:
+        """Note that a name was added or removed. Return False once so many are removed that a new list is better."""
+        if not is_added:
+            self.removed.add(name)
+        elif name in self.removed:
+            self.removed.remove(name)
+        else:
+            self.names.append(name)
+        return len(self.removed) <= len(self.names) >> REMOVED_SHIFT
+
+    def pick(self, random: Random) -> bytes:
+        while True:
+            name = random.choice(self.names)
+            if name not in self.removed:
+                return name
+
+
 class Table(Collection):
     """Maps names to values, which are never None."""
 
@@ -63,11 +91,14 @@ class Table(Collection):
         self.size = 0
         self._mask: i64 = 0
         self._order: ScanOrder | None = None
+        self._candidates: list[_Candidates | None] | None = None  # for each dict, from the first pick on
 
     def __del__(self) -> None:
         # Only the last reference may trigger this. A value that left its key may live on in the journal or a snapshot.
         if self._mask or self.size >> FREE_BYTES_SHIFT > FREE_SLICE:
             self.garbage += self.dicts
+        if self._candidates is not None:
+            self.garbage += [each.names for each in self._candidates if each is not None]
         self._drop_order()
 
     def footprint(self) -> int:
@@ -101,6 +132,11 @@ class Table(Collection):
         self.count += by
         if self._order is not None and self._order.touch(name) > SPREAD_MIN + self.count:
             self._drop_order()  # Building a new order is now cheaper than updating this one.
+        if self._candidates is not None:
+            number = (hash(name) >> HASH_SHIFT) & (PARTITIONS - 1)
+            candidates = self._candidates[number]
+            if candidates is not None and not candidates.update(name, by > 0):
+                self._candidates[number] = None
         if not self._mask and self.count > SPREAD_MIN:
             self._spread(PARTITIONS)
         elif self._mask and self.count < SPREAD_MIN // 4:
@@ -109,6 +145,7 @@ class Table(Collection):
     def _spread(self, partitions: int) -> None:
         old, self.dicts = self.dicts, [{} for _ in range(partitions)]
         self._mask = partitions - 1
+        self._candidates = None
         for dict_ in old:
             for name, value in dict_.items():
                 self._dict_of(name)[name] = value
@@ -160,13 +197,20 @@ class Table(Collection):
             yield table.items_of(sorted(names))
 
     def pick(self, random: Random) -> bytes:
-        """Return a uniformly random name. The table must not be empty."""
-        number = random.randrange(self.count)
-        for dict_ in self.dicts:
-            if number < len(dict_):
-                break
-            number -= len(dict_)
-        return next(islice(dict_, number, None))
+        """Return a uniformly random name, in amortized constant time. The table must not be empty."""
+        position = random.randrange(self.count)
+        if not self._mask:
+            return next(islice(self.dicts[0], position, None))
+        number = 0
+        while position >= len(self.dicts[number]):
+            position -= len(self.dicts[number])
+            number += 1
+        if self._candidates is None:
+            self._candidates = [None for _ in self.dicts]
+        candidates = self._candidates[number]
+        if candidates is None:
+            candidates = self._candidates[number] = _Candidates(self.dicts[number])
+        return candidates.pick(random)
 
     def page(self, place: int, count: int, bytes_max: int) -> tuple[list[bytes], int] | None:
         """Return a page of a scan (see `ScanOrder.page`), or None if the order needs more calls to catch up."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from random import Random
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import parse_int64, syntax_error
+from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
 from kvnode.store.commands.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.commands.spec import WORDS_AT_ONCE, Reading, Slices
 from kvnode.store.scan_order import PLACES
@@ -15,10 +15,11 @@ from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.tables import TableType
 from kvnode.store.view import DETACHED, View
 
-PICKS_MAX: Final = 20
+PICKS_MAX: Final = 1_000
 """Up to this many random elements of a large table are picked one by one. For more, the table is copied."""
+REPEATED_MAX: Final = 1_000_000
+"""The limit on a negative count of random elements, which the size of the collection does not bound."""
 ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
-
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 
 
@@ -28,14 +29,6 @@ def parse_at_least(data: bytes, least: int, error: str) -> int:
     if number < least:
         raise CommandError(error)
     return number
-
-
-def at_once_if_short(start: Callable[[], Reading]) -> Reply | Reading:
-    """Return the reply of the Reading that `start` returns if it never yields. Otherwise return a new such Reading.
-
-    Safety: a Reading that yields must not have changed anything before its first yield."""
-    with Slices(start()) as slices:
-        return start() if slices.run_next() else slices.reply
 
 
 def collect(view: View, slices: Iterable[list[bytes]], wanted: slice) -> Generator[Any, None, list[Reply]]:
@@ -51,12 +44,26 @@ def collect(view: View, slices: Iterable[list[bytes]], wanted: slice) -> Generat
     return found
 
 
+def parse_random_count(args: list[bytes], option: bytes = b"") -> int:
+    """Return the count of a request of the form `HRANDFIELD key count [option]`."""
+    count = parse_int64(args[2])
+    if count == INT64_MIN:
+        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
+    if len(args) > 4 or (len(args) == 4 and keyword(args[3]) != option):
+        raise syntax_error()
+    if len(args) == 4 and abs(count) > INT64_MAX // 2:
+        raise CommandError("ERR value is out of range")
+    if count < -REPEATED_MAX:
+        raise CommandError(f"ERR value is out of range, must be at least -{REPEATED_MAX}")
+    return count
+
+
 def random_slices(table: Table, random: Random, count: int) -> Iterator[list[bytes]]:
     """Yield alternating names and values of `count` distinct random elements. A negative count allows repeats."""
-    if table.count > SPREAD_MIN and abs(count) <= PICKS_MAX:
+    if table.count > max(SPREAD_MIN, 2 * count) and abs(count) <= PICKS_MAX:
         names = [table.pick(random) for _ in range(abs(count))]
-        while count > 0 and len(set(names)) < count:
-            names = [*dict.fromkeys(names), table.pick(random)]
+        while count > 0 and len(names := list(dict.fromkeys(names))) < count:
+            names += [table.pick(random) for _ in range(count - len(names))]
         yield table.items_of(names)
         return
     table = table.copy()
@@ -73,7 +80,7 @@ def random_slices(table: Table, random: Random, count: int) -> Iterator[list[byt
         yield table.items_of(names[begin:end])
 
 
-def scan_elements(view: View, type_: TableType, args: list[bytes]) -> Reply | Reading:
+def scan_elements(view: View, type_: TableType, args: list[bytes], *, with_values: bool = True) -> Reply | Reading:
     """Run a request of the form `HSCAN key cursor [options]`. A small value is returned in one page."""
     place = parse_cursor(args[2])
     if not type_.read(view.lookup(args[1])).count:
@@ -86,8 +93,11 @@ def scan_elements(view: View, type_: TableType, args: list[bytes]) -> Reply | Re
         table = type_.read(view.lookup(args[1]))
         if table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX:
             items = table.sorted_items()
-            return Page(items[::2], dict(zip(items[::2], items[1::2], strict=True)), table.count, PLACES)
+            values = dict(zip(items[::2], items[1::2], strict=True))
+            return Page(items[::2], values if with_values else None, table.count, PLACES)
         while page := table.page(place, count, bytes_max):
+            if not with_values:
+                return Page(page[0], None, len(page[0]), page[1])
             values = {name: table.get(name) for name in page[0]}
             if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
                 return Page(page[0], values, len(values), page[1])

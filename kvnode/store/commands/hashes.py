@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from kvnode.reply import OK, CommandError, Pairs, Reply
-from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
-from kvnode.store.commands.elements import PICKS_MAX, collect, random_slices, scan_elements
+from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64
+from kvnode.store.commands.elements import PICKS_MAX, collect, parse_random_count, random_slices, scan_elements
+from kvnode.store.commands.elements import REPEATED_MAX as REPEATED_MAX
 from kvnode.store.commands.floats import add_floats, format_float, parse_float
 from kvnode.store.commands.spec import READ, WRITE, Reading, command, finish
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.hashes import HASH
 from kvnode.store.view import View
-
-REPEATED_MAX: Final = 1_000_000
-"""The limit on a negative count of HRANDFIELD, which the size of the hash does not bound."""
 
 
 def _fields(view: View, args: list[bytes]) -> Table:
@@ -217,7 +213,7 @@ def hrandfield(view: View, args: list[bytes]) -> Reply | Reading:
     if len(args) == 2:
         fields = _fields(view, args)
         return fields.pick(view.keyspace.random) if fields.count else None
-    count = _parse_count(args)
+    count = parse_random_count(args, b"WITHVALUES")
     reading = _random_fields(view, args, count)
     is_quick = abs(count) <= PICKS_MAX or max(-count, _fields(view, args).count) <= SPREAD_MIN
     return finish(reading) if is_quick else reading
@@ -228,16 +224,3 @@ def _random_fields(view: View, args: list[bytes], count: int) -> Reading:
     if len(args) == 4:
         return Pairs((yield from collect(view, slices, slice(None))))
     return (yield from collect(view, slices, slice(0, None, 2)))
-
-
-def _parse_count(args: list[bytes]) -> int:
-    count = parse_int64(args[2])
-    if count == INT64_MIN:
-        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
-    if len(args) > 4 or (len(args) == 4 and keyword(args[3]) != b"WITHVALUES"):
-        raise syntax_error()
-    if len(args) == 4 and abs(count) > INT64_MAX // 2:
-        raise CommandError("ERR value is out of range")
-    if count < -REPEATED_MAX:
-        raise CommandError(f"ERR value is out of range, must be at least -{REPEATED_MAX}")
-    return count

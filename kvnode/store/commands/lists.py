@@ -10,8 +10,9 @@ from typing import Any, Final
 
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, each_option, keyword, parse_int64, syntax_error
-from kvnode.store.commands.elements import at_once_if_short, collect, parse_at_least
+from kvnode.store.commands.elements import collect, parse_at_least
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.commands.work import at_once_or
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.sequence import Deque
@@ -251,8 +252,7 @@ def _search(
     complexity="O(N) for N elements searched",
 )
 def lpos(view: View, args: list[bytes]) -> Reply | Reading:
-    found = at_once_if_short(partial(_positions, view, args, False))
-    return _positions(view, args, True) if isinstance(found, Generator) else found
+    return at_once_or(_positions(view, args, False), lambda: _positions(view, args, True))
 
 
 def _positions(view: View, args: list[bytes], copies: bool) -> Reading:
@@ -284,7 +284,7 @@ def _positions(view: View, args: list[bytes], copies: bool) -> Reading:
     complexity="O(N) for N elements before the pivot",
 )
 def linsert(store: Evaluation, args: list[bytes]) -> Reply | Reading:
-    return at_once_if_short(partial(_insert, store, args))
+    return at_once_or(_insert(store, args), lambda: _insert(store, args))
 
 
 def _insert(store: Evaluation, args: list[bytes]) -> Reading:
@@ -310,7 +310,7 @@ def _insert(store: Evaluation, args: list[bytes]) -> Reading:
     complexity="O(N) for N elements searched",
 )
 def lrem(store: Evaluation, args: list[bytes]) -> Reply | Reading:
-    return at_once_if_short(partial(_remove, store, args))
+    return at_once_or(_remove(store, args), lambda: _remove(store, args))
 
 
 def _remove(store: Evaluation, args: list[bytes]) -> Reading:

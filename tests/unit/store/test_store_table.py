@@ -18,6 +18,10 @@ from kvnode.store.commands.table import find, find_full, resolve
 ROWS = [row for command in COMMANDS for row in (command, *command.subcommands)]
 
 
+def has_keys(arguments: tuple[Arg, ...]) -> bool:
+    return any(argument.type == "key" or has_keys(argument.arguments) for argument in arguments)
+
+
 def refusal(*args: bytes) -> str:
     with pytest.raises(CommandError) as error:
         resolve(list(args))
@@ -35,11 +39,7 @@ def test_every_declaration_is_complete(row: CommandSpec) -> None:
     assert row.summary[:1].isalnum() or row.summary.startswith("[")
     assert not row.summary.endswith(".")
     assert (row.evaluate is None) == (row.kind is Kind.SESSION)
-    assert (row.keys != (0, 0, 0)) == any(
-        (argument.type == "key" or (argument.type == "block" and row.kind is not Kind.SESSION))
-        and row.group != "scripting"
-        for argument in row.arguments
-    )
+    assert (row.keys != (0, 0, 0) or row.more_keys is not None) == has_keys(row.arguments) or row.group == "scripting"
     assert find_full(row.name.encode()) is row
     assert find_full(row.name.lower().encode()) is row
 
