@@ -17,7 +17,7 @@ from kvnode.store.view import DETACHED, View
 QUICK_MEMBERS_MAX: Final = 1_000
 QUICK_BYTES_MAX: Final = 1024 * 1024
 """A command that handles more members, or writes more bytes, runs in slices."""
-KEYS_MAX: Final = 20_000
+KEYS_MAX: Final = 10_000
 
 
 def sorted_set(view: View, key: bytes) -> SortedSet:
@@ -102,6 +102,7 @@ def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> Re
         for entry in split("ZADD", key, fields_of(scored), 2):
             store.take(entry)
             yield
+        yield
     if not count:
         _delete(store, key)
     return count

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.reply import CommandError, NullArray, Pairs, Reply
-from kvnode.store.commands.arguments import keyword, parse_int64, syntax_error
+from kvnode.reply import NullArray, Pairs, Reply
+from kvnode.store.commands.arguments import keyword, syntax_error
 from kvnode.store.commands.blocking import Wait, for_element, parse_timeout
+from kvnode.store.commands.elements import NOT_POSITIVE, parse_at_least
 from kvnode.store.commands.scored import (
     Listing,
     check_key_count,
@@ -21,13 +22,6 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.types.sorted_sets import SortedSet
 
 POP: Final = "O(N*log(M)) for M members in the set and N popped"
-
-
-def _parse_at_least(data: bytes, least: int, error: str) -> int:
-    number = parse_int64(data, error)
-    if number < least:
-        raise CommandError(error)
-    return number
 
 
 def _pop_one(store: Evaluation, key: bytes, is_max: bool) -> list[Reply]:
@@ -68,7 +62,7 @@ def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | Reading:
         return _pop_one(store, args[1], is_max)
     if len(args) > 3:
         raise syntax_error()
-    count = _parse_at_least(args[2], 0, "ERR value is out of range, must be positive")
+    count = parse_at_least(args[2], 0, NOT_POSITIVE)
     return _pop_many(store, args[1], is_max, count, False)
 
 
@@ -130,12 +124,12 @@ def bzpopmax(store: Evaluation, args: list[bytes]) -> Reply:
 
 def _parse_multi_pop(args: list[bytes], at: int) -> tuple[list[bytes], bool, int]:
     """Parse the arguments from `numkeys` at position `at`. Return the keys, whether MAX is given, and the count."""
-    end = at + 1 + _parse_at_least(args[at], 1, "ERR numkeys should be greater than 0")
+    end = at + 1 + parse_at_least(args[at], 1, "ERR numkeys should be greater than 0")
     if end >= len(args) or keyword(args[end]) not in (b"MIN", b"MAX"):
         raise syntax_error()
     count, used = 1, end + 1
     if len(args) > end + 2 and keyword(args[end + 1]) == b"COUNT":
-        count, used = _parse_at_least(args[end + 2], 1, "ERR count should be greater than 0"), end + 3
+        count, used = parse_at_least(args[end + 2], 1, "ERR count should be greater than 0"), end + 3
     if len(args) > used:
         raise syntax_error()
     check_key_count(end - at - 1)

@@ -6,8 +6,8 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, OPTIONS_MAX, keyword, parse_int64, syntax_error
-from kvnode.store.commands.elements import ONE_PAGE_BYTES_MAX, PICKS_MAX, random_slices
+from kvnode.store.commands.arguments import OPTIONS_MAX, keyword, syntax_error
+from kvnode.store.commands.elements import ONE_PAGE_BYTES_MAX, PICKS_MAX, parse_random_count, random_slices
 from kvnode.store.commands.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.commands.scored import QUICK_MEMBERS_MAX, list_in_slices, remove_members, sorted_set
 from kvnode.store.commands.scores import format_score, parse_score, score_reply
@@ -18,8 +18,6 @@ from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.sorted_sets import Scored, fields_of, logged_score
 from kvnode.store.view import View
-
-REPEATED_MAX: Final = 1_000_000
 
 NX: Final = 1
 XX: Final = 2
@@ -229,7 +227,7 @@ def zrandmember(view: View, args: list[bytes]) -> Reply | Reading:
     if len(args) == 2:
         zset = sorted_set(view, args[1])
         return zset.pick(view.keyspace.random) if zset.count else None
-    count = _parse_count(args)
+    count = parse_random_count(args, b"WITHSCORES")
     size = sorted_set(view, args[1]).count
     reading = _random_members(view, args[1], count, len(args) == 4)
     return finish(reading) if abs(count) <= PICKS_MAX or max(-count, size) <= QUICK_MEMBERS_MAX else reading
@@ -242,19 +240,6 @@ def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> Re
 
 def _as_scored(items: list[Any]) -> Scored:
     return list(zip(items[1::2], items[::2], strict=True))
-
-
-def _parse_count(args: list[bytes]) -> int:
-    count = parse_int64(args[2])
-    if count == INT64_MIN:
-        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
-    if len(args) > 4 or (len(args) == 4 and keyword(args[3]) != b"WITHSCORES"):
-        raise syntax_error()
-    if len(args) == 4 and abs(count) > INT64_MAX // 2:
-        raise CommandError("ERR value is out of range")
-    if count < -REPEATED_MAX:
-        raise CommandError(f"ERR value is out of range, must be at least -{REPEATED_MAX}")
-    return count
 
 
 @command(

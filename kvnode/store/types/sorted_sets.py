@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from math import inf, nextafter
 from typing import Any, Final
@@ -28,30 +29,43 @@ Scored = list[Any]
 
 
 class SortedSet(Table):
-    """Maps members to scores, which are floats other than NaN and -0. `order` holds the tuples (score, member).
+    """Maps members to scores, which are floats other than NaN. `order` holds the tuples (score, member).
 
-    SortedList's own copy sorts all over again, and it is freed all at once. `copy` and `__del__` therefore work on its
-    internal lists."""
+    Copying a million references would stall the node, so copies share their parts: the table's dicts and the lists
+    inside the SortedList. `_sharers` maps the id of each shared part to the number of its owners less one.
+
+    Safety: an owner copies a shared part before it changes it, and only the last owner frees a part."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
         self.order: Any = SortedList()
+        self._sharers: dict[int, int] | None = None
 
     def __del__(self) -> None:
-        if self.count > SPREAD_MIN // 4:
-            self.garbage += self.order._lists
+        lists = self.order._lists
+        if self._sharers:
+            lists = [part for part in lists if not self._release(part)]
+            self.dicts = [dict_ for dict_ in self.dicts if not self._release(dict_)]
+        if len(self.order) > SPREAD_MIN // 4:
+            self.garbage += lists
         super().__del__()
 
     def footprint(self) -> int:
         return SORTED_SET_BYTES + MEMBER_BYTES * self.count + self.size
 
     def put(self, name: bytes, value: Any) -> Any:
-        """Safety: `order` changes only here, together with the table, so that undo restores both."""
+        """`order` changes only here, together with the table, so that undo restores both."""
+        if self._sharers:
+            self._own_dict(name)
         dict_ = self._dict_of(name)
         old = dict_.get(name)
         if old is not None:
+            if self._sharers:
+                self._own_lists(old, name)
             self.order.remove((old, name))
         if value is not None:
+            if self._sharers:
+                self._own_lists(value, name)
             self.order.add((value, name))
         if old is None or value is None:
             return super().put(name, value)
@@ -59,18 +73,59 @@ class SortedSet(Table):
         dict_[name] = value
         return old
 
-    def copy(self) -> Table:
-        copy: Any = super().copy()
-        order = copy.order
-        # Safety: the copy shares no list, because lists change in place and are emptied when their owner is freed.
-        order._lists = [part.copy() for part in self.order._lists]
-        order._maxes = self.order._maxes.copy()
-        order._len = self.count
-        return copy  # type: ignore[no-any-return]
+    # Copies
 
-    def copy_scores(self) -> Table:
-        """Return a copy without the order, which is cheaper. It may only be read as a Table."""
-        return super().copy()
+    def copy(self) -> Table:
+        copy = self._copy_order()
+        copy.dicts = self._share(copy, self.dicts)
+        copy.count, copy.size, copy._mask = self.count, self.size, self._mask
+        return copy
+
+    def _copy_order(self) -> SortedSet:
+        """Return a copy of which only `order` may be read. SortedList's own copy would sort it again."""
+        copy = SortedSet(self.garbage)
+        copy.order._lists = self._share(copy, self.order._lists)
+        copy.order._maxes = self.order._maxes.copy()
+        copy.order._len = self.order._len
+        return copy
+
+    def _share(self, copy: SortedSet, parts: list[Any]) -> list[Any]:
+        if len(self.order) <= SPREAD_MIN:
+            return [part.copy() for part in parts]
+        sharers = {} if self._sharers is None else self._sharers
+        self._sharers = copy._sharers = sharers
+        for part in parts:
+            sharers[id(part)] = sharers.get(id(part), 0) + 1
+        return parts.copy()
+
+    def _release(self, part: Any) -> bool:
+        """Give up a part if it is shared, and return whether it was."""
+        sharers = self._sharers
+        if sharers is None or id(part) not in sharers:
+            return False
+        others = sharers.pop(id(part))
+        if others > 1:
+            sharers[id(part)] = others - 1
+        return True
+
+    def _own_dict(self, name: bytes) -> None:
+        shared = self._dict_of(name)
+        if not self._release(shared):
+            return
+        own = shared.copy()
+        self.dicts = [own if dict_ is shared else dict_ for dict_ in self.dicts]
+        if self._order is not None:  # Safety: a scan must not list the old dict later, when it may have been emptied.
+            self._order._unlisted = [own if dict_ is shared else dict_ for dict_ in self._order._unlisted]
+
+    def _own_lists(self, score: Any, name: bytes) -> None:
+        """Prepare to add or remove a member. That changes its list, which may also be merged with a neighbor."""
+        lists = self.order._lists
+        at: int = bisect_left(self.order._maxes, (score, name))
+        for i in range(max(0, at - 1), min(len(lists), at + 2)):
+            if self._release(lists[i]):
+                lists[i] = lists[i].copy()
+
+    # Ranges
 
     def rank_of_score(self, score: float, is_after: bool) -> int:
         """Return the number of members with a lower score. If `is_after` is set, those with this score count too."""
@@ -95,12 +150,11 @@ class SortedSet(Table):
         return scored
 
     def slices(self, start: int, stop: int, is_reversed: bool = False) -> Iterator[Scored]:
-        """Yield `between` in slices. The first step copies the references, so the set may change afterwards."""
-        parts = [self.between(at, min(at + RANK_SLICE, stop), is_reversed) for at in range(start, stop, RANK_SLICE)]
-        if not is_reversed:
-            parts.reverse()
-        while parts:  # If the set is deleted meanwhile, this frees its members slice by slice.
-            yield parts.pop()
+        """Yield `between` in slices. The first step makes a copy, so the set may change afterwards."""
+        source = self._copy_order() if stop - start > RANK_SLICE else self
+        starts = list(range(start, stop, RANK_SLICE))
+        for at in starts[::-1] if is_reversed else starts:
+            yield source.between(at, min(at + RANK_SLICE, stop), is_reversed)
 
 
 _EMPTY: Final = SortedSet([])

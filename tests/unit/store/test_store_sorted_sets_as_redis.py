@@ -18,6 +18,8 @@ from tests.unit.store.test_store_hashes_as_redis import Server
 WORDS = {
     "key": "a a a a b b c none text",
     "source": "a a b b c none",
+    "input": "a a a b b b c set set absent text",
+    "aggregate": "SUM min MAX",
     "member": "m n o p q r s t u ''",
     "score": "0 1 1 2 3 -1 -0 007 1.5 0.1 .5 5. +2 1e3 1e17 1E22 1e308 -1e308 1e-320 inf -inf +Infinity 0x1.8p1 "
     "9007199254740993 123456789012345678901234567890",
@@ -68,6 +70,15 @@ ZMPOP 2 key key end ?COUNT,count
 BZMPOP timeout 2 key key end ?COUNT,count
 BZPOPMIN key ?key timeout
 BZPOPMAX key ?key timeout
+ZUNION 3 input input input ?WEIGHTS,score,score,score ?AGGREGATE,aggregate ?WITHSCORES
+ZINTER 2 input input ?AGGREGATE,aggregate ?WEIGHTS,score,score WITHSCORES
+ZDIFF 2 input input ?WITHSCORES
+ZUNIONSTORE source 2 input input ?WEIGHTS,score,score ?AGGREGATE,aggregate
+ZINTERSTORE source 3 input input input ?WEIGHTS,score,score,score ?AGGREGATE,aggregate
+ZDIFFSTORE source 2 input input
+ZINTERCARD 2 input input ?LIMIT,count
+SADD set member member
+SREM set member
 ZRANDMEMBER one
 ZRANDMEMBER one -3 ?WITHSCORES
 ZRANDMEMBER one 2 ?WITHSCORES
