@@ -10,17 +10,22 @@ only when a retry cannot apply a write twice.
 
 from kvclient.calls import NodeStatus
 from kvclient.client import AsyncKVClient, KVClient
-from kvclient.errors import CommandError, KVError, NoSuchKey, NotApplied, Unknown
+from kvclient.errors import CommandError, KVError, NoSuchKey, NotApplied, SubscriptionLost, Unknown
+from kvclient.subscription import AsyncSubscription, Message, Subscription
 from kvclient.wire import Timeouts
 
 __all__ = [
     "AsyncKVClient",
+    "AsyncSubscription",
     "CommandError",
     "KVClient",
     "KVError",
+    "Message",
     "NoSuchKey",
     "NodeStatus",
     "NotApplied",
+    "Subscription",
+    "SubscriptionLost",
     "Timeouts",
     "Unknown",
 ]

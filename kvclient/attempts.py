@@ -9,6 +9,7 @@ Safety: a call moves on to another node only if that cannot apply a write twice.
     not connected after HEAD_START_S       not sent           also try the next node; use the first to connect
     -LOADING, -CLUSTERDOWN                 not applied        try the next node
     -UNKNOWN, timeout or lost connection   a read             try the next node
+                                           XREAD BLOCK … $    raise NotApplied; a retry would skip entries
                                            anything else      raise Unknown
     -MISCONF, -OOM                         not applied        raise NotApplied
     any other error reply                  failed             raise CommandError
@@ -67,6 +68,10 @@ class Attempts:
     def time_left(self, now: float, at_most: float) -> float:
         """Return the timeout for the next reply, in seconds."""
         return max(TRY_S_MIN, min(at_most, self._deadline - now))
+
+    def extend(self, seconds: float) -> None:
+        """Move the deadline, because the time that a blocking command waited for data does not count."""
+        self._deadline += seconds
 
     def not_applied(self, node: Node, reason: object) -> None:
         """Record a failure that certainly had no effect, such as a failed connection or a rejected command."""

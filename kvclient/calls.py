@@ -17,19 +17,22 @@ from typing import Any, TypeVar
 
 from kvclient import requests
 from kvclient.attempts import Attempts
-from kvclient.errors import KVError, from_result
-from kvclient.nodes import Node, default_nodes, parse_nodes
+from kvclient.errors import KVError, NotApplied, from_result
+from kvclient.nodes import Node, choose_database, default_nodes, parse_nodes
 from kvclient.replies import ErrorReply
-from kvclient.requests import Fields, Request
-from kvclient.wire import FAILURES, Link, Timeouts, pack, reason_of
+from kvclient.request_base import Arguments, Request, as_tuple, encode
+from kvclient.requests import Fields
+from kvclient.subscription import BaseSubscription
+from kvclient.wire import FAILURES, WHY_CLOSED, Link, Timeouts, pack, reason_of
 
 MULTI = pack((b"MULTI",))
 EXEC = pack((b"EXEC",))
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
+S = TypeVar("S", bound=BaseSubscription)
 LINKS_MAX = 100
-"""Maximum number of idle connections per node, and of calls that an AsyncKVClient has in flight."""
+"""Maximum number of idle connections per node, and of nonblocking calls that an AsyncKVClient has in flight."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,13 +49,22 @@ class NodeStatus:
 
 
 class Calls:
-    """Base class of both clients. Each call in flight has its own connection, and idle connections are reused."""
+    """Base class of both clients. Each call in flight has its own connection, and idle connections are reused.
+
+    `db` is the database of the calls that start from now on.
+    """
 
     def __init__(
-        self, nodes: str | Sequence[str] | None = None, *, timeouts: Timeouts | None = None, parser: object = None
+        self,
+        nodes: str | Sequence[str] | None = None,
+        *,
+        db: int | None = None,
+        timeouts: Timeouts | None = None,
+        parser: object = None,
     ) -> None:
         """Create a client without connecting. `parser` is ignored; it is accepted for backward compatibility."""
         self._nodes = default_nodes(os.environ) if nodes is None else parse_nodes(nodes)
+        self.db = choose_database(db, self._nodes, os.environ)
         self.timeouts = timeouts or Timeouts()
         self._current = 0
         self._idle: dict[Node, list[Link]] = {node: [] for node in self._nodes}
@@ -80,12 +92,16 @@ class Calls:
         first = self._current if nodes is self._nodes else 0
         attempts = Attempts(nodes, first, is_read=request.reads, deadline=deadline)
         preamble, commands = _frame(request)
-        data = b"".join(commands)
+        data, db, blocks_s = b"".join(commands), self.db, request.blocks_s
+        name = request.args[0].upper()
         connecting: dict[Node, Link] = {}
         try:
             while True:
                 link = await self._connect(attempts, connecting)
                 node = link.node
+                # Safety: a new or pooled connection may be in any database. INFO and SELECT do not depend on it.
+                if link.db != db and name not in (b"INFO", b"SELECT") and not await self._select(link, db, attempts):
+                    continue
                 if preamble and (problem := await self._begin(link, preamble, attempts)):
                     if request.is_script and isinstance(problem, ErrorReply):
                         attempts.error_reply(node, problem)
@@ -93,17 +109,22 @@ class Calls:
                     self._rotate_past(node)
                     attempts.not_applied(node, problem)
                     continue
+                sent_at = monotonic()
                 try:
-                    time_s = attempts.time_left(monotonic(), self.timeouts.node_s)
+                    time_s = attempts.time_left(sent_at, self.timeouts.node_s) + blocks_s
                     reply = await self._ask(link, data, time_s, len(commands))
                 except FAILURES as failure:
                     link.close()
                     self._rotate_past(node)
-                    attempts.lost(node, reason_of(failure))
+                    attempts.lost(node, _explain_loss(request, node, failure))
                     continue
                 except BaseException:  # Otherwise the next command would read this command's reply.
-                    link.close()
+                    link.close()  # Safety: this also cancels a blocked pop, whose element nobody would receive.
                     raise
+                finally:
+                    if blocks_s:
+                        attempts.extend(min(blocks_s, monotonic() - sent_at))
+                self.track_database(link, request, reply)
                 self.release_link(link)
                 if isinstance(reply, ErrorReply):
                     attempts.error_reply(node, reply)
@@ -115,13 +136,67 @@ class Calls:
             for link in connecting.values():
                 self.release_link(link, is_open=False)
 
-    async def _connect(self, attempts: Attempts, connecting: dict[Node, Link]) -> Link:
+    async def _select(self, link: Link, db: int, attempts: Attempts) -> bool:
+        """Select a database, or return False if another node should be tried. Raises KVError if the node refuses."""
+        problem = await self._begin(link, [pack((b"SELECT", db))], attempts)
+        if isinstance(problem, ErrorReply):
+            attempts.error_reply(link.node, problem)
+        elif problem:
+            self._rotate_past(link.node)
+            attempts.not_applied(link.node, problem)
+        else:
+            link.db = db
+        return not problem
+
+    def track_database(self, link: Link, request: Request[Any], reply: Any) -> None:
+        """Record how a command changed its connection's database. A successful SELECT applies to the whole client."""
+        name = request.args[0].upper()
+        if name == b"SELECT" and reply == b"OK":
+            self.db = link.db = int(request.args[1])
+        elif name == b"RESET" and not isinstance(reply, ErrorReply):
+            link.db = 0
+        elif request.queued and any(args[0].upper() == b"SELECT" for args in request.queued):
+            link.db = None
+
+    async def _subscribe(self, class_: type[S], channels: Arguments, patterns: Arguments, shards: Arguments) -> S:
+        """Subscribe on a new connection, with failover until a node has confirmed every name."""
+        given = ((b"SUBSCRIBE", channels), (b"PSUBSCRIBE", patterns), (b"SSUBSCRIBE", shards))
+        commands = [(name, *map(encode, names)) for name, some in given if (names := as_tuple(some))]
+        if not commands:
+            raise TypeError("a channel or pattern is required")
+        attempts = Attempts(self._nodes, self._current, is_read=True, deadline=monotonic() + self.timeouts.call_s)
+        connecting: dict[Node, Link] = {}
+        try:
+            while True:
+                link = await self._connect(attempts, connecting, reuse=False)
+                subscription = class_(link, self.timeouts.node_s)
+                try:
+                    time_s = attempts.time_left(monotonic(), self.timeouts.node_s)
+                    await self._ask(link, b"".join(map(pack, commands)), time_s, 0)
+                    error = await subscription._confirm(commands, time_s)
+                except FAILURES as failure:
+                    link.close()
+                    self._rotate_past(link.node)
+                    attempts.lost(link.node, reason_of(failure))
+                    continue
+                except BaseException:
+                    link.close()
+                    raise
+                if error is None:
+                    return subscription
+                link.close()
+                attempts.error_reply(link.node, error)
+        finally:
+            for link in connecting.values():
+                self.release_link(link, is_open=False)
+
+    async def _connect(self, attempts: Attempts, connecting: dict[Node, Link], *, reuse: bool = True) -> Link:
         """Return a connection to the first node that is ready. Unfinished attempts remain in `connecting`."""
         while True:
             next_node = attempts.next_node(monotonic(), connecting)
             if next_node is not None:
                 idle = self._idle.get(next_node)
-                link = idle.pop() if idle else Link(next_node, self.timeouts)
+                link = idle.pop() if idle and reuse else Link(next_node, self.timeouts)
                 if link.is_open():
                     return link
                 connecting[next_node] = link
@@ -137,10 +212,11 @@ class Calls:
                     attempts.not_applied(node, problem)
 
     async def _begin(self, link: Link, preamble: list[bytes], attempts: Attempts) -> str:
-        """Open a transaction. Return "" on success, or else the reason for the failure; nothing was applied then.
+        """Open a transaction or select a database. Return "" on success, or else the reason; nothing was applied then.
 
         Each reply is awaited before more is sent, because a node that refuses MULTI would execute what follows at
-        once. Also, a node that is shutting down can disconnect a client between requests only if it does not pipeline.
+        once, and one that refuses SELECT would execute it in the wrong database. Also, a node that is shutting down
+        can disconnect a client between requests only if it does not pipeline.
         """
         problem = "interrupted"
         try:
@@ -204,6 +280,16 @@ def _frame(request: Request[Any]) -> tuple[list[bytes], list[bytes]]:
     return [], [pack(request.args)]
 
 
+def _explain_loss(request: Request[Any], node: Node, failure: Exception) -> str:
+    """Describe why a request got no reply. Raises NotApplied for a read that must not be retried."""
+    reason = reason_of(failure)
+    if request.blocks_s and isinstance(failure, ConnectionError):
+        reason += f"; {WHY_CLOSED}"
+    if request.reads_from_now:  # Safety: a retry would silently skip the entries that were added in between.
+        raise NotApplied(f"no reply from {node} ({reason}): XREAD was not retried, because `$` would skip entries")
+    return reason
+
+
 def _script_result(exec_reply: Any) -> Any:
     """Return the result of the only script in a transaction, or raise its error."""
     match exec_reply:
@@ -217,7 +303,7 @@ def _script_result(exec_reply: Any) -> Any:
 
 
 def document_method(method: F, request: Callable[..., Any]) -> F:
-    """Give a client method the name, signature and docstring of its function in requests.py, for `help`."""
+    """Give a client method the name, signature and docstring of its request function, for `help`."""
     method.__name__, method.__doc__ = request.__name__, request.__doc__
     given = signature(request)
     client = Parameter("self", Parameter.POSITIONAL_ONLY)

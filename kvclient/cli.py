@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
@@ -15,10 +16,11 @@ from typing import Any
 
 import click
 
-from kvclient import requests
+from kvclient import collection_requests, requests
+from kvclient.listening import listen
 from kvclient.options import COMMON_OPTIONS, Group, Options, pass_options, word
 from kvclient.output import Form, status_of
-from kvclient.requests import Request
+from kvclient.request_base import SUBSCRIBES, Request
 from kvclient.streams import exit_if_output_closed
 
 
@@ -50,6 +52,12 @@ def send_and_print(options: Options, request: Request[Any], show: Callable[[Any]
         raise SystemExit(status)
 
 
+def print_messages(options: Options, *command: bytes) -> None:
+    """Subscribe, and print messages until Ctrl-C, which is not an error."""
+    with options.client() as client, suppress(KeyboardInterrupt):
+        listen(client, command, options.output())
+
+
 def one_shot(name: str, request: Callable[..., Request[Any]], text: str, *parameters: Any) -> None:
     """Register the command `name`, which passes its parameters to `request` and sends the result."""
 
@@ -79,6 +87,7 @@ def shell(options: Options, ends_at_error: bool) -> None:
     """Open a shell, or run commands from standard input.
 
     Piped input has one command per line. The shell prints each reply and exits with the exit code of the last command.
+    It stops after a SELECT that fails.
     """
     from kvclient.shell import Shell, run_pipe
 
@@ -96,7 +105,10 @@ def shell(options: Options, ends_at_error: bool) -> None:
 @pass_options
 def raw(options: Options, command: bytes, args: tuple[bytes, ...]) -> None:
     """Send any command, for example: raw SET k v NX."""
-    send_and_print(options, requests.command(command, *args))
+    if command.upper() in SUBSCRIBES:
+        print_messages(options, command, *args)
+    else:
+        send_and_print(options, requests.command(command, *args))
 
 
 # --- one key ---
@@ -170,6 +182,104 @@ one_shot("hgetall", requests.hgetall, "Print all fields and values of a hash.", 
 FIELDS = argument("keys", nargs=-1, required=True, metavar="KEY FIELD...")
 one_shot("hdel", requests.hdel, "Delete hash fields and print how many were deleted.", FIELDS)
 
+# --- lists, sets, sorted sets and streams ---
+
+
+def words(metavar: str) -> Any:
+    return argument("keys", nargs=-1, required=True, metavar=metavar)
+
+
+def push_request(name: str, key: bytes, value: bytes, more: tuple[bytes, ...]) -> Request[Any]:
+    return requests.command(name, key, value, *more)
+
+
+MORE = argument("more", nargs=-1, metavar="[VALUE]...")
+START, STOP = argument("start", default="0"), argument("end", default="-1")
+WAIT = click.option(
+    "--wait", type=click.FloatRange(min=0), metavar="SECONDS", help="Wait this long for an element; 0 means no limit."
+)
+
+
+def pop(name: str, text: str) -> None:
+    """Register a pop that prints only the element, whether or not it waits."""
+
+    @main.command(name=name, help=text)
+    @KEY
+    @WAIT
+    @pass_options
+    def run(options: Options, key: bytes, wait: float | None) -> None:
+        if wait is None:
+            send_and_print(options, requests.command(name.upper(), key))
+        else:
+            request = requests.command(f"B{name.upper()}", key, repr(wait))
+            send_and_print(options, request, lambda reply: options.output().reply(reply and reply[1]))
+
+
+for end, where in (("l", "head"), ("r", "tail")):
+    text = f"Add values at the {where} of a list; print its length." + FROM_INPUT.replace("If", "If the first")
+    one_shot(f"{end}push", partial(push_request, f"{end.upper()}PUSH"), text, KEY, VALUE, MORE)
+    pop(f"{end}pop", f"Remove and print the element at the {where} of a list.")
+one_shot("llen", collection_requests.llen, "Print the length of a list.", KEY)
+INDEXES = "\n\nSTART and END are inclusive, and count from the end if negative. The default is all."
+one_shot("lrange", collection_requests.lrange, "Print the elements of a list." + INDEXES, KEY, START, STOP)
+
+MEMBERS = words("KEY MEMBER...")
+one_shot("sadd", collection_requests.sadd, "Add members to a set and print how many are new.", MEMBERS)
+one_shot("srem", collection_requests.srem, "Remove set members and print how many were removed.", MEMBERS)
+one_shot("smembers", collection_requests.smembers, "Print all members of a set.", KEY)
+
+one_shot(
+    "zadd",
+    partial(requests.command, "ZADD"),
+    "Set scores in a sorted set; print how many are new.",
+    words("KEY SCORE MEMBER [SCORE MEMBER]..."),
+)
+one_shot("zrem", collection_requests.zrem, "Remove sorted set members; print how many were removed.", MEMBERS)
+WITH_SCORES = click.option("--withscores", is_flag=True, help="Print each member's score too.")
+one_shot(
+    "zrange", collection_requests.zrange, "Print sorted set members by rank." + INDEXES, KEY, START, STOP, WITH_SCORES
+)
+
+one_shot(
+    "xadd",
+    partial(requests.command, "XADD"),
+    "Append an entry to a stream and print its id.\n\nAn ID of '*' generates one.",
+    words("KEY ID FIELD VALUE [FIELD VALUE]..."),
+)
+one_shot("xlen", collection_requests.xlen, "Print the number of entries in a stream.", KEY)
+one_shot(
+    "xrange",
+    collection_requests.xrange,
+    "Print the entries of a stream.\n\nMIN and MAX are inclusive ids. The default is all.",
+    KEY,
+    argument("min", default="-"),
+    argument("max", default="+"),
+    click.option("--count", type=click.IntRange(min=1), help="Maximum number of entries to print."),
+)
+
+# --- channels ---
+
+one_shot(
+    "publish",
+    lambda channel, value: requests.publish(channel, value),
+    "Publish a message; print the number of subscribers." + FROM_INPUT,
+    argument("channel"),
+    VALUE,
+)
+
+
+def subscriber(name: str, what: str, metavar: str) -> None:
+    @main.command(name=name, help=f"Print the messages of {what} until Ctrl-C.")
+    @argument("names", nargs=-1, required=True, metavar=metavar)
+    @pass_options
+    def run(options: Options, names: tuple[bytes, ...]) -> None:
+        print_messages(options, name.encode(), *names)
+
+
+subscriber("subscribe", "channels", "CHANNEL...")
+subscriber("psubscribe", "matching channels", "PATTERN...")
+subscriber("ssubscribe", "shard channels", "CHANNEL...")
+
 # --- several keys ---
 
 one_shot("mget", requests.mget, "Print the values of several keys, one per line.", KEYS)
@@ -217,9 +327,9 @@ one_shot(
     argument("end", default="+"),
     click.option("--limit", type=click.IntRange(min=0), help="Maximum number of keys to print."),
 )
-one_shot("dbsize", requests.dbsize, "Print the number of keys.")
+one_shot("dbsize", requests.dbsize, "Print the number of keys in the database.")
 IF_SURE = click.confirmation_option(prompt="Delete every key in the cluster?")
-one_shot("flushall", requests.flushall, "Delete every key.", IF_SURE)
+one_shot("flushall", requests.flushall, "Delete every key in every database.", IF_SURE)
 
 # --- the nodes ---
 

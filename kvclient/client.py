@@ -1,6 +1,7 @@
 """The synchronous client and the asyncio client.
 
-Both have one method for each command in requests.py. They differ only in how they wait for the network.
+Both have one method for each command in requests.py and collection_requests.py. They differ only in how they wait for
+the network.
 """
 
 from __future__ import annotations
@@ -13,12 +14,13 @@ from functools import partial
 from time import monotonic
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from kvclient import requests
+from kvclient import collection_requests, requests
 from kvclient.calls import LINKS_MAX, Calls, NodeStatus, document_method
 from kvclient.errors import NotApplied
 from kvclient.pipeline import Pipeline
-from kvclient.requests import Argument, Request
-from kvclient.wire import Link, Timeouts, in_background
+from kvclient.request_base import Argument, Arguments, Request
+from kvclient.subscription import AsyncSubscription, Subscription
+from kvclient.wire import Link, Timeouts, finish, in_background
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -31,22 +33,15 @@ def _method(request: Callable[P, Request[T]]) -> Callable[Concatenate[KVClient, 
     return document_method(method, request)
 
 
-def _finish(call: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never suspends and return its result."""
-    try:
-        call.send(None)
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    raise RuntimeError("a call of the synchronous client tried to suspend")
-
-
 class KVClient(Calls):
     """A synchronous client for a kvnode cluster. It is thread-safe and can be used after a fork.
 
     `nodes` is a "host:port" address, a list of addresses, or a comma-separated string. It defaults to the environment
     variable KVCLIENT_NODES, then to KVNODE_CLUSTER, then to ports 3000 to 3002 on localhost. An invalid address raises
     ValueError. `timeouts` overrides the default Timeouts. The client connects when it sends its first command.
+
+    `db` is the database. It defaults to the one in an address such as redis://host:port/1, then to the environment
+    variable KVCLIENT_DB, then to 0.
 
     Keys and values can be bytes, str (encoded as UTF-8) or int, and other types raise TypeError. They are returned as
     bytes. A failed command raises CommandError, NotApplied or Unknown (see `kvclient.errors`).
@@ -60,7 +55,7 @@ class KVClient(Calls):
 
     def execute(self, request: Request[T], *, only: str | None = None) -> T:
         """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
-        return _finish(self._execute(request, only))
+        return finish(self._execute(request, only))
 
     def close(self) -> None:
         """Close the idle connections. The client reconnects if it is used again."""
@@ -88,9 +83,18 @@ class KVClient(Calls):
         """Return a Pipeline, which queues commands and executes them as one transaction."""
         return Pipeline(self.execute)
 
+    def subscribe(
+        self, channels: Arguments = (), *, patterns: Arguments = (), shard_channels: Arguments = ()
+    ) -> Subscription:
+        """Subscribe on a new connection, and return an iterator over the messages that are published from now on.
+
+        Each argument is one name or several. Close the subscription when you are done, or use it in `with`.
+        """
+        return finish(self._subscribe(Subscription, channels, patterns, shard_channels))
+
     def status(self) -> list[NodeStatus]:
         """Query all configured nodes in parallel and return a NodeStatus for each."""
-        answers = [in_background(partial(_finish, self._status(node))) for node in self._nodes]
+        answers = [in_background(partial(finish, self._status(node))) for node in self._nodes]
         return [answer.result() for answer in answers]
 
     command = _method(requests.command)
@@ -130,6 +134,56 @@ class KVClient(Calls):
     hincrby = _method(requests.hincrby)
     rename = _method(requests.rename)
     eval = _method(requests.eval)
+    flushdb = _method(requests.flushdb)
+    publish = _method(requests.publish)
+    spublish = _method(requests.spublish)
+    lpush = _method(collection_requests.lpush)
+    rpush = _method(collection_requests.rpush)
+    lpop = _method(collection_requests.lpop)
+    rpop = _method(collection_requests.rpop)
+    blpop = _method(collection_requests.blpop)
+    brpop = _method(collection_requests.brpop)
+    lmove = _method(collection_requests.lmove)
+    blmove = _method(collection_requests.blmove)
+    llen = _method(collection_requests.llen)
+    lindex = _method(collection_requests.lindex)
+    lrange = _method(collection_requests.lrange)
+    lrem = _method(collection_requests.lrem)
+    ltrim = _method(collection_requests.ltrim)
+    sadd = _method(collection_requests.sadd)
+    srem = _method(collection_requests.srem)
+    spop = _method(collection_requests.spop)
+    scard = _method(collection_requests.scard)
+    sismember = _method(collection_requests.sismember)
+    smembers = _method(collection_requests.smembers)
+    sinter = _method(collection_requests.sinter)
+    sunion = _method(collection_requests.sunion)
+    sdiff = _method(collection_requests.sdiff)
+    zadd = _method(collection_requests.zadd)
+    zincrby = _method(collection_requests.zincrby)
+    zrem = _method(collection_requests.zrem)
+    zremrangebyscore = _method(collection_requests.zremrangebyscore)
+    zcard = _method(collection_requests.zcard)
+    zcount = _method(collection_requests.zcount)
+    zscore = _method(collection_requests.zscore)
+    zrank = _method(collection_requests.zrank)
+    zrange = _method(collection_requests.zrange)
+    zrangebyscore = _method(collection_requests.zrangebyscore)
+    zpopmin = _method(collection_requests.zpopmin)
+    zpopmax = _method(collection_requests.zpopmax)
+    bzpopmin = _method(collection_requests.bzpopmin)
+    bzpopmax = _method(collection_requests.bzpopmax)
+    xadd = _method(collection_requests.xadd)
+    xlen = _method(collection_requests.xlen)
+    xrange = _method(collection_requests.xrange)
+    xrevrange = _method(collection_requests.xrevrange)
+    xdel = _method(collection_requests.xdel)
+    xtrim = _method(collection_requests.xtrim)
+    xread = _method(collection_requests.xread)
+    xgroup_create = _method(collection_requests.xgroup_create)
+    xreadgroup = _method(collection_requests.xreadgroup)
+    xack = _method(collection_requests.xack)
+    xautoclaim = _method(collection_requests.xautoclaim)
 
 
 def _async_method(request: Callable[P, Request[T]]) -> Callable[Concatenate[AsyncKVClient, P], Coroutine[Any, Any, T]]:
@@ -145,11 +199,13 @@ class AsyncKVClient(Calls):
     Any number of tasks in one event loop can share a client. A forked child can use an inherited client in a new event
     loop.
 
-    Canceling a call closes its connection, and the outcome of its command is unknown.
+    Canceling a call closes its connection, and the outcome of its command is unknown. A blocked command stops waiting.
     """
 
-    def __init__(self, nodes: str | Sequence[str] | None = None, *, timeouts: Timeouts | None = None) -> None:
-        super().__init__(nodes, timeouts=timeouts)
+    def __init__(
+        self, nodes: str | Sequence[str] | None = None, *, db: int | None = None, timeouts: Timeouts | None = None
+    ) -> None:
+        super().__init__(nodes, db=db, timeouts=timeouts)
         self._pid = os.getpid()
         self._slots = asyncio.Semaphore(LINKS_MAX)
 
@@ -167,6 +223,8 @@ class AsyncKVClient(Calls):
     async def execute(self, request: Request[T], *, only: str | None = None) -> T:
         """Execute a request from `kvclient.requests`. If `only` is given, send it to that address only."""
         deadline = monotonic() + self.timeouts.call_s
+        if request.blocks_s:  # If blocked calls held the slots, the write that they wait for could not be sent.
+            return await self._execute(request, only, deadline)
         if self._pid != os.getpid():  # The parent's tasks will never release their slots in this process.
             self._pid, self._slots = os.getpid(), asyncio.Semaphore(LINKS_MAX)
         slots = self._slots
@@ -207,6 +265,15 @@ class AsyncKVClient(Calls):
     def pipeline(self) -> Pipeline:
         """Return a Pipeline, which queues commands and executes them as one transaction."""
         return Pipeline(self.execute)
+
+    async def subscribe(
+        self, channels: Arguments = (), *, patterns: Arguments = (), shard_channels: Arguments = ()
+    ) -> AsyncSubscription:
+        """Subscribe on a new connection, and return an iterator over the messages that are published from now on.
+
+        Each argument is one name or several. Close the subscription when you are done, or use it in `async with`.
+        """
+        return await self._subscribe(AsyncSubscription, channels, patterns, shard_channels)
 
     async def status(self) -> list[NodeStatus]:
         """Query all configured nodes in parallel and return a NodeStatus for each."""
@@ -249,3 +316,53 @@ class AsyncKVClient(Calls):
     hincrby = _async_method(requests.hincrby)
     rename = _async_method(requests.rename)
     eval = _async_method(requests.eval)
+    flushdb = _async_method(requests.flushdb)
+    publish = _async_method(requests.publish)
+    spublish = _async_method(requests.spublish)
+    lpush = _async_method(collection_requests.lpush)
+    rpush = _async_method(collection_requests.rpush)
+    lpop = _async_method(collection_requests.lpop)
+    rpop = _async_method(collection_requests.rpop)
+    blpop = _async_method(collection_requests.blpop)
+    brpop = _async_method(collection_requests.brpop)
+    lmove = _async_method(collection_requests.lmove)
+    blmove = _async_method(collection_requests.blmove)
+    llen = _async_method(collection_requests.llen)
+    lindex = _async_method(collection_requests.lindex)
+    lrange = _async_method(collection_requests.lrange)
+    lrem = _async_method(collection_requests.lrem)
+    ltrim = _async_method(collection_requests.ltrim)
+    sadd = _async_method(collection_requests.sadd)
+    srem = _async_method(collection_requests.srem)
+    spop = _async_method(collection_requests.spop)
+    scard = _async_method(collection_requests.scard)
+    sismember = _async_method(collection_requests.sismember)
+    smembers = _async_method(collection_requests.smembers)
+    sinter = _async_method(collection_requests.sinter)
+    sunion = _async_method(collection_requests.sunion)
+    sdiff = _async_method(collection_requests.sdiff)
+    zadd = _async_method(collection_requests.zadd)
+    zincrby = _async_method(collection_requests.zincrby)
+    zrem = _async_method(collection_requests.zrem)
+    zremrangebyscore = _async_method(collection_requests.zremrangebyscore)
+    zcard = _async_method(collection_requests.zcard)
+    zcount = _async_method(collection_requests.zcount)
+    zscore = _async_method(collection_requests.zscore)
+    zrank = _async_method(collection_requests.zrank)
+    zrange = _async_method(collection_requests.zrange)
+    zrangebyscore = _async_method(collection_requests.zrangebyscore)
+    zpopmin = _async_method(collection_requests.zpopmin)
+    zpopmax = _async_method(collection_requests.zpopmax)
+    bzpopmin = _async_method(collection_requests.bzpopmin)
+    bzpopmax = _async_method(collection_requests.bzpopmax)
+    xadd = _async_method(collection_requests.xadd)
+    xlen = _async_method(collection_requests.xlen)
+    xrange = _async_method(collection_requests.xrange)
+    xrevrange = _async_method(collection_requests.xrevrange)
+    xdel = _async_method(collection_requests.xdel)
+    xtrim = _async_method(collection_requests.xtrim)
+    xread = _async_method(collection_requests.xread)
+    xgroup_create = _async_method(collection_requests.xgroup_create)
+    xreadgroup = _async_method(collection_requests.xreadgroup)
+    xack = _async_method(collection_requests.xack)
+    xautoclaim = _async_method(collection_requests.xautoclaim)

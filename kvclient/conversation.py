@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from kvclient.client import KVClient
-from kvclient.errors import NotApplied, Unknown, from_ambiguous_reply, from_reply
+from kvclient.errors import CommandError, NotApplied, Unknown, from_ambiguous_reply, from_reply
 from kvclient.replies import ErrorReply, Status
-from kvclient.requests import ENDS_TRANSACTION, PINS_CONNECTION, READS, SCRIPTS, Request
+from kvclient.request_base import ENDS_TRANSACTION, PINS_CONNECTION, READS, SCRIPTS, Request, reject_subscription, same
 from kvclient.wire import FAILURES, Link, pack, reason_of
 
 
@@ -28,13 +28,17 @@ class Conversation:
     def command(self, words: Sequence[bytes]) -> Any:
         """Execute a command and return its reply. Raises KVError."""
         name = words[0].upper()
+        request = Request(tuple(words), same)
+        reject_subscription(name)
+        if self.in_transaction and self.changes_database(words):
+            raise CommandError("ERR SELECT cannot change the database inside MULTI")
         ends = name in ENDS_TRANSACTION or (name == b"UNWATCH" and not self.in_transaction)
         if self._lost_message:
             reply = self._refuse(name, ends=ends)
         elif self._link is not None:
-            reply = self._ask(self._link, name, tuple(words), ends=ends)
+            reply = self._ask(self._link, name, request, ends=ends)
         else:
-            reply = self._client.execute(Request(tuple(words), lambda reply: reply))
+            reply = self._client.execute(request)
             if name in PINS_CONNECTION:
                 self._link = self._client.hold()
         if isinstance(reply, ErrorReply):
@@ -43,14 +47,21 @@ class Conversation:
                 raise from_ambiguous_reply(reply)
             raise from_reply(reply)
         self.in_transaction |= name == b"MULTI"
+        if name == b"RESET":
+            self._client.db = 0
         return reply
 
-    def _ask(self, link: Link, name: bytes, words: tuple[bytes, ...], *, ends: bool) -> Any:
+    def changes_database(self, words: Sequence[bytes]) -> bool:
+        """Whether the command is a SELECT of anything but the current database."""
+        return words[0].upper() == b"SELECT" and list(words[1:]) != [b"%d" % self._client.db]
+
+    def _ask(self, link: Link, name: bytes, request: Request[Any], *, ends: bool) -> Any:
         if not link.is_open():
             self._lose(link, "closed while idle")
             return self._refuse(name, ends=ends)
         try:
-            reply = link.ask(pack(words), self._client.timeouts.node_s)
+            blocks_s = 0 if self.in_transaction else request.blocks_s
+            reply = link.ask(pack(request.args), self._client.timeouts.node_s + blocks_s)
         except FAILURES as failure:
             reason = reason_of(failure)
             self._lose(link, reason)
@@ -62,6 +73,7 @@ class Conversation:
         except BaseException:
             self._lose(link, "interrupted")
             raise
+        self._client.track_database(link, request, reply)
         if ends:
             self._end()
             self._client.release_link(link)

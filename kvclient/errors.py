@@ -4,7 +4,8 @@ KVError
 ├── CommandError     The command failed and changed nothing, except that a script keeps its writes up to the error.
 │   └── NoSuchKey    UPD or RENAME named a key that does not exist.
 ├── NotApplied       No node accepted the command. It will never be applied, so it is safe to retry.
-└── Unknown          The command may have been applied, or may be applied later. Read the data to find out.
+├── Unknown          The command may have been applied, or may be applied later. Read the data to find out.
+└── SubscriptionLost A subscription's connection ended. Messages published since then are not delivered.
 """
 
 from __future__ import annotations
@@ -42,6 +43,10 @@ class NotApplied(KVError):
 
 class Unknown(KVError):
     """The command was sent, but its outcome is unknown. It may have been applied, or may be applied later."""
+
+
+class SubscriptionLost(KVError):
+    """A subscription's connection ended. A new subscription does not receive the messages published in between."""
 
 
 _KINDS = dict.fromkeys(("LOADING", "CLUSTERDOWN", "MISCONF", "OOM"), NotApplied) | {"UNKNOWN": Unknown}

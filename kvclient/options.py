@@ -12,7 +12,7 @@ import click
 
 from kvclient.client import KVClient
 from kvclient.errors import KVError
-from kvclient.nodes import CLUSTER_VARIABLE, NODES_VARIABLE, clean
+from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, NODES_VARIABLE, clean
 from kvclient.output import Form, Output
 from kvclient.streams import standard_streams
 from kvclient.wire import Timeouts
@@ -30,11 +30,12 @@ class Options:
     form: Form | None = None
     timeouts: Timeouts = _TIMES
     tells_nothing: bool = False
+    db: int | None = None
 
     def client(self) -> KVClient:
         try:
-            return KVClient(self.nodes or None, timeouts=self.timeouts)
-        except ValueError as error:  # An address in --node or in the environment is invalid.
+            return KVClient(self.nodes or None, db=self.db, timeouts=self.timeouts)
+        except ValueError as error:  # An address or a database in the options or the environment is invalid.
             raise click.UsageError(str(error)) from None
 
     def output(self) -> Output:
@@ -58,7 +59,7 @@ def _common(*names: str, **settings: Any) -> click.Option:
     """Create an option that is accepted before or after the command name and stored in Options."""
 
     def store(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-        if value not in (None, (), False):
+        if value not in (None, ()) and value is not False:
             setattr(context.ensure_object(Options), str(parameter.name), value)
 
     return click.Option(names, expose_value=False, callback=store, **settings)
@@ -68,6 +69,12 @@ def _form(form: Form, text: str) -> click.Option:
     return _common(f"--{form.value}", "form", flag_value=form, type=click.UNPROCESSED, default=None, help=text)
 
 
+def _database(*names: str) -> click.Option:
+    text = f"Database number. Default: the one in a redis:// address, else ${DB_VARIABLE}, else 0."
+    return _common(*names, "db", type=click.IntRange(min=0), metavar="NUMBER", help=text)
+
+
+_DATABASE = _database("-n", "--db")
 COMMON_OPTIONS = (
     _common(
         "--node",
@@ -77,12 +84,14 @@ COMMON_OPTIONS = (
         help="Address of a node. Can be repeated. "
         f"Default: ${NODES_VARIABLE}, else ${CLUSTER_VARIABLE}, else ports 3000 to 3002 on localhost.",
     ),
+    _DATABASE,
     _common(
         "--timeout",
         "timeouts",
         type=seconds,
         metavar="SECONDS",
-        help=f"Time to wait for a reply. Default: {_TIMES.node_s:g} per node, {_TIMES.call_s:g} in total.",
+        help=f"Time to wait for a reply. Default: {_TIMES.node_s:g} per node, {_TIMES.call_s:g} in total. "
+        "A blocking command adds its own timeout.",
     ),
     _common(
         "--exit-status",
@@ -110,7 +119,8 @@ class Command(click.Command):
 
     def __init__(self, *args: Any, **settings: Any) -> None:
         super().__init__(*args, **settings)
-        self.params += COMMON_OPTIONS
+        has_own_n = any("-n" in parameter.opts for parameter in self.params)  # `get -n` omits the newline.
+        self.params += [_database("--db") if has_own_n and each is _DATABASE else each for each in COMMON_OPTIONS]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [option for option in self.get_params(ctx) if isinstance(option, click.Option) and not option.is_flag]

@@ -15,7 +15,7 @@ from kvclient.replies import ErrorReply
 DONE, FAILED, NOTHING = 0, 1, 3
 """Exit codes. NOTHING is used only with --exit-status, and click uses 2 for usage errors."""
 
-_COUNTS = frozenset({b"DEL", b"EXISTS", b"SETNX", b"EXPIRE", b"PERSIST", b"HDEL"})
+_COUNTS = frozenset({b"DEL", b"EXISTS", b"SETNX", b"EXPIRE", b"PERSIST", b"HDEL", b"LREM", b"SREM", b"ZREM", b"XDEL"})
 
 
 class Form(Enum):

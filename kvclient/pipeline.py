@@ -6,22 +6,26 @@ from collections.abc import Callable, Sequence
 from inspect import isfunction
 from typing import Any
 
-from kvclient import requests
+from kvclient import collection_requests, requests
 from kvclient.errors import CommandError, from_result
 from kvclient.replies import ErrorReply
-from kvclient.requests import ENDS_TRANSACTION, Request
+from kvclient.request_base import ENDS_TRANSACTION, Request
 
 _METHODS = {
     name: make
-    for name, make in vars(requests).items()
-    if isfunction(make) and name[0] != "_" and str(make.__annotations__.get("return")).startswith("Request[")
+    for module in (requests, collection_requests)
+    for name, make in vars(module).items()
+    if isfunction(make)
+    and make.__module__ == module.__name__
+    and str(make.__annotations__.get("return")).startswith("Request[")
 }
 
 
 class Pipeline:
     """Queues commands and sends them as one MULTI/EXEC transaction, which is committed as a single log entry.
 
-    A pipeline has the same command methods as the client. Each returns the pipeline, so calls can be chained.
+    A pipeline has the same command methods as the client. Each returns the pipeline, so calls can be chained. Blocking
+    commands do not wait in a transaction.
     """
 
     def __init__(self, execute: Callable[[Request[list[Any]]], Any]) -> None:

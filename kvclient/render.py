@@ -2,17 +2,18 @@
 
 raw     For programs. Each value is followed by a newline. Null is an empty line, and an array has a line per element.
 pretty  For people, in the style of redis-cli. Control characters are escaped, so data cannot affect the terminal.
-json    One line per reply. Bytes that are not valid UTF-8 become {"b64": "…"}.
+json    One line per reply. Bytes that are not valid UTF-8 become {"b64": "…"}, and infinities "inf" and "-inf".
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import math
 from collections.abc import Iterator
 from typing import Any
 
-from kvclient.replies import ErrorReply, Status, Verbatim
+from kvclient.replies import ErrorReply, Members, Status, Verbatim
 
 _ESCAPES = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\a": "\\a", "\b": "\\b", "\\": "\\\\", '"': '\\"'}
 
@@ -33,6 +34,8 @@ def raw(reply: Any) -> Iterator[bytes]:
             yield reply
         case bool():
             yield str(reply).lower().encode()
+        case float():
+            yield _double(reply).encode()
         case ErrorReply():
             yield b"(error) " + reply.encode()
         case _:
@@ -46,6 +49,8 @@ def pretty(reply: Any) -> Iterator[str]:
             yield "(nil)"
         case dict():
             yield from _numbered("#", [_entry(*pair) for pair in reply.items()]) if reply else ["(empty map)"]
+        case Members():
+            yield from _numbered("~", [list(pretty(item)) for item in reply]) if reply else ["(empty set)"]
         case list():
             yield from _numbered(")", [list(pretty(item)) for item in reply]) if reply else ["(empty array)"]
         case Verbatim():
@@ -59,11 +64,15 @@ def pretty(reply: Any) -> Iterator[str]:
         case int():
             yield f"(integer) {reply}"
         case float():
-            yield f"(double) {reply}"
+            yield f"(double) {_double(reply)}"
         case ErrorReply():
             yield f"(error) {printable(reply)}"
         case _:
             yield printable(str(reply))
+
+
+def _double(number: float) -> str:
+    return repr(number).removesuffix(".0")
 
 
 def _numbered(mark: str, items: list[list[str]]) -> Iterator[str]:
@@ -121,6 +130,8 @@ def plain(reply: Any) -> Any:
             return {_name(key): plain(value) for key, value in reply.items()}
         case list():
             return [plain(item) for item in reply]
+        case float() if not math.isfinite(reply):
+            return _double(reply)  # JSON has no such numbers.
         case ErrorReply():
             return {"error": reply}
     return reply

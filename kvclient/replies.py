@@ -1,7 +1,8 @@
 """Parses RESP replies into Python values:
 
-    $…  bytes     :…  int       _, $-1, *-1  None     *…, ~…  list     -…  ErrorReply
+    $…  bytes     :…  int       _, $-1, *-1  None     *…, >…  list     -…  ErrorReply
     #…  bool      ,…  float     %…           dict     +…      Status   =…  Verbatim
+    ~…  Members
 
 hiredis does the parsing, but it loses some types that the shell displays differently, such as the status OK and the
 string "OK". A reply that may contain such a type is parsed a second time in Python.
@@ -15,8 +16,8 @@ from typing import Any
 import hiredis
 
 _HiredisReader: Any = hiredis.Reader
-_DROPPED = (b"\n+", b"\n=", b"\n(")
-"""Line prefixes of the RESP types that hiredis does not distinguish from bulk strings."""
+_DROPPED = (b"\n+", b"\n=", b"\n(", b"\n~")
+"""Line prefixes of the RESP types that hiredis does not distinguish from bulk strings or arrays."""
 
 INCOMPLETE = object()
 """Returned by a Reader until it has received a complete reply."""
@@ -32,6 +33,10 @@ class Status(bytes):
 
 class Verbatim(bytes):
     """A RESP verbatim string: multi-line text for people, such as the reply to INFO."""
+
+
+class Members(list[Any]):
+    """A RESP set. It is a list, which keeps the order of the reply."""
 
 
 class Reader:
@@ -53,6 +58,8 @@ class Reader:
         if b"".join(pieces[:2]).startswith(b"\n$"):  # Avoid copying a large bulk string.
             return reply
         data = b"".join(pieces)
+        if data.startswith(b"\n~") and not any(data.find(mark, 1) > 0 for mark in _DROPPED):
+            return Members(reply)  # Avoid parsing a large set twice.
         return _typed(BytesIO(data[1:])) if any(mark in data for mark in _DROPPED) else reply
 
     def gets_plain(self) -> Any:
@@ -85,6 +92,8 @@ def _typed(source: BytesIO) -> Any:
             return rest == b"t"
         case b"%":
             return {_typed(source): _typed(source) for _ in range(int(rest))}
-        case b"*" | b"~" | b">" if rest != b"-1":
+        case b"~":
+            return Members(_typed(source) for _ in range(int(rest)))
+        case b"*" | b">" if rest != b"-1":
             return [_typed(source) for _ in range(int(rest))]
     return None

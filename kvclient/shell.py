@@ -19,10 +19,11 @@ from kvclient import command_table, words
 from kvclient.client import KVClient
 from kvclient.conversation import Conversation
 from kvclient.errors import KVError
+from kvclient.listening import listen
 from kvclient.output import DONE, FAILED, Output, status_of
 from kvclient.render import printable
 from kvclient.replies import ErrorReply
-from kvclient.requests import READS
+from kvclient.request_base import READS, SUBSCRIBES
 from kvclient.script import read_lines
 from kvclient.streams import exit_if_output_closed
 
@@ -30,13 +31,12 @@ from kvclient.streams import exit_if_output_closed
 SLOW_REPLY_S = 0.5
 LEAVE = frozenset({"EXIT", "QUIT"})
 DELETE_ALL = frozenset({"FLUSHALL", "FLUSHDB"})
-DELETE_ALL_QUESTION = "Delete every key in the cluster?"
 
 
 def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_error: bool) -> int:
     """Run the commands on standard input. Return the exit code of the last command that ran."""
-    status = DONE
-    for text, command, reply in _replies(Conversation(client)):
+    status, conversation = DONE, Conversation(client)
+    for text, command, reply in _replies(client, conversation, output):
         output.reply(reply)
         sys.stdout.flush()
         exit_if_output_closed()
@@ -44,10 +44,21 @@ def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_erro
         if status == FAILED and ends_at_error:
             click.echo(f"stopped at the first failed command: {printable(text[:80])}", err=True)
             break
+        if status == FAILED and _leaves_wrong_database(conversation, text, command):
+            click.echo(f"stopped to keep the rest of the input out of database {client.db}", err=True)
+            break
     return status
 
 
-def _replies(client: Conversation) -> Iterator[tuple[str, list[bytes], Any]]:
+def _leaves_wrong_database(conversation: Conversation, text: str, command: Sequence[bytes]) -> bool:
+    """Whether a line that has run failed to change the database. `command` is empty if the line is malformed.
+
+    Safety: the lines after it must not run, because they would overwrite the keys of another database.
+    """
+    return conversation.changes_database(command) if command else words.command_name(text) == "SELECT"
+
+
+def _replies(client: KVClient, conversation: Conversation, output: Output) -> Iterator[tuple[str, list[bytes], Any]]:
     """Run each command on standard input, and yield its text, its arguments and its reply."""
     try:
         for line in read_lines(sys.stdin.buffer):
@@ -63,9 +74,12 @@ def _replies(client: Conversation) -> Iterator[tuple[str, list[bytes], Any]]:
                 if name in LEAVE:
                     return
                 # Standard input can be a terminal here if only the output is redirected.
-                if name in DELETE_ALL and sys.stdin.isatty() and not click.confirm(DELETE_ALL_QUESTION, err=True):
+                if name in DELETE_ALL and sys.stdin.isatty() and not click.confirm(_question(client, name), err=True):
                     continue
-                yield text, command, execute(client, command)
+                if _subscribes(conversation, command):
+                    yield text, command, _listen(client, command, output)
+                else:
+                    yield text, command, execute(conversation, command)
     except UnicodeDecodeError as error:
         yield "", [], ErrorReply(f"ERR the input is not valid {error.encoding.upper()}; save it as UTF-8")
 
@@ -76,6 +90,22 @@ def execute(client: Conversation, command: Sequence[bytes]) -> Any:
         return client.command(command)
     except KVError as error:
         return ErrorReply(error.text)
+
+
+def _subscribes(conversation: Conversation, command: Sequence[bytes]) -> bool:
+    return command[0].upper() in SUBSCRIBES and not conversation.in_transaction
+
+
+def _listen(client: KVClient, command: Sequence[bytes], output: Output) -> ErrorReply:
+    """Print messages until Ctrl-C, or until the subscription fails. Return the error."""
+    try:
+        listen(client, command, output)
+    except KVError as error:
+        return ErrorReply(error.text)
+
+
+def _question(client: KVClient, name: str) -> str:
+    return f"Delete every key in database {client.db}?" if name == "FLUSHDB" else "Delete every key in the cluster?"
 
 
 def _name(command: Sequence[bytes]) -> str:
@@ -105,7 +135,8 @@ class Shell:
 
     def _prompt(self) -> str:
         mark = "(TX)" if self._conversation.in_transaction else ""
-        return f"{self._client.node if self._is_connected else 'not connected'}{mark}> "
+        db = f"[{self._client.db}]" if self._client.db else ""
+        return f"{self._client.node if self._is_connected else 'not connected'}{db}{mark}> "
 
     def _greet(self) -> None:
         try:
@@ -130,19 +161,24 @@ class Shell:
         for number, line in enumerate(lines, 1):
             if len(lines) > 1:
                 self._output.note(f"> {line}")
+            may_continue = False
             try:
-                self._run_line(line)
-            except words.SplitError as error:
-                self._output.error(str(error))
-            except (KeyboardInterrupt, EOFError):
-                if number < len(lines):
+                may_continue = self._run_line(line)
+            finally:
+                if not may_continue and number < len(lines):
                     self._output.error(f"skipped the last {len(lines) - number} of the pasted lines")
-                raise
+            if not may_continue:
+                return
 
-    def _run_line(self, line: str) -> None:
-        command = words.split(line)
+    def _run_line(self, line: str) -> bool:
+        """Run one line, and return whether the lines that were pasted after it may run."""
+        try:
+            command = words.split(line)
+        except words.SplitError as error:
+            self._output.error(str(error))
+            return not _leaves_wrong_database(self._conversation, line, [])
         if not command:
-            return
+            return True
         name = _name(command)
         if name in LEAVE:
             raise EOFError
@@ -150,18 +186,22 @@ class Shell:
             self._help([word.decode("utf-8", "replace") for word in command[1:]])
         elif name == "CLEAR":
             click.clear()
-        elif name in DELETE_ALL and not self._confirm_flush():
+        elif name in DELETE_ALL and not self._confirm_flush(name):
             self._output.note("nothing was deleted")
+        elif _subscribes(self._conversation, command):
+            self._output.note("Press Ctrl-C to stop listening.")
+            self._output.reply(_listen(self._client, command, self._output))
         else:
             self._send(command)
         for remark in words.look_alikes(line):
             self._output.note(remark)
+        return not _leaves_wrong_database(self._conversation, line, command)
 
-    def _confirm_flush(self) -> bool:
+    def _confirm_flush(self, name: str) -> bool:
         from prompt_toolkit import prompt
 
         try:
-            answer = prompt(f"{DELETE_ALL_QUESTION} [y/N] ").strip()
+            answer = prompt(f"{_question(self._client, name)} [y/N] ").strip()
         except (KeyboardInterrupt, EOFError):
             return False
         if answer.lower() not in ("", "n", "no", "y", "yes"):
@@ -170,6 +210,7 @@ class Shell:
         return answer.lower() in ("y", "yes")
 
     def _send(self, command: list[bytes]) -> None:
+        sys.stdout.flush()  # Show the output of earlier pasted lines, because this command may block.
         node, began = self._client.node, time.monotonic()
         try:
             reply = execute(self._conversation, command)
@@ -188,7 +229,8 @@ class Shell:
         if seconds >= SLOW_REPLY_S:
             self._output.note(f"({seconds:.2f}s)")
         if self._client.node != node:
-            self._output.note(f"switched to {self._client.node}; connection settings were reset")
+            kept = " except for the database" if self._client.db else ""
+            self._output.note(f"switched to {self._client.node}; connection settings were reset{kept}")
         self._is_connected = not isinstance(reply, ErrorReply) or KVError(reply).code != ""
         if self._is_connected and len(self._table) == len(command_table.OWN_COMMANDS):
             self._load_table()

@@ -11,7 +11,7 @@ import encodings.idna  # noqa: F401 - or a connecting thread imports it, and a f
 import os
 import select
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -33,6 +33,11 @@ pack: Any = hiredis.pack_command
 RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
 """The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
+WHY_CLOSED = "a node closes waiting connections if it shuts down or has no leader"
+TIMEOUT_S_MAX = 2_000_000
+"""A longer timeout counts as none, because poll(2) takes a 32-bit number of milliseconds."""
+_KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+"""With these options, a command that blocks without a timeout notices within 30 s that its node is unreachable."""
 
 
 def reason_of(failure: Exception) -> str:
@@ -67,12 +72,22 @@ def in_background(work: Callable[[], T]) -> Future[T]:
     return future
 
 
+def finish(call: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends and return its result."""
+    try:
+        call.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise RuntimeError("a call of the synchronous client tried to suspend")
+
+
 @dataclass(frozen=True, slots=True)
 class Timeouts:
     """A client's timeouts, in seconds.
 
     `node_s` limits the wait for one node's reply. `call_s` limits a whole call: no further node is tried after it.
-    `connect_s` limits each TCP connection attempt.
+    `connect_s` limits each TCP connection attempt. A blocking command adds its own timeout to the first two.
     """
 
     # By default a node replies within 4 s, if only with an error, so `node_s` expires only if the node is unresponsive.
@@ -101,10 +116,14 @@ class _Replies:
 
 
 class Link:
-    """A connection to one node. It starts with HELLO 3 to select RESP3."""
+    """A connection to one node. It starts with HELLO 3 to select RESP3.
+
+    `db` is the database that the connection has selected, or None if that is not known.
+    """
 
     def __init__(self, node: Node, timeouts: Timeouts) -> None:
         self.node = node
+        self.db: int | None = 0
         self._timeouts = timeouts
         self._opening: Future[str] | None = None
         self._socket: Any = None
@@ -138,7 +157,12 @@ class Link:
         try:
             self._socket = socket.create_connection((self.node.host, self.node.port), self._timeouts.connect_s)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for option, value in _KEEPALIVE.items():
+                if hasattr(socket, option):
+                    self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
             self._reader = Reader()
+            self.db = 0
             greeting = self.ask(pack(("HELLO", 3)), self._timeouts.node_s)
         except FAILURES as failure:
             return reason_of(failure)
@@ -153,11 +177,8 @@ class Link:
         self.drop_if_inherited()
         if self._opening is None or not self._opening.done():
             return False
-        if not self._opening.result() and not self._reader.has_data():
-            poller = select.poll()
-            poller.register(self._socket, select.POLLIN)
-            if not poller.poll(0):
-                return True
+        if not self._opening.result() and not self._reader.has_data() and not self.wait(0):
+            return True
         self.close()
         return False
 
@@ -166,23 +187,65 @@ class Link:
 
         If `command` holds `count` pipelined commands, return the first error, or else the last reply.
         """
-        self._socket.settimeout(timeout_s)
+        self._socket.settimeout(timeout_s if timeout_s < TIMEOUT_S_MAX else None)
         self._socket.sendall(command)
         replies = _Replies(self._reader, count)
         while not replies.is_complete():
-            self._feed(self._socket.recv(RECEIVED_MAX))
+            self.receive()
         return replies.found
 
     async def ask_async(self, command: bytes, timeout_s: float, count: int = 1) -> Any:
         """The asyncio version of `ask`."""
         loop = asyncio.get_running_loop()
         self._socket.setblocking(False)
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(timeout_s if timeout_s < TIMEOUT_S_MAX else None):
             await loop.sock_sendall(self._socket, command)
             replies = _Replies(self._reader, count)
             while not replies.is_complete():
                 self._feed(await loop.sock_recv(self._socket, RECEIVED_MAX))
         return replies.found
+
+    def send(self, command: bytes) -> None:
+        """Send a short command without waiting for its reply."""
+        self._socket.sendall(command)
+
+    def wait(self, timeout_s: float) -> bool:
+        """Wait until `receive` would not block. Return False if the timeout expires first."""
+        poller = select.poll()
+        poller.register(self._descriptor(), select.POLLIN)
+        return bool(poller.poll(1000 * min(timeout_s, TIMEOUT_S_MAX)))
+
+    async def wait_async(self, timeout_s: float) -> bool:
+        """The asyncio version of `wait`. It reads nothing, so canceling it loses no data."""
+        loop, descriptor, is_ready = asyncio.get_running_loop(), self._descriptor(), asyncio.Event()
+        loop.add_reader(descriptor, is_ready.set)
+        timer = loop.call_later(min(timeout_s, TIMEOUT_S_MAX), is_ready.set)
+        try:
+            await is_ready.wait()
+        finally:
+            timer.cancel()
+            loop.remove_reader(descriptor)
+        return self.wait(0)
+
+    def _descriptor(self) -> int:
+        descriptor: int = self._socket.fileno()
+        if descriptor < 0:
+            raise OSError("the connection belongs to the parent process")
+        return descriptor
+
+    def receive(self) -> None:
+        """Read from the socket once."""
+        self._feed(self._socket.recv(RECEIVED_MAX))
+
+    def next_reply(self) -> Any:
+        """Return the next reply that has been received, or INCOMPLETE."""
+        return self._reader.gets_plain()
+
+    def shut_down(self) -> None:
+        """End the connection but keep its descriptor, so that a thread or task that waits for it wakes up."""
+        self.drop_if_inherited()
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
 
     def _feed(self, data: bytes) -> None:
         if not data:

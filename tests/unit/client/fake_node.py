@@ -68,6 +68,12 @@ class FakeNode:
         for thread in self._threads[1:]:
             thread.join()
 
+    def wait_for_disconnect(self) -> bool:
+        """Wait until the client has closed all its connections. Return False if it does not."""
+        for thread in self._threads[1:]:
+            thread.join(10)
+        return not any(thread.is_alive() for thread in self._threads[1:])
+
     def close(self) -> None:
         _shut(self._listener)
         self._listener.close()

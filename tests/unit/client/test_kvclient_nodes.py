@@ -45,7 +45,7 @@ def test_an_address(text: str, node: Node) -> None:
         "[]:3000",
         "[::1]3000",
         "a b:1",
-        "redis://a:1/2",
+        "redis://a:1/x",
         "redis://a:1?db=2",
         "rediss://a:1",
         "http://a:1",
@@ -119,9 +119,7 @@ def test_semicolons_and_passwords() -> None:
 @pytest.mark.parametrize(
     ("url", "cause"),
     [
-        ("redis://a:1/2", "it selects database 2, but kvnode has only database 0"),
-        ("redis://[::1]/10", "it selects database 10,"),
-        ("redis://a:1?db=3", "it selects database 3,"),
+        ("redis://a:1?db=3", "put the database in the path, as in redis://host:port/3"),
         ("rediss://a:1", "does not support TLS"),
         ("REDISS://a:1/0", "does not support TLS"),
         ("unix:///run/redis.sock", "the only supported URL scheme is redis://"),

@@ -9,7 +9,7 @@ from fake_node import bulk, fake_node
 
 from kvclient.client import KVClient
 from kvclient.errors import Unknown
-from kvclient.replies import ErrorReply, Status, Verbatim
+from kvclient.replies import ErrorReply, Members, Status, Verbatim
 
 
 def reply_to(data: bytes) -> Any:
@@ -34,6 +34,8 @@ def reply_to(data: bytes) -> Any:
         (b"#t\r\n", True),
         (b"#f\r\n", False),
         (b"*2\r\n*1\r\n:1\r\n~1\r\n+a\r\n", [[1], [Status(b"a")]]),
+        (b"~1\r\n:1\r\n", Members([1])),
+        (b"~1\r\n+a\r\n", Members([b"a"])),
         (b"%1\r\n:1\r\n%0\r\n", {1: {}}),
     ],
     ids=lambda value: repr(value)[:30],

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvclient import AsyncKVClient, KVClient, requests
+from kvclient import AsyncKVClient, KVClient, collection_requests, requests
 from kvclient.requests import encode, parse_info
 
 
@@ -73,8 +73,10 @@ def test_both_clients_have_the_same_methods() -> None:
         }
 
     assert methods(KVClient) == methods(AsyncKVClient)
-    makers = {name for name, _ in inspect.getmembers(requests, inspect.isfunction) if name[0] != "_"}
-    assert makers - {"encode", "parse_info", "dataclass"} <= methods(KVClient).keys()
+    for module in (requests, collection_requests):
+        functions = inspect.getmembers(module, inspect.isfunction)
+        makers = {name for name, make in functions if name[0] != "_" and make.__module__ == module.__name__}
+        assert makers - {"parse_info"} <= methods(KVClient).keys()
 
 
 @pytest.mark.parametrize("client", [KVClient, AsyncKVClient])

@@ -20,6 +20,8 @@ REDIS = {name.partition("|")[0] for name in redis_commands()}
 DESTRUCTIVE = {
     *("FLUSHALL", "FLUSHDB", "DEL", "UNLINK", "GETDEL", "HDEL", "DELEX", "DELIFEQ", "SCRIPT", "EVAL", "EVALSHA"),
     *("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", "GETEX", "RENAME", "RENAMENX", "MOVE", "COPY", "RESTORE", "BITOP"),
+    *("LPOP", "BLPOP", "LMOVE", "LREM", "LSET", "LTRIM", "SPOP", "SREM", "SMOVE", "SUNIONSTORE", "SORT", "ZPOPMIN"),
+    *("ZREM", "ZREMRANGEBYSCORE", "ZRANGESTORE", "XDEL", "XTRIM", "XACK", "XGROUP", "XREADGROUP"),
 }
 
 
@@ -42,13 +44,16 @@ def typos(name: str) -> Iterator[str]:
         ("exist", "EXISTS"),
         ("increment", "INCR"),
         ("mutli", "MULTI"),
+        ("lpuhs", "LPUSH"),
+        ("zrnage", "ZRANGE"),
+        ("subscibe", "SUBSCRIBE"),
     ],
 )
 def test_a_typo_is_corrected(word: str, meant: str) -> None:
     assert did_you_mean(word, COMMANDS) == f"did you mean {meant}?"
 
 
-@pytest.mark.parametrize("word", ["", "xyz", "delete", "flush", "getdle", "DEL\u00a0a", "lpuhs", "zrnage", "hexpire"])
+@pytest.mark.parametrize("word", ["", "xyz", "delete", "flush", "getdle", "DEL\u00a0a", "pfdad", "lopp", "hexpire"])
 def test_there_is_no_fallback_to_an_unrelated_command(word: str) -> None:
     assert did_you_mean(word, COMMANDS) == ""
 
@@ -74,7 +79,7 @@ def test_the_shell_suggests_only_safe_commands(prefix: str, capsys: pytest.Captu
     with fake_node(lambda command: b"-ERR unknown command\r\n") as node, KVClient(node.address) as client:
         shell = Shell(client, Output(Form.PRETTY, has_color=False))
         shell._table.update({name: Command(name) for name in COMMANDS})
-        for line in ("LPUSH q a", "FLUSHAL", "delete a", "SCRIP FLUSH", "GTE a"):
+        for line in ("PFADD q a", "FLUSHAL", "delete a", "SCRIP FLUSH", "GTE a"):
             shell._run_input(prefix + line)
     output = capsys.readouterr().out
     assert output.count("did you mean") == 1

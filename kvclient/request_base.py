@@ -1,0 +1,157 @@
+"""Defines Request, and what the client must know about a command to send it: whether it reads, and how long it blocks.
+
+The functions that build requests are in requests.py and collection_requests.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Generic, TypeVar
+
+from kvclient.errors import CommandError
+
+T = TypeVar("T")
+Argument = bytes | bytearray | memoryview | str | int
+Arguments = Argument | Iterable[Argument]
+
+# Commands without side effects, which are safe to retry on another node. Every other command is treated as a write.
+READS = frozenset(
+    b"GET MGET EXISTS STRLEN TYPE KEYS SCAN RANGE DBSIZE PING ECHO TIME ROLE INFO COMMAND HELLO DEBUG CONFIG SELECT "
+    b"MEMORY GETRANGE SUBSTR LCS GETBIT BITCOUNT BITPOS BITFIELD_RO TTL PTTL EXPIRETIME PEXPIRETIME OBJECT DUMP "
+    b"RANDOMKEY TOUCH HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HRANDFIELD HSCAN EVAL_RO EVALSHA_RO "
+    b"LINDEX LLEN LPOS LRANGE SORT_RO SCARD SDIFF SINTER SINTERCARD SISMEMBER SMEMBERS SMISMEMBER SRANDMEMBER SSCAN "
+    b"SUNION ZCARD ZCOUNT ZDIFF ZINTER ZINTERCARD ZLEXCOUNT ZMSCORE ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK "
+    b"ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION XINFO XLEN XPENDING XRANGE XREAD "
+    b"XREVRANGE PUBSUB".split()
+)
+PINS_CONNECTION = frozenset((b"MULTI", b"WATCH"))
+"""Commands after which the client must keep using the same connection."""
+ENDS_TRANSACTION = frozenset((b"EXEC", b"DISCARD", b"RESET"))
+SCRIPTS = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b"FCALL_RO"))
+"""Commands whose error replies can be chosen by user code."""
+SUBSCRIBES = frozenset((b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"))
+UNSUBSCRIBES = frozenset((b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"))
+
+_TIMEOUT_AT = {
+    **dict.fromkeys((b"BLPOP", b"BRPOP", b"BLMOVE", b"BRPOPLPUSH", b"BZPOPMIN", b"BZPOPMAX"), -1),
+    **dict.fromkeys((b"BLMPOP", b"BZMPOP"), 1),
+}
+"""The position of each blocking pop's timeout."""
+_STREAM_OPTION_WORDS = {b"GROUP": 3, b"COUNT": 2, b"BLOCK": 2, b"NOACK": 1}
+
+
+@dataclass(frozen=True, slots=True)
+class Request(Generic[T]):
+    """One command, ready to be sent.
+
+    `decode` converts the reply to the caller's result. If the request is the EXEC of a transaction, `queued` holds the
+    commands of the transaction.
+    """
+
+    args: tuple[bytes, ...]
+    decode: Callable[[Any], T]
+    queued: tuple[tuple[bytes, ...], ...] | None = None
+
+    @property
+    def is_script(self) -> bool:
+        """Whether the command can run a script. Without a script and a key count it cannot."""
+        return len(self.args) >= 3 and self.args[0].upper() in SCRIPTS
+
+    @property
+    def reads(self) -> bool:
+        name = self.args[0].upper()
+        return name in READS and (name != b"CONFIG" or [word.upper() for word in self.args[1:2]] == [b"GET"])
+
+    @property
+    def blocks_s(self) -> float:
+        """How long the command may wait for data: 0 if it does not block, and infinity if it has no timeout."""
+        name = self.args[0].upper()
+        if name in _TIMEOUT_AT and len(self.args) > 2:
+            return _timeout(self.args[_TIMEOUT_AT[name]])
+        if name in (b"XREAD", b"XREADGROUP"):
+            return _stream_timeout_ms(self.args) / 1000
+        return 0
+
+    @property
+    def reads_from_now(self) -> bool:
+        """Whether the command waits for stream entries after `$`, which would be a later id in a retry."""
+        return self.args[0].upper() == b"XREAD" and b"$" in self.args and self.blocks_s > 0
+
+
+def _timeout(word: bytes) -> float:
+    """Parse a command's timeout, in which 0 means none. The node rejects an invalid one without blocking."""
+    try:
+        number = float(word)
+    except ValueError:
+        return 0
+    return (number or inf) if number >= 0 else 0
+
+
+def _stream_timeout_ms(args: Sequence[bytes]) -> float:
+    at, timeout_ms = 1, 0.0
+    while at + 1 < len(args) and (option := args[at].upper()) in _STREAM_OPTION_WORDS:
+        if option == b"BLOCK":
+            timeout_ms = _timeout(args[at + 1])
+        at += _STREAM_OPTION_WORDS[option]
+    return timeout_ms
+
+
+def reject_subscription(name: bytes) -> None:
+    """Raise CommandError if the uppercase `name` changes subscriptions.
+
+    Safety: these commands get several replies. On a pooled connection, later commands would take them for their own.
+    """
+    if name in SUBSCRIBES:
+        raise CommandError(f"ERR {name.decode()} needs its own connection; use `subscribe`, outside a transaction")
+    if name in UNSUBSCRIBES:
+        raise CommandError(f"ERR {name.decode()} is not needed; end a subscription with `close`, or with Ctrl-C")
+
+
+def encode(argument: Argument) -> bytes:
+    """Convert an argument to bytes. Raises TypeError for a type without one obvious encoding, such as float or bool."""
+    if isinstance(argument, bytes):
+        return argument
+    if isinstance(argument, str):
+        return argument.encode()
+    if isinstance(argument, int) and not isinstance(argument, bool):
+        return b"%d" % argument
+    if isinstance(argument, bytearray | memoryview):
+        return bytes(argument)
+    raise TypeError(f"expected bytes, str or int, not {argument.__class__.__name__}")
+
+
+def build(decode: Callable[[Any], T], *arguments: Argument) -> Request[T]:
+    return Request(tuple(map(encode, arguments)), decode)
+
+
+def same(reply: Any) -> Any:
+    return reply
+
+
+def nothing(reply: Any) -> None:
+    return None
+
+
+def as_options(**options: int | None) -> list[Argument]:
+    """Convert keyword arguments to command options. True adds only the name; None and False add nothing."""
+    found: list[Argument] = []
+    for name, value in options.items():
+        if value is not None and value is not False:
+            found += [name.upper()] if value is True else [name.upper(), value]
+    return found
+
+
+def pairs(reply: Any) -> list[tuple[bytes, bytes]]:
+    items = iter(reply)
+    return list(zip(items, items, strict=True))
+
+
+def flatten(mapping: Mapping[Any, Argument]) -> Iterable[Argument]:
+    return (argument for pair in mapping.items() for argument in pair)
+
+
+def as_tuple(given: Arguments) -> tuple[Argument, ...]:
+    """Accept either one argument or several."""
+    return (given,) if isinstance(given, bytes | bytearray | memoryview | str | int) else tuple(given)
