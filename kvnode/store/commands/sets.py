@@ -212,7 +212,7 @@ def _pop(store: Evaluation, key: bytes, count: int) -> Reading:
 
 
 def _pop_slices(store: Evaluation, key: bytes, count: int) -> Iterator[list[bytes]]:
-    """Safety: each slice is removed after the caller has accepted it, so a short command fails without an effect."""
+    """Each slice is removed after the caller has accepted it, so a short command fails without an effect."""
     for left in range(count, 0, -PICKS_MAX):
         picked = next(random_slices(members_of(store, key), store.keyspace.random, min(left, PICKS_MAX)))[::2]
         yield picked
