@@ -19,7 +19,7 @@ from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import SEQ_MAX, BadRecord
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.digest import digest_of_log
-from kvnode.store.effects import Entry
+from kvnode.store.effects import Entry, unwrap
 
 Report = Callable[[int], None]
 
@@ -68,7 +68,7 @@ class State:
         return self._folding.entries(self._source.state, self._report_block)
 
     def _report_block(self, block: Sequence[Entry]) -> None:
-        self._report(sum([len(each) for entry in block for each in entry[1:] if type(each) is bytes]))
+        self._report(sum([len(each) for entry in block for each in unwrap(entry)[1] if type(each) is bytes]))
 
 
 @dataclass(frozen=True, slots=True)

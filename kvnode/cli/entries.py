@@ -11,6 +11,8 @@ text and as `{"base64": "…"}` in JSON.
 A transaction is one entry. Its effects are joined by "; " in text and listed under "effects" in JSON. If a filter
 matches only some of them, the text shows those with a count, such as `TX 1/3`. An unknown verb is shown with its
 operands as "args", so that an older tool can read a newer log.
+
+An effect outside database 0 is shown as `IN 1 SET k v` in text, and has "db" in JSON.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ _ESCAPED = re.compile(r'(?s)\\(?:([nrt\\"])|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|
 _SEPARATES = re.compile('[ ";]')
 
 TRANSACTION = "TX"
+IN_DATABASE = "IN"
 HEADING = f"{'seq':>{SEQ_WIDTH}} {'term':>{TERM_WIDTH}}  {'time':<24}  {'verb':<{VERB_WIDTH}} key value"
 
 
@@ -154,12 +157,28 @@ def effects_of(entry: Any) -> Sequence[Any] | None:
     return entry[1] if is_transaction and isinstance(entry[1], list | tuple) else None
 
 
+def database_of(entry: Any) -> tuple[int, Any]:
+    """Return the number of an entry's database and its effect. The number is 0 for any entry but a valid IN."""
+    if isinstance(entry, list | tuple) and len(entry) == 3 and entry[0] == IN_DATABASE:
+        _, number, effect = entry
+        if type(number) is int and number > 0:
+            return number, effect
+    return 0, entry
+
+
 def _checked(entry: Any) -> Sequence[Any]:
     """Give a malformed entry the verb "?" so that it can be shown. A valid checksum does not imply a valid entry."""
     return entry if isinstance(entry, list | tuple) and entry else ("?", entry)
 
 
+def effect_text(effect: Any, limit: int | None) -> str:
+    return " ".join(_verb_and_rest(effect, limit)).rstrip(" ")
+
+
 def _verb_and_rest(entry: Any, limit: int | None, shown: Sequence[Any] | None = None) -> tuple[str, str]:
+    number, effect = database_of(entry)
+    if number:
+        return f"{IN_DATABASE} {number}", effect_text(effect, limit)
     effects = effects_of(entry)
     if effects is None:
         verb, *operands = _checked(entry)
@@ -168,10 +187,13 @@ def _verb_and_rest(entry: Any, limit: int | None, shown: Sequence[Any] | None = 
         return escape(verb), joined((quoted(operand, limit) for operand in operands), " ", limit)
     shown = effects if shown is None else shown
     verb = TRANSACTION if len(shown) == len(effects) else f"{TRANSACTION} {len(shown)}/{len(effects)}"
-    return verb, joined((" ".join(_verb_and_rest(effect, limit)).rstrip(" ") for effect in shown), "; ", limit)
+    return verb, joined((effect_text(effect, limit) for effect in shown), "; ", limit)
 
 
 def _as_object(entry: Any) -> dict[str, Any]:
+    number, effect = database_of(entry)
+    if number:
+        return {"db": number, **_as_object(effect)}
     effects = effects_of(entry)
     if effects is not None:
         return {"verb": TRANSACTION, "effects": [_as_object(effect) for effect in effects]}
@@ -184,7 +206,7 @@ def _as_object(entry: Any) -> dict[str, Any]:
 
 def named_operands(verb: Any, operands: Sequence[Any]) -> dict[str, Any] | None:
     """Return an entry's operands by name, or None if its verb is unknown or they do not fit it."""
-    effect = EFFECTS.get(verb) if isinstance(verb, str) and verb != TRANSACTION else None
+    effect = EFFECTS.get(verb) if isinstance(verb, str) and verb not in (TRANSACTION, IN_DATABASE) else None
     if effect is None:
         return None
     names, size = effect.names, effect.repeated

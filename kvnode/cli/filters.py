@@ -1,7 +1,8 @@
-"""Filter log entries by seq, time, term, verb and key.
+"""Filter log entries by seq, time, term, verb, database and key.
 
-A transaction matches a verb or key filter if one of its effects does. If both filters are set, the same effect must
-match both. FLUSHALL matches every key, and RENAME matches both of its keys.
+A transaction matches a verb, database or key filter if one of its effects does. The same effect must match all three.
+FLUSHALL matches every key, FLUSHDB every key of its database, and RENAME both of its keys. Messages and scripts belong
+to no database.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kvnode.cli.entries import TRANSACTION, effects_of
+from kvnode.cli.entries import IN_DATABASE, TRANSACTION, database_of, effects_of
 from kvnode.log.record import Record
+from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS
 
-FLUSH = "FLUSHALL"
+FLUSH = b"FLUSH"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +29,7 @@ class Choice:
     key: bytes | None = None
     from_ms: int | None = None
     to_ms: int | None = None
+    db: int | None = None
 
     def positions(self, record: Record) -> range:
         """Return the positions of the record's entries that are within the seq range."""
@@ -42,7 +45,7 @@ class Choice:
         if record.time_ms < (self.from_ms or 0) or (self.to_ms is not None and record.time_ms > self.to_ms):
             return
         # Keys are stored verbatim, so a search of the raw bytes can rule out the whole record.
-        if self.key is not None and self.key not in record.raw and FLUSH.encode() not in record.raw:
+        if self.key is not None and self.key not in record.raw and FLUSH not in record.raw:
             return
         for position in self.positions(record):
             effects = self.pick(record.entries[position])
@@ -54,14 +57,20 @@ class Choice:
         inner = effects_of(entry)
         effects = (entry,) if inner is None else inner
         is_any_verb = not self.verbs or (inner is not None and TRANSACTION in self.verbs)
-        if is_any_verb and self.key is None:
+        if is_any_verb and self.key is None and self.db is None:
             return effects
         return [effect for effect in effects if self._holds(effect, is_any_verb)] or None
 
-    def _holds(self, effect: Any, is_any_verb: bool) -> bool:
+    def _holds(self, entry: Any, is_any_verb: bool) -> bool:
+        number, effect = database_of(entry)
         # A valid checksum does not imply a well-formed entry.
         if not isinstance(effect, list | tuple) or not effect or not isinstance(effect[0], str):
             return False
-        keys = effect[1:3] if effect[0] == "RENAME" else effect[1:2]
-        is_key = self.key is None or effect[0] == FLUSH or self.key in keys
-        return is_key and (is_any_verb or effect[0] in self.verbs)
+        verb = effect[0]
+        if not (is_any_verb or verb in self.verbs or (number and IN_DATABASE in self.verbs)):
+            return False
+        if verb == "FLUSHALL" or (self.key is None and self.db is None):
+            return True
+        if self.db not in (None, number) or (verb in EFFECTS and verb not in DATABASE_EFFECTS):
+            return False
+        return self.key is None or verb == "FLUSHDB" or self.key in (effect[1:3] if verb == "RENAME" else effect[1:2])

@@ -15,6 +15,7 @@ EXCLUDED = {
     "--segments": ("--records", "--follow", "--key", "--verb", "--term"),
     "--from-time": ("--diff", "--segments", "--state-at"),
     "--to-time": ("--diff", "--segments", "--state-at"),
+    "--db": ("--diff", "--segments"),
     "--last": ("--from",),
     "--state-at": ("--diff", "--segments", "--records", "--follow", "--from", "--to", "--last", "--verb", "--term"),
 }
@@ -45,6 +46,15 @@ def verb(text: str) -> str:
     return text.upper()
 
 
+def database(text: str) -> int:
+    """Parse the number of a database."""
+    from kvnode.store.database import DATABASES
+
+    if text not in map(str, range(DATABASES)):
+        raise click.BadParameter(f"{text!r} is not a number from 0 to {DATABASES - 1}")
+    return int(text)
+
+
 def timestamp(text: str) -> int:
     """Parse a time as `kvnode restore --until-time` does."""
     from kvnode.cli.timestamps import parse_moment
@@ -68,6 +78,7 @@ def timestamp(text: str) -> int:
     metavar="KEY",
     help="Only entries that changed this key. Escape it as in the output, such as \\x00 for a zero byte.",
 )
+@click.option("--db", type=database, metavar="N", help="Only this database (default: all).")
 @click.option("--verb", "verbs", type=verb, multiple=True, metavar="VERB",
               help="Only entries with this operation, such as SET or DEL. May be repeated.")  # fmt: skip
 @click.option("--term", type=terms, metavar="N[-M]", help="Only entries from this Raft term or range of terms.")
@@ -87,6 +98,7 @@ def inspect_log(
     to_time: int | None,
     last: int | None,
     key: bytes | None,
+    db: int | None,
     verbs: tuple[str, ...],
     term: tuple[int, int] | None,
     follow: bool,
@@ -99,7 +111,7 @@ def inspect_log(
     """Show the log (WAL) in DATA, one entry per line.
 
     The columns are seq (log index), term, time (UTC), verb (operation), key and value. Lines are truncated to the
-    terminal's width unless the output is redirected.
+    terminal's width unless the output is redirected. IN 3 marks an entry in database 3.
 
     DATA is a backup, a data directory, or one file of a data directory, including those in discarded/. The node may be
     running. Nothing is modified or locked.
@@ -126,8 +138,8 @@ def inspect_log(
     """
     given = {"--from": from_seq, "--to": to_seq, "--last": last, "--key": key, "--verb": verbs, "--term": term}
     given |= {"--follow": follow, "--records": records, "--segments": segments, "--diff": diff}
-    given |= {"--state-at": state_at, "--from-time": from_time, "--to-time": to_time}
-    names = {name for name, value in given.items() if value not in (None, False, ())}
+    given |= {"--state-at": state_at, "--from-time": from_time, "--to-time": to_time, "--db": db}
+    names = {name for name, value in given.items() if value is not None and value is not False and value != ()}
     for option, others in EXCLUDED.items():
         if option in names and (both := names.intersection(others)):
             raise Refusal(f"{option} and {min(both)} are mutually exclusive")
@@ -149,14 +161,14 @@ def inspect_log(
         if diff:
             sys.exit(show_diff(*data, as_json=as_json))
         if state_at is not None:
-            show_state(data[0], state_at, key, as_json=as_json)
+            show_state(data[0], state_at, key, db, as_json=as_json)
             return
         log = list_log(data[0])
         if follow and log.backup:
             raise Refusal(f"--follow needs a data directory, but {log.path} is a backup or a checkpoint")
         if last is not None:
             from_seq = max(1, find_last_seq(log) - last + 1)
-        choice = Choice(from_seq, to_seq, term, frozenset(verbs), key, from_time, to_time)
+        choice = Choice(from_seq, to_seq, term, frozenset(verbs), key, from_time, to_time, db)
         if segments:
             damaged = show_segments(log, choice, as_json=as_json)
         else:

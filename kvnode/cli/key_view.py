@@ -3,6 +3,8 @@
     Text:   key value      key {field value; field value}      key value  expires 2026-12-24T00:00:00.000Z
     JSON:   {"key": "k", "value": "v"}      {"key": "k", "fields": [["f", "v"]], "deadline_ms": 1798070400000}
 
+A key outside database 0 has `IN 1` before it in text, and "db" in JSON.
+
 The value is passed as the entries that recreate it, which is how a checkpoint stores it (`ValueType.load`).
 """
 
@@ -13,18 +15,18 @@ from typing import Any
 
 from rich.cells import cell_len
 
-from kvnode.cli.entries import cut, joined, moment, named_operands, plain, quoted
-from kvnode.store.effects import Entry
+from kvnode.cli.entries import IN_DATABASE, cut, joined, moment, named_operands, plain, quoted
+from kvnode.store.effects import Entry, unwrap
 
 
-def key_line(key: bytes, entries: Iterable[Entry], now_ms: int, width: int | None) -> str:
-    """Format a key as one line. Truncation to `width` cells preserves the expiry time.
+def key_line(number: int, key: bytes, entries: Iterable[Entry], now_ms: int, width: int | None) -> str:
+    """Format a key of database `number` as one line. Truncation to `width` cells preserves the expiry time.
 
     `now_ms` is the cluster time of the state being shown.
     """
     # Format only the visible part. A cell is assumed to show at most 4 bytes.
     limit = None if width is None else 4 * (width + 1)
-    found = list(entries)
+    found = [unwrap(entry)[1] for entry in entries]
     deadline = ""
     if found and found[-1][0] == "EXPIREAT":
         deadline_ms = found.pop()[2]
@@ -33,14 +35,16 @@ def key_line(key: bytes, entries: Iterable[Entry], now_ms: int, width: int | Non
             deadline = f"  expired {moment(deadline_ms)}"
     value = " ".join(_text(part, limit) for part in _contents(found).values())
     room = None if width is None else max(0, width - cell_len(deadline))
-    return cut(cut(f"{quoted(key, limit)} {value}", room) + deadline, width)
+    database = f"{IN_DATABASE} {number} " if number else ""
+    return cut(cut(f"{database}{quoted(key, limit)} {value}", room) + deadline, width)
 
 
-def key_object(key: bytes, entries: Iterable[Entry], now_ms: int) -> dict[str, Any]:
+def key_object(number: int, key: bytes, entries: Iterable[Entry], now_ms: int) -> dict[str, Any]:
     """Return a key as a JSON object. `value` is null if the key does not exist."""
-    found = list(entries)
+    found = [unwrap(entry)[1] for entry in entries]
     contents = _contents(found) or {"value": None}
-    shown = {"key": plain(key), **{name: plain(part) for name, part in contents.items()}}
+    shown: dict[str, Any] = {"db": number} if number else {}
+    shown |= {"key": plain(key), **{name: plain(part) for name, part in contents.items()}}
     if found and found[-1][0] == "EXPIREAT":
         deadline_ms = found[-1][2]
         shown |= {"deadline_ms": deadline_ms, "is_past": deadline_ms <= now_ms}

@@ -6,14 +6,13 @@ import json
 import tempfile
 from collections.abc import Iterator
 from itertools import groupby
-from operator import itemgetter
 from pathlib import Path
 
 from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count, terminal_width, write
 from kvnode.log.backup_format import Backup
-from kvnode.log.checkpoint import StoredState, checkpoint_path, checkpoint_seqs, key_entries, read_checkpoint
+from kvnode.log.checkpoint import StoredState, checkpoint_path, checkpoint_seqs, key_entries, place_of, read_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
@@ -23,22 +22,22 @@ from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.effects import Entry
 
 
-def show_state(data: Path, seq: int, key: bytes | None, *, as_json: bool) -> None:
-    """Print one line per key, in byte order. Raises LogError if the state cannot be rebuilt."""
+def show_state(data: Path, seq: int, key: bytes | None, db: int | None, *, as_json: bool) -> None:
+    """Print one line per key, by database and then in byte order. Raises LogError if the state cannot be rebuilt."""
     log = list_log(data)
     if not (log.is_directory or log.backup):
         raise LogError(f"{data} is a single log file; --state-at needs a data directory or a backup.")
     found, width = 0, terminal_width()
     with tempfile.TemporaryDirectory(prefix="kvnode-state-") as place, Bar("reading", log.size) as bar:
         time_ms, entries = state_at(log, seq, Path(place) / "log", bar)
-        for each, made_by in groupby(entries, key=itemgetter(1)):
-            if key in (None, each):
+        for (number, each), made_by in groupby(entries, key=place_of):
+            if key in (None, each) and db in (None, number):
                 found += 1
                 bar.hide()
                 if as_json:
-                    write([json.dumps(key_object(each, made_by, time_ms))])
+                    write([json.dumps(key_object(number, each, made_by, time_ms))])
                 else:
-                    write([key_line(each, made_by, time_ms, width)])
+                    write([key_line(number, each, made_by, time_ms, width)])
     if not as_json:
         write([f"# {count(found, 'key')} at seq {seq}"])
 

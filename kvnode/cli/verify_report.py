@@ -11,14 +11,13 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain, groupby
-from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
 from kvnode.cli.common import styled
 from kvnode.cli.surroundings import DirectoryInfo, inspect_directory, named
 from kvnode.cli.views import count
-from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries
+from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, place_of
 from kvnode.log.damage import FAILURE, WARNING, Damage
 from kvnode.log.directory import check_file_types
 from kvnode.log.errors import LogError
@@ -232,7 +231,7 @@ def _judge_checkpoints(survey: Survey) -> Judged:
         path = checkpoint_path(directory, seq)
         try:
             entries = chain.from_iterable(blocks(REAL, path))
-            keys = sum(1 for _ in groupby(key_entries(entries), key=itemgetter(1)))
+            keys = sum(1 for _ in groupby(key_entries(entries), key=place_of))
         except (BadRecord, OSError) as error:
             bad[path] = str(error)
     newest = origin.checkpoint

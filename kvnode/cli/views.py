@@ -10,6 +10,7 @@ import shutil
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from itertools import groupby
 from typing import Any
 
 import click
@@ -19,7 +20,7 @@ from kvnode.cli import entries
 from kvnode.cli.filters import Choice
 from kvnode.cli.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
-from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, find_key, key_entries, log_time
+from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, find_key, key_entries, log_time, place_of
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.record import BadRecord
@@ -80,7 +81,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, is_fol
 
 
 def _in_checkpoint(log: Listing, choice: Choice, *, as_json: bool) -> Iterator[str]:
-    """Yield the key's value in the oldest checkpoint, if the start of the log has been compacted."""
+    """Yield the key's values in the oldest checkpoint, if the start of the log has been compacted."""
     seqs = checkpoint_seqs(REAL, log.path) if log.is_directory and log.segments[0].first_seq > 1 else []
     if log.backup and log.backup.state.end.seq:
         seqs = [log.backup.state.end.seq]
@@ -88,21 +89,23 @@ def _in_checkpoint(log: Listing, choice: Choice, *, as_json: bool) -> Iterator[s
         return
     try:
         if log.backup:
-            found = [entry for entry in key_entries(log.backup.entries(REAL)) if entry[1] == choice.key]
+            found = [entry for entry in key_entries(log.backup.entries(REAL)) if place_of(entry)[1] == choice.key]
             time_ms = log.backup.state.time_ms
         else:
             path = checkpoint_path(log.path, seqs[0])
-            found = find_key(REAL, path, choice.key)
+            found = find_key(REAL, path, choice.key, choice.db)
             time_ms = log_time(REAL, path)
     except (BadRecord, OSError):
         return  # `kvnode verify` reports unreadable checkpoints.
-    if as_json:
-        yield json.dumps({"checkpoint_seq": seqs[0], **key_object(choice.key, found, time_ms)})
-    else:
-        width, begin = terminal_width(), f"# checkpoint at seq {seqs[0]}: "
-        room = None if width is None else max(0, width - len(begin))
-        what = key_line(choice.key, found, time_ms, room) if found else "the key does not exist"
-        yield entries.cut(f"{begin}{what}", width)
+    values = [(number, list(group)) for (number, _), group in groupby(found, place_of) if choice.db in (None, number)]
+    for number, made_by in values or [(choice.db or 0, [])]:
+        if as_json:
+            yield json.dumps({"checkpoint_seq": seqs[0], **key_object(number, choice.key, made_by, time_ms)})
+        else:
+            width, begin = terminal_width(), f"# checkpoint at seq {seqs[0]}: "
+            room = None if width is None else max(0, width - len(begin))
+            what = key_line(number, choice.key, made_by, time_ms, room) if made_by else "the key does not exist"
+            yield entries.cut(f"{begin}{what}", width)
 
 
 class View:

@@ -257,18 +257,22 @@ def log_time(files: Files, path: Path) -> int:
     return time_ms
 
 
-def find_key(files: Files, path: Path, key: bytes, number: int = 0) -> list[Any]:
-    """Return the entries that recreate `key` in database `number`, or an empty list if the key does not exist.
+def find_key(files: Files, path: Path, key: bytes, number: int | None = 0) -> list[Any]:
+    """Return the entries that recreate `key` in database `number`, or in all databases if that is None.
 
     Raises the same exceptions as `blocks`, but stops reading once it has passed the key.
     """
     found: list[Any] = []
-    place = number, key
     for block in blocks(files, path):
-        if block[-1][0] not in PREAMBLE and place_of(block[-1]) >= place:
-            found += [entry for entry in key_entries(block) if place_of(entry) == place]
-            if place_of(block[-1]) > place:
-                break
+        if block[-1][0] in PREAMBLE:
+            continue
+        keys = list(key_entries(block))
+        first, last = place_of(keys[0]), place_of(keys[-1])
+        for each in range(first[0], last[0] + 1):
+            if number in (None, each) and first <= (each, key) <= last:
+                found += [entry for entry in keys if place_of(entry) == (each, key)]
+        if number is not None and last > (number, key):
+            break
     return found
 
 

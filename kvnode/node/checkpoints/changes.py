@@ -79,7 +79,8 @@ class Changes:
 
     def __init__(self, preamble: Preamble) -> None:
         self.flushed: set[int] = set()
-        self.databases: dict[int, KeyChanges] = {0: KeyChanges()}
+        self._pack = msgpack.Packer().pack  # The databases share it, because its buffer is large.
+        self.databases: dict[int, KeyChanges] = {0: KeyChanges(self._pack)}
         self._preamble = preamble
 
     @property
@@ -110,7 +111,7 @@ class Changes:
     def _add_in(self, number: int, effect: Entry) -> None:
         changes = self.databases.get(number)
         if changes is None and 0 < number < DATABASES:
-            changes = self.databases[number] = KeyChanges()
+            changes = self.databases[number] = KeyChanges(self._pack)
         if changes is not None and effect[0] == "FLUSHDB":
             self._flush(number)
         elif changes is None or not changes.add(effect[0], effect):
@@ -125,11 +126,11 @@ class Changes:
 class KeyChanges:
     """The changes in one database. `has_renamed` is set by a RENAME of a value that precedes them."""
 
-    def __init__(self) -> None:
+    def __init__(self, pack: Callable[[Any], bytes]) -> None:
         self.has_renamed = False
         self._changes: dict[bytes, Any] = {}
         self._triples = 0
-        self._pack = msgpack.Packer().pack
+        self._pack = pack
 
     @property
     def overhead_bytes(self) -> int:

@@ -137,7 +137,8 @@ class FollowerService:
 
         Return False if the command should wait, because this node may just not have applied the version yet."""
         sessions = self._sessions
-        if batch.deadline_ms > self._turn.now_ms + sessions.config.request_timeout_ms / 2:
+        is_version_known = sessions.applier.applied_seq > 0
+        if not is_version_known or batch.deadline_ms > self._turn.now_ms + sessions.config.request_timeout_ms / 2:
             return False
         reason = sessions.applier.evaluation.why_not_version(versions.DATABASES)
         error = CommandError(f"CLUSTERDOWN {reason}; the command was not applied")

@@ -73,7 +73,7 @@ def test_the_state_as_json(data: Path) -> None:
 
 def test_a_large_hash_on_a_terminal() -> None:
     fields = [word for field in FIELDS for word in (field, b"v")]
-    shown = key_line(b"large", [("HSET", b"large", *fields), ("EXPIREAT", b"large", TIME)], 0, 70)
+    shown = key_line(0, b"large", [("HSET", b"large", *fields), ("EXPIREAT", b"large", TIME)], 0, 70)
     assert shown == f'large {{"field 00000" v; "field 0000…  expires {SHOWN}'
 
 

@@ -105,6 +105,32 @@ def test_flushdb_empties_one_database_and_flushall_empties_all(at):
     ]
 
 
+@anywhere
+def test_a_blocked_client_gets_only_an_element_of_its_database(at):
+    cluster = led_by("A")
+    waiter, other = client_in(cluster, at, 1).send("BLPOP jobs 0", "SELECT 0", "LLEN jobs"), cluster.client("C")
+    ask_all(other, "RPUSH jobs first", "SELECT 2", "RPUSH jobs moved")
+    assert waiter.take() == []
+    ask_all(other, "MOVE jobs 1")
+    cluster.run(100)
+    assert waiter.take() == [[b"jobs", b"moved"], b"OK", 1]
+
+
+def test_a_message_belongs_to_no_database():
+    cluster = led_by("A")
+    subscriber = client_in(cluster, "C", 2)
+    ask_all(subscriber, "SUBSCRIBE news")
+    ask_all(client_in(cluster, "B", 1), "MULTI", "SET k v", "PUBLISH news hello", "EXEC")
+    cluster.run(100)
+    assert cluster.log("A")[-1] == ("TX", (("IN", 1, ("SET", b"k", b"v")), ("PUBLISH", b"news", b"hello")))
+    assert subscriber.take() == [[b"message", b"news", b"hello"]]
+
+
+def test_a_new_member_and_a_restarted_one_load_all_databases_from_a_checkpoint():
+    cluster = led_by("A", checkpoint_min_bytes=CHECKPOINT)
+    cluster.crash("C")
+
+
 # Transactions and scripts
 
 
@@ -238,6 +264,20 @@ def test_select_works_before_the_first_election(at):
     cluster.run(300)
     assert client.take() == [b"OK"]
     assert values(cluster) == {(1, b"k"): b"1"}
+
+
+def test_a_follower_that_has_applied_nothing_waits_for_the_version_until_the_request_times_out():
+    cluster = Cluster()
+    cluster.stop_disk("B")
+    cluster.hold("A>B:data")
+    client = client_in(cluster, "B", 1).send("SET k 1")
+    cluster.elect("A")
+    cluster.run(3_000)
+    assert (client.take(), cluster["B"].raft.leader, cluster["B"].applier.applied_seq) == ([], "A", 0)
+    cluster.start_disk("B")
+    cluster.heal()
+    cluster.run(500)
+    assert client.take() == [b"OK"]
 
 
 @anywhere

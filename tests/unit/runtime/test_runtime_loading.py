@@ -169,3 +169,8 @@ def test_a_path_with_bytes_that_are_no_utf_8(client: LoadingClient) -> None:
     client = Clients("/caf\udce9").client()
     assert ask(client, "CONFIG GET dir", "CONFIG GET data") == [[b"dir", b"/caf\xe9"], [b"data", b"/caf\xe9"]]
     assert b"data_directory:/caf\xe9\r\n" in ask(client, "INFO server")[0]
+
+
+def test_select_is_answered_even_when_other_commands_exceed_the_limit(client: LoadingClient) -> None:
+    *_, echo, select = ask(client, *["ECHO x"] * 2_000, "select 3")
+    assert (echo[:8], select, client.session.database) == ("-LOADING", b"OK", 3)
