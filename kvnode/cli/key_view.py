@@ -3,6 +3,8 @@
     Text:   key value      key {field value; field value}      key value  expires 2026-12-24T00:00:00.000Z
     JSON:   {"key": "k", "value": "v"}      {"key": "k", "fields": [["f", "v"]], "deadline_ms": 1798070400000}
 
+Types other than strings and hashes are named: `key list {a; b}` in text, and "type" in JSON.
+
 A key outside database 0 has `IN 1` before it in text, and "db" in JSON.
 
 The value is passed as the entries that recreate it, which is how a checkpoint stores it (`ValueType.load`).
@@ -16,7 +18,11 @@ from typing import Any
 from rich.cells import cell_len
 
 from kvnode.cli.entries import IN_DATABASE, cut, joined, moment, named_operands, plain, quoted
+from kvnode.cli.stream_view import stream_object, stream_text
 from kvnode.store.effects import Entry, unwrap
+from kvnode.store.types.registry import TYPES
+
+_NAMED_TYPES = {verb: name for name, type_ in TYPES.items() if name not in ("string", "hash") for verb in type_.effects}
 
 
 def key_line(number: int, key: bytes, entries: Iterable[Entry], now_ms: int, width: int | None) -> str:
@@ -33,7 +39,12 @@ def key_line(number: int, key: bytes, entries: Iterable[Entry], now_ms: int, wid
         deadline = f"  expires {moment(deadline_ms)}"
         if deadline_ms <= now_ms:
             deadline = f"  expired {moment(deadline_ms)}"
-    value = " ".join(_text(part, limit) for part in _contents(found).values())
+    type_ = _named_type(found)
+    if type_ == "stream":
+        value = stream_text(found, limit)
+    else:
+        value = " ".join(_text(part, limit) for part in _contents(found).values())
+    value = f"{type_} {value}" if type_ else value
     room = None if width is None else max(0, width - cell_len(deadline))
     database = f"{IN_DATABASE} {number} " if number else ""
     return cut(cut(f"{database}{quoted(key, limit)} {value}", room) + deadline, width)
@@ -42,13 +53,22 @@ def key_line(number: int, key: bytes, entries: Iterable[Entry], now_ms: int, wid
 def key_object(number: int, key: bytes, entries: Iterable[Entry], now_ms: int) -> dict[str, Any]:
     """Return a key as a JSON object. `value` is null if the key does not exist."""
     found = [unwrap(entry)[1] for entry in entries]
-    contents = _contents(found) or {"value": None}
     shown: dict[str, Any] = {"db": number} if number else {}
-    shown |= {"key": plain(key), **{name: plain(part) for name, part in contents.items()}}
+    shown["key"] = plain(key)
+    if type_ := _named_type(found):
+        shown["type"] = type_
+    if type_ == "stream":
+        shown |= stream_object(found)
+    else:
+        shown |= {name: plain(part) for name, part in _contents(found).items()} or {"value": None}
     if found and found[-1][0] == "EXPIREAT":
         deadline_ms = found[-1][2]
         shown |= {"deadline_ms": deadline_ms, "is_past": deadline_ms <= now_ms}
     return shown
+
+
+def _named_type(entries: list[Entry]) -> str:
+    return _NAMED_TYPES.get(entries[0][0], "") if entries else ""
 
 
 def _contents(entries: Iterable[Entry]) -> dict[str, Any]:

@@ -14,6 +14,7 @@ The databases share that memory, and are merged one after the other.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -182,9 +183,14 @@ class Folding:
             renames = self._resolve_renames()
         while len(self._runs) > MERGED_RUNS_MAX:
             self._merge_groups()
-        sections = _Sections(keys)
-        folded = (self._fold(number, before, sections, renames.get(number)) for number in range(DATABASES))
-        return chain(preamble, chain.from_iterable(folded))
+        return chain(preamble, chain.from_iterable(self._fold_each(before, _Sections(keys), renames)))
+
+    def _fold_each(
+        self, before: StoredState | None, sections: _Sections, renames: dict[int, Renames]
+    ) -> Iterator[Iterator[Entry]]:
+        """Start each database only after the previous one. mypyc would evaluate a generator expression at once."""
+        for number in range(DATABASES):
+            yield self._fold(number, before, sections, renames.get(number))
 
     def _fold(
         self, number: int, before: StoredState | None, sections: _Sections, renames: Renames | None
@@ -200,7 +206,7 @@ class Folding:
         if number in self._changes.databases:
             runs.append(self._changes.databases[number].in_order())
         entries = fold(keys, runs, self._rest) if runs else keys
-        return (wrap(number, entry) for entry in entries) if number else entries
+        return map(partial(wrap, number), entries) if number else entries
 
     def _end_run(self) -> None:
         run: StoredRun = {}

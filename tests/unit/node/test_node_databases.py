@@ -126,9 +126,22 @@ def test_a_message_belongs_to_no_database():
     assert subscriber.take() == [[b"message", b"news", b"hello"]]
 
 
-def test_a_new_member_and_a_restarted_one_load_all_databases_from_a_checkpoint():
-    cluster = led_by("A", checkpoint_min_bytes=CHECKPOINT)
+def test_a_member_that_restarts_or_is_far_behind_loads_all_databases_from_a_checkpoint():
+    cluster = led_by("A", checkpoint_min_bytes=1000, retain_bytes=0)
+    client_in(cluster, "A", 5).ask("SET stale v")
+    cluster.run(100)
     cluster.crash("C")
+    client = client_in(cluster, "A", 5)
+    client.ask("FLUSHDB")
+    for count in range(60):
+        ask_all(client, f"SELECT {count % 3}", f"RPUSH k {count:050}")
+    expected = content(cluster["A"].applier.keyspace)
+    assert cluster["A"].raft.index.base_seq > 10
+    cluster.crash("B")
+    cluster.start("B", "C")
+    cluster.run(2_000)
+    assert values(cluster) == {key: value for key, (value, _) in expected.items()}
+    assert len(expected) == 3
 
 
 # Transactions and scripts
@@ -268,13 +281,12 @@ def test_select_works_before_the_first_election(at):
 
 def test_a_follower_that_has_applied_nothing_waits_for_the_version_until_the_request_times_out():
     cluster = Cluster()
-    cluster.stop_disk("B")
-    cluster.hold("A>B:data")
+    cluster.settle()
+    cluster.hold_link(cluster.links["A", "B", wire.DATA])
     client = client_in(cluster, "B", 1).send("SET k 1")
     cluster.elect("A")
     cluster.run(3_000)
     assert (client.take(), cluster["B"].raft.leader, cluster["B"].applier.applied_seq) == ([], "A", 0)
-    cluster.start_disk("B")
     cluster.heal()
     cluster.run(500)
     assert client.take() == [b"OK"]

@@ -56,7 +56,9 @@ def test_each_database_folds_to_its_replayed_state(first_seed, monkeypatch):
             assert entries == [("VERSION", 2), *expected], f"{seed=}"
             before = stored(disk, Path("/data"), seq, entries)
             key = pick(NAMES)
-            values = {number: [wrap(number, entry) for entry in state_of(databases[number], [key])] for number in NUMBERS}
+            values = {
+                number: [wrap(number, entry) for entry in state_of(databases[number], [key])] for number in NUMBERS
+            }
             assert {number: find_key(disk, before.path, key, number) for number in NUMBERS} == values
             assert find_key(disk, before.path, key, None) == list(chain(*values.values()))
 
