@@ -114,7 +114,7 @@ def _after(rest: list[str], word: str) -> list[str]:
     """Return the pieces that remain after `word`, or an empty list if the word fits none of them."""
     choices = list(_next(rest))
     tokens = [choice for choice in choices if choice[1][0] == word.upper()]
-    values = [choice for choice in choices if not choice[1][0].isupper()]
+    values = [choice for choice in choices if choice[1][0] != choice[1][0].upper()]
     for piece, (_, *owed) in tokens + values:
         again = [piece] if owed[-1:] == ["..."] else []
         at = rest.index(piece)
@@ -129,12 +129,17 @@ def _next(rest: list[str]) -> Iterator[tuple[str, list[str]]]:
     A piece is yielded once for each of its alternatives, together with the parts of that alternative.
     """
     for piece in rest:
-        parts = _pieces(piece[1:-1] if piece[0] in "[<" else piece)
-        for is_bar, alternative in groupby(parts, lambda part: part == "|"):
-            if not is_bar:
-                yield piece, list(alternative)
+        yield from ((piece, parts) for parts in _alternatives(piece))
         if not piece.startswith("["):
             return
+
+
+def _alternatives(piece: str) -> Iterator[list[str]]:
+    """Yield the parts of each alternative. One that starts with a choice, such as `<MAXLEN | MINID> n`, is expanded."""
+    for is_bar, alternative in groupby(_pieces(piece[1:-1] if piece[0] in "[<" else piece), lambda part: part == "|"):
+        if not is_bar:
+            first, *others = alternative
+            yield from (start + others for start in (_alternatives(first) if first[0] == "<" else [[first]]))
 
 
 def _pieces(syntax: str) -> list[str]:

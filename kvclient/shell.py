@@ -189,8 +189,7 @@ class Shell:
         elif name in DELETE_ALL and not self._confirm_flush(name):
             self._output.note("nothing was deleted")
         elif _subscribes(self._conversation, command):
-            self._output.note("Press Ctrl-C to stop listening.")
-            self._output.reply(_listen(self._client, command, self._output))
+            self._subscribe(command)
         else:
             self._send(command)
         for remark in words.look_alikes(line):
@@ -208,6 +207,14 @@ class Shell:
             # Without bracketed paste, the next pasted line is read as the answer.
             self._output.error(f"this line was read as the answer and not executed: {answer}")
         return answer.lower() in ("y", "yes")
+
+    def _subscribe(self, command: list[bytes]) -> None:
+        self._output.note("Press Ctrl-C to stop listening.")
+        try:
+            self._output.reply(_listen(self._client, command, self._output))
+        except KeyboardInterrupt:
+            self._output.note("stopped listening")
+            raise
 
     def _send(self, command: list[bytes]) -> None:
         sys.stdout.flush()  # Show the output of earlier pasted lines, because this command may block.

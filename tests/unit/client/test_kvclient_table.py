@@ -6,7 +6,7 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
-from kvclient.command_table import OWN_COMMANDS, describe, hint, overview, parse
+from kvclient.command_table import OWN_COMMANDS, Command, choices, describe, hint, overview, parse
 from kvclient.prompt import CommandCompleter, hint_after
 
 
@@ -114,6 +114,14 @@ def test_completion(text: str, names: list[str]) -> None:
     completer = CommandCompleter(OWN_COMMANDS | TABLE)
     found = completer.get_completions(Document(text), CompleteEvent(completion_requested=True))
     assert [completion.text for completion in found] == names
+
+
+def test_nested_choices_and_symbols() -> None:
+    table = {"XADD": Command("XADD", syntax="key [<MAXLEN | MINID> [= | ~] threshold] <* | id> field value")}
+    assert list(choices(table, ["xadd", "x"])) == ["MAXLEN", "MINID"]
+    assert hint(table, ["xadd", "x", "maxlen", "~"]) == "threshold <* | id> field value"
+    assert hint(table, ["xadd", "x", "maxlen", "5"]) == "<* | id> field value"
+    assert hint(table, ["xadd", "x", "*"]) == hint(table, ["xadd", "x", "1-1"]) == "field value"
 
 
 def test_help_texts() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import threading
 import time
 from math import inf
@@ -25,6 +26,8 @@ from kvclient import (
 )
 from kvclient.cli import main
 from kvclient.conversation import Conversation
+from kvclient.output import Form, Output
+from kvclient.shell import Shell
 
 BRIEF = Timeouts(node_s=0.2, call_s=0.2)
 POPPED = b"*2\r\n" + bulk(b"q") + bulk(b"job")
@@ -120,6 +123,19 @@ def test_canceling_a_blocked_call_closes_its_connection(run_loop):
     arrived = threading.Event()
     with fake_node(lambda _: arrived.set()) as node:
         run_loop(cancel(node))
+
+
+@pytest.mark.parametrize(("line", "printed"), [("BLPOP q 0", "interrupted"), ("SUBSCRIBE c", "stopped listening")])
+def test_ctrl_c_in_the_shell_closes_the_waiting_connection(line, printed, capsys):
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with fake_node(lambda _: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)) as node:
+            with pytest.raises(KeyboardInterrupt) as interrupt:
+                Shell(KVClient(node.address), Output(Form.PRETTY, has_color=False))._run_input(line)
+            assert node.wait_for_disconnect(), interrupt  # The traceback keeps the connection from being collected.
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert printed in capsys.readouterr().out
 
 
 def test_blocked_calls_do_not_use_up_the_connections_of_the_asyncio_client(monkeypatch):
