@@ -20,6 +20,7 @@ import hiredis
 from kvnode.log.record import Record
 from tests.checker.models import KINDS
 from tests.simulation.clients import ACCOUNTS, ANY, COUNTERS, Request
+from tests.simulation.model import FLUSHES, Model, effects_of
 from tests.simulation.movers import amount
 from tests.simulation.world import Violation
 
@@ -31,12 +32,14 @@ Holds = Callable[[Any], bool]
 
 
 class History:
-    """The key space at every seq of the committed log. Raises Violation where an entry makes no sense."""
+    """Database 0 at every seq of the committed log. Raises Violation where an entry makes no sense.
+
+    A collection appears as b"". Its contents are in `model`."""
 
     def __init__(self, records: Iterable[Record]) -> None:
         self._values: dict[bytes, tuple[list[int], list[bytes | None]]] = defaultdict(lambda: ([0], [None]))
         self._now: dict[bytes, bytes] = {}
-        self._fields: dict[bytes, set[bytes]] = defaultdict(set)
+        self.model = Model()
         self._key_sets: tuple[list[int], list[frozenset[bytes]]] = ([0], [frozenset()])
         self.unique: dict[bytes, list[int]] = defaultdict(list)
         self.sets: dict[tuple[bytes, bytes], list[int]] = defaultdict(list)
@@ -48,7 +51,7 @@ class History:
             for entry in record.entries:
                 self.last_seq += 1
                 found: set[bytes] = set()
-                self._apply(self.last_seq, entry, found)
+                self._apply_entry(self.last_seq, entry, found)
                 for value in found:
                     self.unique[value].append(self.last_seq)
                 if sum(amount(self._now.get(key)) for key in ACCOUNTS):
@@ -103,16 +106,23 @@ class History:
             values.append(value)
         if value is None:
             self._now.pop(key, None)
-            self._fields.pop(key, None)
         else:
             self._now[key] = value
 
-    def _apply(self, seq: int, entry: Any, found: set[bytes]) -> None:
-        verb, *operands = entry
+    def _apply_entry(self, seq: int, entry: Any, found: set[bytes]) -> None:
+        self.model.apply(entry)
+        for database, effect in effects_of(entry):
+            if database == 0 or effect[0] == "FLUSHALL":
+                self._apply(seq, effect, found)
+        existing = {key for database, key in self.model.values if database == 0}
+        for key in existing.symmetric_difference(self._now):
+            self._put(seq, key, b"" if key in existing else None)
+
+    def _apply(self, seq: int, effect: Any, found: set[bytes]) -> None:
+        """Track the contents of strings. For other effects, the model knows whether the key exists afterwards."""
+        verb, *operands = effect
         if verb in ("SET", "UPD"):
             key, value = operands
-            if verb == "UPD" and key not in self._now:
-                raise Violation(f"the log replaces what is not there, at seq {seq}")
             self._put(seq, key, value)
             self.sets[key, value].append(seq)
             found |= {value} if value[:1] == b"t" else set()
@@ -121,36 +131,14 @@ class History:
             self._put(seq, key, self._now.get(key, b"") + value)
             found |= {value} if value[:1] == b"t" else set()
         elif verb == "DEL":
-            if operands[0] not in self._now:
-                raise Violation(f"the log deletes what is not there, at seq {seq}")
             self._put(seq, operands[0], None)
             self.deletions[operands[0]].append(seq)
-        elif verb == "TX":
-            for effect in operands[0]:
-                self._apply(seq, effect, found)
-        elif verb == "FLUSHALL":
+        elif verb in FLUSHES:
             for key in list(self._now):
                 self._put(seq, key, None)
             self.flushes.append(seq)
-        elif verb in ("HSET", "HDEL", "SETRANGE"):  # of those who say anything: only whether there is such a key
-            fields = self._fields[operands[0]]
-            if verb == "HSET":
-                fields |= set(operands[1::2])
-            elif verb == "HDEL":
-                fields -= set(operands[1:])
-            self._put(seq, operands[0], b"" if fields or verb == "SETRANGE" else None)
-        elif verb == "RENAME":
-            source, target = operands
-            if source not in self._now:
-                raise Violation(f"the log renames a missing key, at seq {seq}")
-            value, fields = self._now[source], self._fields[source]
-            self._put(seq, source, None)
-            self._put(seq, target, value)
-            self._fields[target] = fields
         elif verb == "NOOP":
             self._terms.append(seq)
-        elif verb not in ("CHECKPOINT", "LEVEL", "VERSION", "EXPIREAT", "PERSIST", "SCRIPTLOAD", "SCRIPTFLUSH"):
-            raise Violation(f"an entry that nobody wrote, at seq {seq}: {entry}")
 
 
 def _first(seqs: list[int], values: list[Any], from_seq: int, holds: Holds) -> int | None:
