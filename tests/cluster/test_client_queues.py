@@ -103,7 +103,11 @@ def wait_for_blocked(client, count):
 
 def start_kvclient(addresses, *args):
     command = [*program("kvclient"), "--node", ",".join(addresses), *args]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=node_environment())
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # A child would inherit an ignored SIGINT.
+    try:
+        return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=node_environment())
+    finally:
+        signal.signal(signal.SIGINT, before)
 
 
 def test_methods_return_the_same_results_in_both_clients_and_in_a_pipeline(addresses, client):

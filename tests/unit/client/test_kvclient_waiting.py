@@ -125,7 +125,7 @@ def test_canceling_a_blocked_call_closes_its_connection(run_loop):
         run_loop(cancel(node))
 
 
-@pytest.mark.parametrize(("line", "printed"), [("BLPOP q 0", "interrupted"), ("SUBSCRIBE c", "stopped listening")])
+@pytest.mark.parametrize(("line", "printed"), [("BLPOP q 1", "interrupted"), ("SUBSCRIBE c", "stopped listening")])
 def test_ctrl_c_in_the_shell_closes_the_waiting_connection(line, printed, capsys):
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
