@@ -151,7 +151,8 @@ class Calls:
     def track_database(self, link: Link, request: Request[Any], reply: Any) -> None:
         """Record how a command changed its connection's database. A successful SELECT applies to the whole client."""
         name = request.args[0].upper()
-        if name == b"SELECT" and reply == b"OK":
+        # With CLIENT REPLYSEQ ON, the reply is [seq, OK].
+        if name == b"SELECT" and b"OK" in (reply if isinstance(reply, list) else [reply]):
             self.db = link.db = int(request.args[1])
         elif name == b"RESET" and not isinstance(reply, ErrorReply):
             link.db = 0

@@ -109,6 +109,12 @@ def test_a_node_that_fails_during_select_is_skipped(run, node, databases, reply)
     assert (failing.received, databases.written) == ([[b"SELECT", b"1"]], [(1, b"k")])
 
 
+def test_select_is_tracked_with_replyseq():
+    with fake_node(lambda _: b"*2\r\n:7\r\n+OK\r\n") as node, KVClient(node.address) as client:
+        client.command("SELECT", 2)
+        assert client.db == 2
+
+
 def test_reset_and_pipelines_do_not_move_the_client(node, databases):
     with KVClient(node.address, db=1) as client:
         client.command("RESET")
