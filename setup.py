@@ -32,8 +32,10 @@ COMPILED = {
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit scan_order "
     "script_sources sequence slices table view watches",
-    "kvnode/store/commands": "arguments expiry hashes running scripts spec strings table transactions",
-    "kvnode/store/types": "hashes interface lists registry sets sorted_sets streams strings tables",
+    "kvnode/store/commands": "arguments expiry hashes list_pops lists running scores scripts sets sorted_sets spec "
+    "stream_arguments streams strings table transactions",
+    "kvnode/store/types": "hashes interface lists registry sets sorted_sets sorted_table stream_dumps stream_value "
+    "streams strings tables",
 }
 """The modules on the hot path, and those that subclass their classes. Compiling more would only slow down the build.
 

@@ -51,6 +51,8 @@ class Speaker:
             if len(commands) == exec_at:
                 commands.append([b"EXEC"])
             row = random.choice(self._rows[random.choice(chosen if random.random() < 0.8 else groups)])
+            if row.name == "SELECT" and exec_at is not None:
+                continue  # kvnode refuses it inside a transaction.
             command = self.right(row)
             if random.random() < 0.15 and not WAITING & {*_names(row.arguments)}:
                 command = self._wrong(command)

@@ -50,10 +50,6 @@ def _always(kind: str, value: object) -> Explains:
     return lambda command, ours, theirs: ours == (kind, value)
 
 
-def _has_one_database(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
-    return ours == ("-", b"ERR DB index is out of range")
-
-
 def _is_stale_encoding(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[1] in (b"int", b"embstr", b"listpack") and theirs[1] in (b"embstr", b"raw", b"hashtable")
 
@@ -130,8 +126,21 @@ DIFFERENCES = (
         "Hexadecimal numbers are rejected.",
         _is_close,
     ),
-    Difference("SELECT MOVE", "Only database 0 exists."),
-    Difference("COPY", "Only database 0 exists.", _has_one_database),
+    Difference("SELECT", "There are 16 databases. A transaction or script cannot change the database.", is_same=True),
+    Difference(
+        "BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP",
+        "Waiters are served in order [per node](QUEUES.md#blocking-commands).",
+        is_same=True,
+    ),
+    Difference(
+        "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE", "Not allowed inside a transaction."
+    ),
+    Difference(
+        "PUBLISH SPUBLISH",
+        "A [logged write](QUEUES.md#publish-and-subscribe). The reply counts the subscribers of all nodes.",
+        is_same=True,
+    ),
+    Difference("PUBSUB", "Covers the subscribers of all nodes.", is_same=True),
     Difference("DUMP RESTORE", "The format is incompatible with Redis's."),
     Difference(
         "OBJECT|ENCODING",

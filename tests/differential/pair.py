@@ -65,17 +65,19 @@ class Pair:
     def compare(self, commands: Sequence[Command], protocol: int) -> Finding | None:
         """Run the commands on empty servers. Return the first difference in the replies or in the final data."""
         begin = [[b"RESET"], [b"HELLO", b"%d" % protocol], [b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]]
-        replies = self._ask([*begin, *commands, [b"RESET"], [b"KEYS", b"*"]])
-        asked = [*commands, [b"RESET"], [b"KEYS", b"*"]]
+        replies = self._ask([*begin, *commands, [b"RESET"]])
+        asked = [*commands, [b"RESET"]]
         difference = self._first_difference(asked, replies[len(begin) :])
         if difference is not None and difference[1] == KEPT_SCRIPT:
             return None
-        if difference is None:
-            asked = list(self._questions(replies[-1][1]))
-            difference = self._first_difference(asked, self._ask(asked))
-            if difference is not None:
-                asked = [*commands, asked[difference[0]]]
-                difference = (len(commands), *difference[1:])
+        for select in ([b"SELECT", b"0"], [b"SELECT", b"1"]):
+            if difference is None:
+                (_, keys) = self._ask([select, [b"KEYS", b"*"]])[1]
+                asked = [[b"KEYS", b"*"], *self._questions(keys)]
+                difference = self._first_difference(asked, self._ask(asked))
+                if difference is not None:
+                    asked = [*commands, select, asked[difference[0]]]
+                    difference = (len(commands) + 1, *difference[1:])
         if difference is None:
             return None
         at, name, ours, theirs = difference

@@ -35,7 +35,7 @@ def read(wire: Wire) -> Typed:
         return kind, int(text)
     if kind in "$=":
         return kind, None if text == b"-1" else wire.take(int(text) + 2)[:-2]
-    if kind in "*~%":
+    if kind in "*~%>":
         return kind, None if text == b"-1" else [read(wire) for _ in range(int(text) * (2 if kind == "%" else 1))]
     return kind, text
 

@@ -20,6 +20,7 @@ def redis_server(directory: Path, *more: str) -> Iterator[Wire]:
     """Start Redis without persistence and yield a connection. `more` holds extra command-line arguments."""
     (port,) = free_ports(1)
     options = {"port": str(port), "bind": HOST, "dir": str(directory), "save": "", "appendonly": "no"}
+    options["hz"] = "500"  # Blocking commands time out at this frequency.
     command = ["redis-server", *(word for name, value in options.items() for word in (f"--{name}", value)), *more]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as process:
         try:

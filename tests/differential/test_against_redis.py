@@ -55,7 +55,7 @@ def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None
 
 @needs_redis
 def test_two_of_redis_do_not_differ(tmp_path: Path) -> None:
-    """Randomness and timing cause no false positives, even for the types that kvnode does not have yet."""
+    """Randomness and timing cause no false positives, even for the types that kvnode does not have."""
     with redis_server(tmp_path) as theirs, redis_server(tmp_path) as ours:
         rows = compared(rows_of_redis(theirs))
         found = list(findings(Pair(ours, theirs, {row.name for row in rows}, is_on_purpose), rows, range(40)))

@@ -47,6 +47,7 @@ VALUES = (
     *ODD_NUMBERS,
 )
 MEMBERS = (b"f", b"g", b"h", b"1", b"2.5", b"", b"a field", b"\xff\x00")
+DATABASES = (b"0", b"1", b"1", b"16", b"-1", b"x")
 PATTERNS = (b"*", b"?", b"[a-c]", b"[^a]*", b"t*s", b"\\a", b"", b"[", b"nothing")
 SCRIPTS = (
     b"return 1",
@@ -65,10 +66,13 @@ BY_NAME = {
     "BLOCK": (b"1", b"2", b"-1", b"x"),  # 0 would block forever
     "bit": (b"0", b"1", b"1", b"2"),
     "cursor": (b"0", b"0", b"0", b"x"),
+    "db": DATABASES,
+    "destination-db": DATABASES,
     "element": MEMBERS,
     "encoding": (b"u8", b"i8", b"u4", b"i16", b"u63", b"i64", b"u64", b"i0", b"x"),
     "field": MEMBERS,
     "group": (b"g1", b"g2"),
+    "integer index": (*DATABASES, b"2", b"-2"),
     "id": (b"0", b"1-1", b"1-2", b"2-0", b"3", b"0-0", b"$", b">", b"x"),
     "double max": (b"+inf", b"5", b"(2.5", b"x"),
     "double min": (b"-inf", b"0", b"(1", b"x"),
