@@ -8,16 +8,19 @@ BUILT := $(VENV)/.built
 WHEEL := $(VENV)/wheel
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check
 PROGRAMS := $(VENV)/programs
+NODE_LIBRARIES := $(if $(shell command -v npm),$(PROGRAMS)/.node)
+LIBRARIES := $(PROGRAMS)/.python $(PROGRAMS)-queues/.python $(PROGRAMS)-arq/.python $(NODE_LIBRARIES)
 REPORTS := $(VENV)/reports
 PYTEST = $(BIN)/pytest --junitxml=$(REPORTS)/$@.xml
 SHOW_SKIPPED := $(BIN)/python -m tests.skipped
+LINK_UNLESS_BUILT = $(MAKE) --no-print-directory --question $(BUILT) 2>/dev/null || $(MAKE) --silent $(LINKED)
 
 # The tests start thousands of processes. Without cached bytecode, each would have to compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run build lint types sim torture costs bench lock clean
+.PHONY: help run example-celery build lint types sim torture costs bench lock clean
 .PHONY: test test-source test-unit test-cluster test-simulation test-serial test-crash test-root
-.PHONY: test-all test-long test-fault-matrix test-programs test-mutants test-sample
+.PHONY: test-all test-long test-fault-matrix test-programs test-mutants test-sample programs libraries
 .DEFAULT_GOAL := help
 
 help:            ## list the targets
@@ -46,11 +49,21 @@ $(BUILT): $(READY) setup.py $(shell find kvnode kvclient -name '*.py' -o -name '
 	@touch $@
 
 # Third-party libraries used by tests. They get their own environment, because their dependencies conflict with ours.
+define INSTALL_LIBRARIES
+@test -x $(@D)/bin/python || $(BIN)/python -m venv $(@D)
+@$(@D)/bin/python -m pip --quiet --disable-pip-version-check install --no-compile --no-deps -r $< 1>&2
+@$(@D)/bin/python -m pip --disable-pip-version-check check 1>&2
+@touch $@
+endef
+
 $(PROGRAMS)/.python: tests/programs/requirements.txt $(READY)
-	@test -x $(PROGRAMS)/bin/python || $(BIN)/python -m venv $(PROGRAMS)
-	@$(PROGRAMS)/bin/python -m pip --quiet --disable-pip-version-check install --no-compile --no-deps -r $< 1>&2
-	@$(PROGRAMS)/bin/python -m pip --disable-pip-version-check check 1>&2
-	@touch $@
+	$(INSTALL_LIBRARIES)
+
+$(PROGRAMS)-%/.python: tests/programs/requirements-%.txt $(READY)
+	$(INSTALL_LIBRARIES)
+
+$(VENV)/example-celery/.python: examples/celery/requirements.txt $(READY)
+	$(INSTALL_LIBRARIES)
 
 # Node.js resolves packages relative to the importing file, so node_modules is linked into tests/programs.
 $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
@@ -60,8 +73,12 @@ $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
 	@touch $@
 
 run: $(READY)    ## start three local nodes and a client shell; exiting the shell stops them
-	@$(MAKE) --no-print-directory --question $(BUILT) 2>/dev/null || $(MAKE) --silent $(LINKED)
+	@$(LINK_UNLESS_BUILT)
 	@$(BIN)/kvnode cluster --shell
+
+example-celery: $(VENV)/example-celery/.python  ## run Celery on three local nodes and kill the leader
+	@$(LINK_UNLESS_BUILT)
+	@$(<D)/bin/python examples/celery/demo.py $(BIN)/kvnode
 
 build: $(BUILT)  ## compile the hot path with mypyc; `make run` then uses the compiled build
 
@@ -122,7 +139,11 @@ test-all: $(READY)  ## every test; required before a release
 test-long: $(BUILT)  ## tests marked `long`
 	$(PYTEST) $(WITHOUT_MATRIX) --ignore=tests/programs -m long
 
-test-programs: $(BUILT) $(PROGRAMS)/.python $(if $(shell command -v npm),$(PROGRAMS)/.node)  ## third-party libraries during failovers
+libraries: $(LIBRARIES)  ## install the third-party libraries of test-programs
+
+programs: test-programs  ## the same as test-programs
+
+test-programs: $(BUILT) $(LIBRARIES)  ## third-party libraries during failovers
 	$(PYTEST) -n $(if $(KVNODE_PROGRAMS_SERVER),0,2) tests/programs -m long
 
 test-fault-matrix: $(BUILT)  ## every row of the fault matrix at full length
@@ -146,7 +167,7 @@ torture: $(BUILT)  ## real clusters under faults: make torture MINUTES=10 SEED=1
 costs: $(BUILT)  ## count CPU instructions per command with callgrind
 	$(BIN)/python -m tests.costs.instructions
 
-bench: $(BUILT)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/BENCHMARKS.md (over an hour)
+bench: $(BUILT) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/BENCHMARKS.md (over an hour)
 	$(BIN)/python -m benchmarks $(BENCH)
 
 lock: $(READY)   ## regenerate requirements.lock from pyproject.toml for all supported Python versions

@@ -12,9 +12,11 @@ export const url = `redis://${host}:${port}`
 
 /** The time limit of sockets: an election holds up answers for some seconds. */
 export const patienceMs = 15_000
+/** How long to wait for a job or a message. */
+export const resultMs = 60_000
 const pollMs = 10
 /** By so much servers may be ahead: they read the clock once for many commands, and count milliseconds. */
-const earlyMs = 50
+export const earlyMs = 50
 
 let operations = 0
 /** Errors that a program has only told by an event, and gone on. */
@@ -46,6 +48,14 @@ export class Expiry {
     if (lateMs > patienceMs) throw new Error(`still ${inspect(got)}`)
     await sleep(pollMs)
     return true
+  }
+}
+
+export async function waitUntil(condition) {
+  const deadline = performance.now() + resultMs
+  while (!(await condition())) {
+    if (performance.now() > deadline) throw new Error(`still false after ${resultMs} ms: ${condition}`)
+    await sleep(pollMs)
   }
 }
 

@@ -11,21 +11,30 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import os
+import re
+import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryFile
 from uuid import uuid4
 
-HOST, _, _port = sys.argv[1].rpartition(":")
+# A library's worker has its own command line, so it inherits the arguments through the environment.
+_address, _seconds, *CHOSEN = os.environ.setdefault("DRIVER_ARGUMENTS", " ".join(sys.argv[1:])).split()
+HOST, _, _port = _address.rpartition(":")
 PORT = int(_port)
 URL = f"redis://{HOST}:{PORT}/0"
-SECONDS = float(sys.argv[2])
-CHOSEN = sys.argv[3:]
+SECONDS = float(_seconds)
 
 PATIENCE_S = 15
 """The time limit of sockets: an election holds up answers for some seconds."""
+RESULT_S = 60
+"""How long to wait for a job. The first one also waits for the worker to start."""
 POLL_S = 0.01
 EARLY_S = 0.05
 """By so much servers may be ahead: they read the clock once for many commands, and count milliseconds."""
@@ -69,6 +78,39 @@ def together(count: int, work: Callable[[], object]) -> None:
     with ThreadPoolExecutor(count) as threads:
         for future in [threads.submit(work) for _ in range(count)]:
             future.result()
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + RESULT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"the condition is still false after {RESULT_S} s"
+        time.sleep(5 * POLL_S)
+
+
+@contextmanager
+def not_before(seconds: float) -> Iterator[None]:
+    """Check that the block, which waits for a delayed job, takes at least this long."""
+    due = time.monotonic() + seconds
+    yield
+    assert time.monotonic() > due - EARLY_S, f"{due - time.monotonic():.3f} s too early"
+
+
+@contextmanager
+def worker(program: str, *arguments: str) -> Iterator[None]:
+    """Run a library's worker command. It must keep running, and must not log an error of its Redis client."""
+    command = [Path(sys.executable).with_name(program), *arguments]
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent), "PYTHONUNBUFFERED": "1"}
+    with TemporaryFile("a+") as log, subprocess.Popen(command, stdout=log, stderr=log, env=environment) as process:
+        try:
+            yield
+            assert process.poll() is None, f"the worker exited with code {process.returncode}"
+        finally:
+            log.seek(0)
+            output = log.read()
+            print(output[-20_000:], file=sys.stderr)
+            process.terminate()
+    errors = re.findall(r".*(?:redis\.exceptions|(?:Connection|Response|Timeout)Error|connect to Redis).*", output)
+    assert not errors, errors
 
 
 def main(*works: Callable[[str], object]) -> None:

@@ -1,8 +1,9 @@
 // The Sentinel mode of ioredis. test_sentinel_clients.py describes the arguments and the output.
 
 import Redis from 'ioredis'
+import { countForever, nodesOf } from './failover.mjs'
 
-const nodes = JSON.parse(process.argv[2]).map(([host, port]) => ({ host, port }))
+const nodes = nodesOf(process.argv[2])
 
 const options = {
   name: 'mymaster',
@@ -16,17 +17,4 @@ const master = new Redis(options).on('error', console.error)
 // The failover detector cannot subscribe to +switch-master. This checks that enabling it does no harm.
 const replica = new Redis({ ...options, role: 'slave', failoverDetector: true }).on('error', console.error)
 
-async function repeat(command) {
-  for (;;) {
-    try {
-      return await command()
-    } catch (error) {
-      console.log(`error ${error.message}`)
-    }
-  }
-}
-
-for (;;) {
-  const count = await repeat(() => master.incr('counter'))
-  console.log(`count ${count} ${await repeat(() => replica.get('counter'))}`)
-}
+await countForever(master, replica)

@@ -1,8 +1,9 @@
 // The Sentinel client of node-redis. test_sentinel_clients.py describes the arguments and the output.
 
 import { createSentinel } from 'redis'
+import { countForever, nodesOf } from './failover.mjs'
 
-const nodes = JSON.parse(process.argv[2]).map(([host, port]) => ({ host, port }))
+const nodes = nodesOf(process.argv[2])
 
 const client = createSentinel({
   name: 'mymaster',
@@ -13,17 +14,4 @@ const client = createSentinel({
 })
 await client.on('error', console.error).connect()
 
-async function repeat(command) {
-  for (;;) {
-    try {
-      return await command()
-    } catch (error) {
-      console.log(`error ${error.message}`)
-    }
-  }
-}
-
-for (;;) {
-  const count = await repeat(() => client.incr('counter'))
-  console.log(`count ${count} ${await repeat(() => client.get('counter'))}`)
-}
+await countForever(client, client)

@@ -21,18 +21,28 @@ import pytest
 
 from tests.cluster.harness import HOST, ROOT, Cluster, eventually
 
-MISSING = {"limits_windows.py moving": "lists"}
-"""What kvnode lacks, by how the names begin of those that need it, which pass with Redis only.."""
-
 SERVER = os.environ.get("KVNODE_PROGRAMS_SERVER", "")
 HERE = Path(__file__).parent
 INSTALLED = ROOT / ".venv" / "programs"
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("KVNODE_", "PYTHON"))}
 
 QUICK = ["redis_lock.py", "redis_transaction.py", "django_cache.py"]
+QUEUES = [
+    "apscheduler_jobs.py",
+    "celery_tasks.py",
+    "channels_layers.py",
+    "dramatiq_actors.py",
+    "huey_tasks.py",
+    "rq_jobs.py",
+]
+"""These use the libraries in requirements-queues.txt."""
 ALL = [
     *QUICK,
+    *QUEUES,
     "aiocache_cache.py",
+    "arq_jobs.py",
+    "bullmq.mjs results delayed retries flows",
+    "bullmq.mjs drain",
     "cache-manager.mjs",
     "cashews_cache.py",
     "connect-redis.mjs",
@@ -41,12 +51,12 @@ ALL = [
     "flask_cache.py",
     "flask_sessions.py",
     "keyv.mjs",
-    "limits_windows.py fixed sliding",
-    "limits_windows.py moving",
+    "limits_windows.py",
     "rate-limit-redis.mjs",
     "rate-limiter-flexible.mjs",
     "redlock.mjs",
     "slowapi_limits.py",
+    "socket-io.mjs",
     "unstorage.mjs",
 ]
 """Drivers; where not all of their functions are meant, with the names of those that are."""
@@ -60,9 +70,32 @@ def interpreter(program: str) -> str:
         path = shutil.which("node") if (INSTALLED / "node_modules").exists() else None
     elif program.startswith("redis_"):
         path = sys.executable  # redis-py is here
+    elif program.startswith("arq_"):
+        path = shutil.which(f"{INSTALLED}-arq/bin/python")
+    elif program in QUEUES or program.startswith("celery_"):
+        path = shutil.which(f"{INSTALLED}-queues/bin/python")
     else:
         path = shutil.which(INSTALLED / "bin" / "python")
-    return path or pytest.skip("the library is not installed (`make test-programs` installs it; Node.js ones need npm)")
+    return path or pytest.skip("the library is not installed (`make libraries` installs it; Node.js ones need npm)")
+
+
+def kill_group(process: subprocess.Popen) -> None:
+    """Kill a process that was started with `process_group=0`, and the workers that it has started."""
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def leader_other_than(node: str, cluster: Cluster) -> str:
+    """Return the leader. If that is `node`, first pause it until another node leads."""
+    others = [id for id in cluster.ids if id != node]
+    while (leader := cluster.wait_for_leader()) == node:
+        cluster.send_signal(node, signal.SIGSTOP)
+        try:
+            eventually(lambda: cluster.info(others[0])["leader"] in others, "another node leads")
+        finally:
+            cluster.send_signal(node, signal.SIGCONT)
+    return leader
 
 
 def drive(
@@ -73,7 +106,7 @@ def drive(
     command = [interpreter(driver), HERE / driver, address, str(seconds), *works]
     output, log = directory / "output", directory / "log"
     with output.open("wb") as out, log.open("wb") as err:
-        process = subprocess.Popen(command, stdout=out, stderr=err, env=ENVIRONMENT, cwd=directory)
+        process = subprocess.Popen(command, stdout=out, stderr=err, env=ENVIRONMENT, cwd=directory, process_group=0)
         try:
             for pause_s in kills_s:
                 with suppress(subprocess.TimeoutExpired):
@@ -82,8 +115,7 @@ def drive(
                 kill()
             process.wait(seconds + ENDS_S)
         finally:
-            process.kill()
-            process.wait()
+            kill_group(process)
     assert process.returncode == 0, log.read_text()
     assert json.loads(output.read_text().splitlines()[-1])["operations"]
 
@@ -93,23 +125,11 @@ def use(program: str, request: pytest.FixtureRequest, directory: Path, seconds: 
     if SERVER:
         drive(program, SERVER, directory, seconds, [], int)
         return
-    for beginning, what in MISSING.items():
-        if program.startswith(beginning):
-            pytest.skip(f"kvnode lacks {what}")
     cluster: Cluster = request.getfixturevalue("cluster")
     node = cluster.followers()[0]
-    others = [id for id in cluster.ids if id != node]
 
     def kill() -> None:
-        """The leader, which starts again. Should the program's own node lead, it pauses until another one does."""
-        while (leader := cluster.wait_for_leader()) == node:
-            cluster.send_signal(node, signal.SIGSTOP)
-            try:
-                eventually(lambda: cluster.info(others[0])["leader"] in others, "another leads")
-            finally:
-                cluster.send_signal(node, signal.SIGCONT)
-        cluster.kill(leader)
-        cluster.start(leader)
+        cluster.restart(leader_other_than(node, cluster))
 
     drive(program, f"{HOST}:{cluster.client_ports[node]}", directory, seconds, kills_s, kill)
     cluster.wait_until_equal()

@@ -1,0 +1,33 @@
+// A BullMQ producer or worker. test_job_queues.py describes the arguments and the output.
+
+import { createInterface } from 'node:readline'
+import { Queue, Worker } from 'bullmq'
+import { nodesOf, repeat, report } from './failover.mjs'
+
+const concurrency = 10
+const [role, nodes] = [process.argv[2], nodesOf(process.argv[3])]
+const connection = nodes.length === 1 ? nodes[0] : { name: 'mymaster', sentinels: nodes }
+
+async function produce() {
+  const queue = new Queue('jobs', { connection }).on('error', report)
+  const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]()
+  const jobs = []
+  async function send() {
+    for (let line; !(line = await lines.next()).done; ) {
+      const number = Number(line.value)
+      jobs.push([number, (await repeat(() => queue.add('double', { number }))).id])
+      console.log(`sent ${number}`)
+    }
+  }
+  await Promise.all(Array.from({ length: concurrency }, send))
+  for (const [number, id] of jobs) if ((await queue.getJob(id))?.returnvalue === 2 * number) console.log(`result ${number}`)
+  await queue.close()
+}
+
+async function double({ data: { number } }) {
+  console.log(`ran ${number}`)
+  return 2 * number
+}
+
+if (role === 'produce') await produce()
+else new Worker('jobs', double, { connection, concurrency }).on('error', report)
