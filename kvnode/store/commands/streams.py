@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import Any, Final
+from typing import Final
 
 from kvnode.reply import OK, CommandError, NullArray, Reply
 from kvnode.store.commands.arguments import INT64_MAX, OPTIONS_MAX, each_option, keyword, parse_int64, syntax_error
@@ -14,7 +13,6 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.types.stream_value import FIELDS_MAX, ID, ID_BYTES, MAX_ID, ZERO_ID, Stream, format_id
 from kvnode.store.view import View
 
-TRIM_SLICE: Final = 1_000  # entries in one effect
 BATCH_ENTRIES: Final = 100
 BATCH_BYTES: Final = 4_096
 """`~` trims in batches of about the size of Redis's nodes, so that most XADDs log no trim."""
@@ -76,10 +74,8 @@ class Options:
             self.has_seq = not text.endswith(b"-*")
             self.id = parse_id(text if self.has_seq else text[:-1] + b"0")
 
-    def excess(self, stream: Stream | None) -> int:
+    def excess(self, stream: Stream) -> int:
         """Return how many entries to remove from the front."""
-        if stream is None or not self.trims:
-            return 0
         entries = stream.entries
         excess = entries.count_between(b"", self.min_id) if self.min_id else entries.count - self.length_max
         if excess <= 0 or not self.is_approximate:
@@ -104,7 +100,7 @@ def _parse_count(text: bytes, if_negative: str) -> int:
     grows=True,
     complexity="O(1), and O(N) for N entries trimmed",
 )
-def xadd(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def xadd(store: Evaluation, args: list[bytes]) -> Reply:
     options = Options(args, True)
     words = len(args) - options.end - 1
     if words < 2 or words % 2:
@@ -119,25 +115,12 @@ def xadd(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     store.limits.check_value_bytes(size)
     store.limits.check(args[1], b"")
     stream = stream_of(store.lookup(args[1]))
-    if options.excess(stream) > TRIM_SLICE:
-        return _add_in_slices(store, args, options)
-    id_ = _add(store, args, options, stream)
-    if options.trims and (excess := options.excess(stream_of(store.lookup(args[1])))):
-        store.take(("XTRIM", args[1], excess))
-    return id_
-
-
-def _add(store: Evaluation, args: list[bytes], options: Options, stream: Stream | None) -> bytes | None:
     if stream is None and not options.creates:
         return None
     id_ = _next_id(options, ZERO_ID if stream is None else stream.last_id(), store.now_ms)
     store.take(("XADD", args[1], id_, *args[options.end + 1 :]))
-    return id_
-
-
-def _add_in_slices(store: Evaluation, args: list[bytes], options: Options) -> Reading:
-    id_ = _add(store, args, options, stream_of(store.lookup(args[1])))
-    yield from _trim_in_slices(store, args[1], options)
+    if options.trims:
+        _trim(store, args[1], options)
     return id_
 
 
@@ -164,21 +147,15 @@ def _next_id(options: Options, last_id: bytes, now_ms: int) -> bytes:
     frees=True,
     complexity="O(N) for N entries removed",
 )
-def xtrim(store: Evaluation, args: list[bytes]) -> Reply | Reading:
-    options = Options(args, False)
-    excess = options.excess(stream_of(store.lookup(args[1])))
-    if excess > TRIM_SLICE:
-        return _trim_in_slices(store, args[1], options)
+def xtrim(store: Evaluation, args: list[bytes]) -> Reply:
+    return _trim(store, args[1], Options(args, False))
+
+
+def _trim(store: Evaluation, key: bytes, options: Options) -> int:
+    stream = stream_of(store.lookup(key))
+    excess = 0 if stream is None else options.excess(stream)
     if excess:
-        store.take(("XTRIM", args[1], excess))
-    return excess
-
-
-def _trim_in_slices(store: Evaluation, key: bytes, options: Options) -> Generator[Any, None, int]:
-    excess = options.excess(stream_of(store.lookup(key)))
-    for done in range(0, excess, TRIM_SLICE):
-        store.take(("XTRIM", key, min(TRIM_SLICE, excess - done)))
-        yield
+        store.take(("XTRIM", key, excess))
     return excess
 
 

@@ -20,11 +20,12 @@ ROW_BYTES: Final = 105
 class Chunk:
     """Consecutive elements. Copies of a table share their chunks, and only the table with this `owner` changes one."""
 
-    def __init__(self, garbage: Garbage, owner: object, names: list[bytes], values: list[bytes]) -> None:
+    def __init__(self, garbage: Garbage, owner: object, names: list[bytes], values: list[bytes], size: int) -> None:
         self.garbage = garbage
         self.owner = owner
         self.names = names
         self.values = values
+        self.size = size
 
     def __del__(self) -> None:
         if len(self.names) > FREED_AT_ONCE_MAX:
@@ -37,7 +38,7 @@ class SortedTable(Table):
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
         self._owner = object()
-        self._chunks = [Chunk(garbage, self._owner, [], [])]
+        self._chunks = [Chunk(garbage, self._owner, [], [], 0)]
         self._starts = [b""]  # Each chunk holds the names from its start up to the next start.
 
     def footprint(self) -> int:
@@ -49,6 +50,21 @@ class SortedTable(Table):
         copy._chunks, copy._starts = self._chunks.copy(), self._starts.copy()
         copy.count, copy.size = self.count, self.size
         self._owner = object()
+        return copy
+
+    def without_first(self, count: int) -> SortedTable:
+        """Return a copy that lacks the first `count` elements. Whole chunks are skipped in constant time each."""
+        copy = self.copy()
+        skipped = 0
+        while skipped + 1 < len(self._chunks) and len(self._chunks[skipped].names) <= count:
+            chunk = self._chunks[skipped]
+            count -= len(chunk.names)
+            copy.count -= len(chunk.names)
+            copy.size -= chunk.size
+            skipped += 1
+        copy._chunks, copy._starts = self._chunks[skipped:], [b"", *self._starts[skipped + 1 :]]
+        for _number in range(count):
+            copy.put(copy.first(), None)
         return copy
 
     def first(self) -> bytes:
@@ -81,36 +97,42 @@ class SortedTable(Table):
             if value is not None:
                 chunk.names.insert(at, name)
                 chunk.values.insert(at, value)
-                self.count += 1
-                self.size += len(name) + len(value)
+                self._grew(chunk, 1, len(name) + len(value))
                 if len(chunk.names) > CHUNK_MAX:
                     self._split(number)
             return None
         old = chunk.values[at]
         if value is not None:
             chunk.values[at] = value
-            self.size += len(value) - len(old)
+            self._grew(chunk, 0, len(value) - len(old))
             return old
         chunk.names.pop(at)
         chunk.values.pop(at)
-        self.count -= 1
-        self.size -= len(name) + len(old)
+        self._grew(chunk, -1, -len(name) - len(old))
         if not self._merge(number):
             self._merge(number - 1)
         return old
 
+    def _grew(self, chunk: Chunk, count: int, size: int) -> None:
+        self.count += count
+        self.size += size
+        chunk.size += size
+
     def _own(self, number: int) -> Chunk:
         chunk = self._chunks[number]
         if chunk.owner is not self._owner:
-            chunk = Chunk(self.garbage, self._owner, chunk.names.copy(), chunk.values.copy())
+            chunk = Chunk(self.garbage, self._owner, chunk.names.copy(), chunk.values.copy(), chunk.size)
             self._chunks[number] = chunk
         return chunk
 
     def _split(self, number: int) -> None:
         chunk = self._chunks[number]
         half = len(chunk.names) // 2
-        self._chunks.insert(number + 1, Chunk(self.garbage, self._owner, chunk.names[half:], chunk.values[half:]))
-        self._starts.insert(number + 1, chunk.names[half])
+        names, values = chunk.names[half:], chunk.values[half:]
+        size = sum(map(len, names)) + sum(map(len, values))
+        self._chunks.insert(number + 1, Chunk(self.garbage, self._owner, names, values, size))
+        self._starts.insert(number + 1, names[0])
+        chunk.size -= size
         chunk.names, chunk.values = chunk.names[:half], chunk.values[:half]
 
     def _merge(self, number: int) -> bool:
@@ -123,6 +145,7 @@ class SortedTable(Table):
         chunk, following = self._own(number), self._own(number + 1)
         chunk.names, following.names = chunk.names + following.names, []
         chunk.values, following.values = chunk.values + following.values, []
+        chunk.size += following.size
         self._chunks.pop(number + 1)
         self._starts.pop(number + 1)
         return True

@@ -34,7 +34,7 @@ COUNTS: Final = Struct(">4Q")
 def dump_stream(value: Stream) -> Iterator[list[bytes]]:
     stream = value.copy()
     tables = stream.dumped_tables()
-    yield [stream.packed_header(), COUNTS.pack(*[table.count for table in tables])]
+    yield [stream.header, COUNTS.pack(*[table.count for table in tables])]
     for table in tables:
         yield from table.pages(b"", END, table.count)
 

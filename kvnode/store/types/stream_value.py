@@ -1,24 +1,24 @@
 """A stream in memory: a few flat tables of bytes. Its dump holds the same names and values.
 
     table       name                               value
-    header      the empty string                   last id, highest deleted id, entries added
     entries     id                                 msgpack array of the fields and values
     groups      group                              last delivered id, entries read (-1 if unknown)
     consumers   scope(group), consumer             seen time
     pending     scope(group), id                   delivery time, delivery count, consumer
     owned       scope(group), scope(consumer), id  the same as in `pending`; this index is not dumped
 
+The header holds the last id, the highest deleted id and the number of entries ever added.
 An id is two big-endian 8-byte numbers, so ids sort as bytes. Other numbers also take 8 bytes.
 """
 
 from __future__ import annotations
 
 from struct import Struct
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
-from kvnode.store.table import Collection, Garbage, Table
+from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sorted_table import SortedTable
 
 ID_BYTES: Final = 16
@@ -44,6 +44,10 @@ DELIVERY: Final = Struct(">qq")
 DELIVERY_BYTES: Final = 16
 EMPTY_HEADER: Final = HEADER.pack(ZERO_ID, ZERO_ID, 0)
 
+HEADER_PART: Final = b"header"
+ENTRIES_PART: Final = b"entries"
+STREAM_BYTES: Final = 400
+
 pack_fields: Final = msgpack.Packer().pack
 unpack_fields: Final = msgpack.unpackb
 
@@ -62,49 +66,50 @@ def owned_name(pending_name: bytes, delivery: bytes) -> bytes:
     return pending_name[:-ID_BYTES] + scope(delivery[DELIVERY_BYTES:]) + pending_name[-ID_BYTES:]
 
 
-class Stream(Collection):
-    """The tables have the counts and sizes. Those of the stream itself stay 0."""
+class Stream(Table):
+    """The stream is a Table only so that `Contents.put_element` can replace its header, or all its entries at once."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
-        self.header = Table(garbage)
-        self.header.put(b"", EMPTY_HEADER)
+        self.header = EMPTY_HEADER
         self.entries = SortedTable(garbage)
         self.groups = SortedTable(garbage)
         self.consumers = SortedTable(garbage)
         self.pending = SortedTable(garbage)
         self.owned = SortedTable(garbage)
 
+    def put(self, name: bytes, value: Any) -> Any:
+        old: Any
+        if name == HEADER_PART:
+            old, self.header = self.header, value
+        else:
+            old, self.entries = self.entries, value
+        return old
+
     def dumped_tables(self) -> list[SortedTable]:
         return [self.entries, self.groups, self.consumers, self.pending]
 
     def footprint(self) -> int:
-        size = self.header.footprint() + self.owned.footprint()
-        for table in self.dumped_tables():
-            size += table.footprint()
-        return size
+        size = STREAM_BYTES + self.entries.footprint() + self.groups.footprint() + self.consumers.footprint()
+        return size + self.pending.footprint() + self.owned.footprint()
 
     def copy(self) -> Stream:
         """This takes microseconds, because the tables share their chunks with the copy."""
         copy = Stream(self.garbage)
-        copy.header, copy.owned = self.header.copy(), self.owned.copy()
+        copy.header, copy.owned = self.header, self.owned.copy()
         copy.entries, copy.groups, copy.consumers, copy.pending = [table.copy() for table in self.dumped_tables()]
         return copy
 
-    def packed_header(self) -> bytes:
-        header: bytes = self.header.get(b"")
-        return header
-
     def last_id(self) -> bytes:
-        return self.packed_header()[:ID_BYTES]
+        return self.header[:ID_BYTES]
 
     def deleted_id(self) -> bytes:
         """Return the highest id that XDEL has deleted."""
-        return self.packed_header()[ID_BYTES : 2 * ID_BYTES]
+        return self.header[ID_BYTES : 2 * ID_BYTES]
 
     def added(self) -> int:
         """Return the number of entries that were ever added."""
-        return int.from_bytes(self.packed_header()[2 * ID_BYTES :], "big")
+        return int.from_bytes(self.header[2 * ID_BYTES :], "big")
 
     def first_id(self) -> bytes:
         return self.entries.first() if self.entries.count else ZERO_ID

@@ -12,8 +12,10 @@ from kvnode.store.types.interface import ValueType
 from kvnode.store.types.stream_dumps import dump_stream, extent_of, load_stream
 from kvnode.store.types.stream_value import (
     DELIVERY,
+    ENTRIES_PART,
     GROUP,
     HEADER,
+    HEADER_PART,
     ID,
     NUMBER_MAX,
     SEEN,
@@ -22,6 +24,9 @@ from kvnode.store.types.stream_value import (
     pack_fields,
     scope,
 )
+
+TRIMMED_SINGLY_MAX = 128
+"""It is not Final, so that tests can lower it."""
 
 
 def _id(text: bytes) -> bytes:
@@ -44,33 +49,37 @@ def _created(contents: Contents, entry: Entry) -> Stream:
 
 def _xadd(contents: Contents, entry: Entry) -> None:
     stream, key, id_ = _created(contents, entry), entry[1], _id(entry[2])
-    last_id, deleted_id, added = HEADER.unpack(stream.packed_header())
+    last_id, deleted_id, added = HEADER.unpack(stream.header)
     if id_ <= last_id:
         raise ValueError("the id is not above the stream's last id")
     contents.put_element(key, stream.entries, id_, pack_fields(entry[3:]))
-    contents.put_element(key, stream.header, b"", HEADER.pack(id_, deleted_id, min(added + 1, NUMBER_MAX)))
+    contents.put_element(key, stream, HEADER_PART, HEADER.pack(id_, deleted_id, min(added + 1, NUMBER_MAX)))
 
 
 def _xtrim(contents: Contents, entry: Entry) -> None:
-    entries = _stream(contents, entry).entries
+    """A large trim replaces the table. Its log entry is short, so a follower applies it in one step."""
+    stream = _stream(contents, entry)
     _, key, count = entry
+    if count > TRIMMED_SINGLY_MAX:
+        contents.put_element(key, stream, ENTRIES_PART, stream.entries.without_first(count))
+        return
     for _number in range(count):
-        contents.put_element(key, entries, entries.first(), None)
+        contents.put_element(key, stream.entries, stream.entries.first(), None)
 
 
 def _xdel(contents: Contents, entry: Entry) -> None:
     stream, key = _stream(contents, entry), entry[1]
-    last_id, deleted_id, added = HEADER.unpack(stream.packed_header())
+    last_id, deleted_id, added = HEADER.unpack(stream.header)
     for text in entry[2:]:
         id_ = _id(text)
         contents.put_element(key, stream.entries, id_, None)
         deleted_id = max(deleted_id, id_)
-    contents.put_element(key, stream.header, b"", HEADER.pack(last_id, deleted_id, added))
+    contents.put_element(key, stream, HEADER_PART, HEADER.pack(last_id, deleted_id, added))
 
 
 def _xsetid(contents: Contents, entry: Entry) -> None:
     _, key, last_id, added, deleted_id = entry
-    contents.put_element(key, _created(contents, entry).header, b"", HEADER.pack(_id(last_id), _id(deleted_id), added))
+    contents.put_element(key, _created(contents, entry), HEADER_PART, HEADER.pack(_id(last_id), _id(deleted_id), added))
 
 
 def _xgroup(contents: Contents, entry: Entry) -> None:

@@ -5,10 +5,11 @@ from collections.abc import Generator
 import pytest
 
 from kvnode.net.replies import RESP2, RESP3, SLICE_ELEMENTS, encode, encode_in_slices
-from kvnode.reply import OK, Pairs, Reply
+from kvnode.reply import OK, Members, Pairs, Reply, Rows
 
 LONG: list[Reply] = [b"key:%d" % number for number in range(3 * SLICE_ELEMENTS + 7)]
 PAIRS = Pairs([*LONG, None])
+NESTED = Pairs([b"key", Rows(PAIRS.flat, lambda name, value: [name, [value]])], is_map=True, is_nested=True)
 
 
 def drain(slices: Generator[None, None, bytes]) -> tuple[bytes, int]:
@@ -24,7 +25,10 @@ def drain(slices: Generator[None, None, bytes]) -> tuple[bytes, int]:
 @pytest.mark.parametrize("protocol", [RESP2, RESP3])
 @pytest.mark.parametrize(
     "reply",
-    [OK, None, 7, b"value", [], LONG, [b"0", LONG], [None, [1, [b"a", LONG]]], PAIRS, Pairs(PAIRS.flat, is_map=True)],
+    [
+        *[OK, None, 7, b"value", [], LONG, [b"0", LONG], [None, [1, [b"a", LONG]]], [bytes(20_000), *LONG]],
+        *[PAIRS, Pairs(PAIRS.flat, is_map=True), NESTED, [Members(LONG)]],
+    ],
 )
 def test_the_bytes_are_those_of_encode(reply: Reply, protocol: int) -> None:
     data, _ = drain(encode_in_slices(reply, protocol))
@@ -35,3 +39,15 @@ def test_a_long_array_is_encoded_in_slices() -> None:
     for reply in ([b"0", LONG], PAIRS):
         _, pauses = drain(encode_in_slices(reply, RESP3))
         assert pauses == 4
+
+
+def test_slices_count_elements_at_any_depth() -> None:
+    for reply in (NESTED, [[[name]] for name in LONG]):
+        _, pauses = drain(encode_in_slices(reply, RESP2))
+        assert 6 <= pauses <= 12
+
+
+def test_nested_pairs_are_a_map_only_in_resp3() -> None:
+    reply = Pairs([b"k", Rows([1, 2], lambda first, second: first + second)], is_map=True, is_nested=True)
+    assert encode(reply, RESP2) == b"*1\r\n*2\r\n$1\r\nk\r\n*1\r\n:3\r\n"
+    assert encode(reply, RESP3) == b"%1\r\n$1\r\nk\r\n*1\r\n:3\r\n"

@@ -14,7 +14,7 @@ from kvnode.reply import CommandError
 from kvnode.store.commands import stream_slices
 from kvnode.store.commands.table import resolve
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.types import sorted_table
+from kvnode.store.types import sorted_table, streams
 from kvnode.store.types.registry import effects_of
 from tests.evaluating import Leader, drain
 from tests.key_space import plain
@@ -153,7 +153,7 @@ def check_dumps(leader):
         value = leader.keyspace.lookup(key)
         loaded.apply(list(effects_of(key, value)))
         assert plain(loaded.lookup(key)) == plain(value)
-    assert loaded.db.memory == leader.keyspace.db.memory == leader.follower.db.memory
+    assert loaded.memory == leader.keyspace.memory == leader.follower.memory
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -161,6 +161,7 @@ def test_random_commands_reply_as_in_redis(redis_server, monkeypatch, seed):
     if seed >= 2:
         monkeypatch.setattr(sorted_table, "CHUNK_MAX", 4)
         monkeypatch.setattr(stream_slices, "SLICE_ROWS", 5)
+        monkeypatch.setattr(streams, "TRIMMED_SINGLY_MAX", 1)
     random, leader, protocol = Random(seed), Leader(), 2 + seed % 2
     words = Words(random)
     leader.keyspace.now_ms = 1_700_000_000_000
@@ -181,3 +182,42 @@ def test_random_commands_reply_as_in_redis(redis_server, monkeypatch, seed):
             if number % 400 == 399:
                 server.run([b"DEL", b"a", b"b"])
                 leader.ask("DEL", "a", "b")
+
+
+EDGE_CASES = f"""
+XADD e 0-0 f v
+XADD e 0-* f v
+XADD e 5-{TOP} f v
+XADD e {TOP}-{TOP} f v
+XADD e * f v
+XADD e LIMIT 0 * f v
+XRANGE e (5-{TOP} +
+XREAD STREAMS e {TOP}-{TOP}
+XREAD BLOCK x STREAMS e 0
+XREAD BLOCK -1 STREAMS e 0
+XREAD BLOCK 9223372036854775807 STREAMS e 0
+XREAD BLOCK 10 COUNT -1 STREAMS e 0
+XREAD GROUP g c STREAMS e 0
+XREADGROUP COUNT 1 NOACK STREAMS e >
+XGROUP CREATE e g 0 MKSTREAM MKSTREAM ENTRIESREAD 1
+XGROUP CREATE e g 0 ENTRIESREAD -1
+XGROUP SETID e g + ENTRIESREAD 1 ENTRIESREAD 1
+XGROUP SETID e g -
+XREADGROUP GROUP g c STREAMS e e > >
+XAUTOCLAIM e g c 0 - COUNT 576460752303423488
+XCLAIM e g c -5 5-{TOP} IDLE -9 RETRYCOUNT -3
+XTRIM e LIMIT 0
+XTRIM e MAXLEN ~ 1
+XTRIM e MAXLEN ~ 0 LIMIT 1
+XTRIM e MAXLEN ~ 0
+XREADGROUP GROUP g c STREAMS e 0
+"""
+
+
+def test_edge_cases_reply_as_in_redis(redis_server):
+    leader = Leader()
+    with closing(Server(redis_server.connection_pool.connection_kwargs["path"], 2)) as server:
+        requests = [request.encode().split() for request in EDGE_CASES.strip().splitlines()]
+        assert [(args, encode(run(leader, args), 2)) for args in requests] == [
+            (args, server.run(args)) for args in requests
+        ]
