@@ -2,9 +2,10 @@
 
 import pytest
 
+from kvnode.log.files import REAL
+from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.types.registry import effects_of
 from tests.unit.node.small_cluster import led_by
-from tests.unit.node.test_node_folding import folded
 
 ENTRY = [b"1-0", [b"f", b"v"]]
 
@@ -16,7 +17,7 @@ def ask(cluster, client, *requests):
 
 
 @pytest.mark.parametrize("node", "AB")
-def test_long_commands_run_at_any_node_and_fold_into_a_checkpoint(node):
+def test_long_commands_run_at_any_node_and_fold_into_a_checkpoint(node, tmp_path):
     cluster = led_by("A")
     client = cluster.client(node)
     ids = [b"%d-0" % number for number in range(1, 2_101)]
@@ -32,8 +33,10 @@ def test_long_commands_run_at_any_node_and_fold_into_a_checkpoint(node):
     assert ask(cluster, client, "XTRIM s MAXLEN 47", "XGROUP DELCONSUMER s g a", "XPENDING s g")[0] == 5
     states = [list(effects_of(b"s", cluster[name].applier.keyspace.lookup(b"s"))) for name in "ABC"]
     assert states[0] == states[1] == states[2]
-    log = [entry for record in cluster.hosts["B"].records for entry in record.entries]
-    assert [entry for entry in folded([], log) if entry[1] == b"s"] == states[0]
+    folding = Folding(REAL, tmp_path / "checkpoint")
+    for record in cluster.hosts["B"].records:
+        folding.add(record.entries, record.size)
+    assert [entry for entry in folding.entries(None, lambda _: None) if entry[1] == b"s"] == states[0]
 
 
 @pytest.mark.parametrize(
