@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import CommandError, Pairs, Reply
+from kvnode.store.commands.long_list import LongList
 from kvnode.store.commands.scores import score_reply
 from kvnode.store.commands.spec import Reading
 from kvnode.store.effects import split
@@ -37,36 +38,40 @@ def is_quick_write(zset: SortedSet, start: int, stop: int) -> bool:
 
 
 class Listing:
-    """Builds a reply of members, each followed by its score if `with_scores` is set, within the limit on its size."""
+    """Converts members to the elements of a reply, within the limit on its size."""
 
     def __init__(self, view: View, with_scores: bool) -> None:
-        self.flat: list[Reply] = []
         self._limits = view.limits
         self._with_scores = with_scores
         self._size = 0
 
-    def add(self, scored: Scored) -> None:
+    def elements(self, scored: Scored) -> list[Reply]:
+        """Return the next members, each followed by its score if scores are wanted."""
+        flat: list[Reply] = []
         for pair in scored:
             member: bytes = pair[1]
-            self.flat.append(member)
+            flat.append(member)
             self._size += len(member)
             if self._with_scores:
                 score = score_reply(pair[0])
-                self.flat.append(score)
+                flat.append(score)
                 self._size += len(score.data)
         self._limits.check_reply_bytes(self._size)
+        return flat
 
-    def reply(self) -> Reply:
-        return Pairs(self.flat) if self._with_scores else self.flat
+
+def list_at_once(view: View, scored: Scored, with_scores: bool) -> Reply:
+    flat = Listing(view, with_scores).elements(scored)
+    return Pairs(flat) if with_scores else flat
 
 
 def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> Reading:
-    """`slices` must have copied its references when it yields the first one."""
-    listing = Listing(view, with_scores)
+    """`slices` must have made its copy when it yields the first one."""
+    listing, flat = Listing(view, with_scores), LongList(view.keyspace.garbage)
     for scored in slices:
-        listing.add(scored)
+        flat.add(listing.elements(scored))
         yield DETACHED
-    return listing.reply()
+    return Pairs(flat) if with_scores else flat
 
 
 def remove_members(store: Evaluation, key: bytes, members: list[bytes]) -> None:

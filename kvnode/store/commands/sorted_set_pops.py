@@ -8,6 +8,7 @@ from kvnode.reply import NullArray, Pairs, Reply
 from kvnode.store.commands.arguments import keyword, syntax_error
 from kvnode.store.commands.blocking import Wait, for_element, parse_timeout
 from kvnode.store.commands.elements import NOT_POSITIVE, parse_at_least
+from kvnode.store.commands.long_list import LongList
 from kvnode.store.commands.scored import (
     Listing,
     check_key_count,
@@ -44,17 +45,14 @@ def _pop_many(store: Evaluation, key: bytes, is_max: bool, count: int, names_key
 
 
 def _pop_ranks(store: Evaluation, key: bytes, start: int, stop: int, is_max: bool, names_key: bool) -> Reading:
-    listing = Listing(store, True)
-    nested: list[Reply] = []
+    listing, popped = Listing(store, True), LongList(store.keyspace.garbage)
     # Safety: the reply is built first, so that one that is too large is refused before anything is removed.
     for scored in sorted_set(store, key).slices(start, stop, is_max):
-        listing.add(scored)
-        if names_key:
-            for i in range(2 * len(nested), len(listing.flat), 2):
-                nested.append(listing.flat[i : i + 2])
+        flat = listing.elements(scored)
+        popped.add([flat[i : i + 2] for i in range(0, len(flat), 2)] if names_key else flat)
         yield
     yield from remove_ranks(store, key, start, stop)
-    return [key, nested] if names_key else Pairs(listing.flat)
+    return [key, popped] if names_key else Pairs(popped)
 
 
 def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | Reading:

@@ -8,8 +8,8 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.commands.scored import (
     QUICK_MEMBERS_MAX,
-    Listing,
     is_quick_write,
+    list_at_once,
     list_in_slices,
     remove_ranks,
     sorted_set,
@@ -118,9 +118,7 @@ def _list(view: View, args: list[bytes], by: bytes, is_reversed: bool, may_choos
     zset, start, stop = range_.find(view)
     if stop - start > QUICK_MEMBERS_MAX:
         return _list_in_slices(view, range_)
-    listing = Listing(view, range_.with_scores)
-    listing.add(zset.between(start, stop, range_.is_reversed))
-    return listing.reply()
+    return list_at_once(view, zset.between(start, stop, range_.is_reversed), range_.with_scores)
 
 
 def _list_in_slices(view: View, range_: Range) -> Reading:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import OPTIONS_MAX, keyword, syntax_error
-from kvnode.store.commands.elements import ONE_PAGE_BYTES_MAX, PICKS_MAX, parse_random_count, random_slices
+from kvnode.store.commands.elements import ONE_PAGE_BYTES_MAX, parse_random_count
 from kvnode.store.commands.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.commands.scored import QUICK_MEMBERS_MAX, list_in_slices, remove_members, sorted_set
 from kvnode.store.commands.scores import format_score, parse_score, score_reply
@@ -16,7 +16,7 @@ from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN
-from kvnode.store.types.sorted_sets import Scored, fields_of, logged_score
+from kvnode.store.types.sorted_sets import fields_of, logged_score
 from kvnode.store.view import View
 
 NX: Final = 1
@@ -221,25 +221,21 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> int | None:
     "ZRANDMEMBER key [count:int [WITHSCORES]]",
     READ,
     "Return random members of a sorted set; a negative count allows repeats",
-    complexity="O(M) for M members in the set; O(1) for a small count",
+    complexity="O(N*log(M)) for M members in the set and N in the reply",
 )
 def zrandmember(view: View, args: list[bytes]) -> Reply | Reading:
     if len(args) == 2:
         zset = sorted_set(view, args[1])
-        return zset.pick(view.keyspace.random) if zset.count else None
+        return zset.order[view.keyspace.random.randrange(zset.count)][1] if zset.count else None
     count = parse_random_count(args, b"WITHSCORES")
     size = sorted_set(view, args[1]).count
     reading = _random_members(view, args[1], count, len(args) == 4)
-    return finish(reading) if abs(count) <= PICKS_MAX or max(-count, size) <= QUICK_MEMBERS_MAX else reading
+    return finish(reading) if max(-count, min(count, size)) <= QUICK_MEMBERS_MAX else reading
 
 
 def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> Reading:
-    slices = random_slices(sorted_set(view, key), view.keyspace.random, count)
-    return (yield from list_in_slices(view, map(_as_scored, slices), with_scores))
-
-
-def _as_scored(items: list[Any]) -> Scored:
-    return list(zip(items[1::2], items[::2], strict=True))
+    slices = sorted_set(view, key).random_slices(view.keyspace.random, count)
+    return (yield from list_in_slices(view, slices, with_scores))
 
 
 @command(

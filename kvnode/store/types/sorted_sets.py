@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from math import inf, nextafter
+from random import Random
 from typing import Any, Final
 
 from sortedcontainers import SortedList
@@ -155,6 +156,21 @@ class SortedSet(Table):
         starts = list(range(start, stop, RANK_SLICE))
         for at in starts[::-1] if is_reversed else starts:
             yield source.between(at, min(at + RANK_SLICE, stop), is_reversed)
+
+    def random_slices(self, random: Random, count: int) -> Iterator[Scored]:
+        """Like `slices`, for `count` distinct random members. A negative count allows repeats."""
+        size = self.count
+        total = min(count, size) if count > 0 or not size else -count
+        source = self._copy_order() if total > RANK_SLICE else self
+        moved: dict[int, int] = {}  # A Fisher-Yates shuffle of the ranks, which stores only those that it has moved.
+        for begin in range(0, total, RANK_SLICE):
+            scored: Scored = []
+            for i in range(begin, min(begin + RANK_SLICE, total)):
+                at = random.randrange(i if count > 0 else 0, size)
+                scored.append(source.order[moved.get(at, at)])
+                if count > 0:
+                    moved[at] = moved.pop(i, i)
+            yield scored
 
 
 _EMPTY: Final = SortedSet([])

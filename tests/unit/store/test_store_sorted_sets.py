@@ -165,7 +165,7 @@ def test_a_scan_and_random_picks_of_a_large_set_return_the_scores():
         cursor, items = leader.ask("ZSCAN", "z", cursor or "0", "COUNT", "700")
         found += zip(items[::2], items[1::2], strict=True)
     assert sorted(found) == sorted(scores.items())
-    for count in (5, 3_000, -6_000):
+    for count in (5, 3_000, LARGE, -6_000):
         flat = leader.ask("ZRANDMEMBER", "z", str(count), "WITHSCORES").flat
         assert [scores[name] for name in flat[::2]] == [score.fallback for score in flat[1::2]]
         assert len(flat[::2] if count < 0 else set(flat[::2])) == abs(count)
@@ -182,6 +182,15 @@ def test_a_long_read_sees_the_moment_of_its_first_slice(request_):
     leader.commit()
     free_all(leader.keyspace.garbage)
     assert drain(reading) == members(LARGE - 1)
+
+
+def test_a_long_reply_is_freed_in_slices_once_nothing_uses_it():
+    leader = filled()
+    flat = leader.ask("ZRANGE", "z", "0", "-1", "WITHSCORES").flat
+    free_all(leader.keyspace.garbage)
+    assert flat[::2] == members(LARGE)
+    del flat
+    assert sum(map(len, leader.keyspace.garbage)) == 2 * LARGE
 
 
 LONG_REQUESTS = """
