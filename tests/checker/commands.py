@@ -48,13 +48,26 @@ RIGHT_INTEGERS = {
     "bit": (b"0", b"1"),
     "db": (b"0",),
     "destination-db": (b"0",),
+    "entries-added": (b"42",),
+    "len": (b"0", b"2"),
     "milliseconds": (b"1", b"100", b"100000"),
+    "num-matches": (b"0", b"2"),
     "numkeys": (b"0",),
     "offset": (b"0", b"9", b"100"),
     "seconds": (b"1", b"100"),
     "ttl": (b"0", b"100"),
     "value": (b"0", b"1"),
 }
+RIGHT_STRINGS = {
+    **dict.fromkeys(("id", "lastid", "last-id", "end"), (b"5-1", b"7", b"99999999999999")),
+    **dict.fromkeys(("start", "stop", "threshold", "max-deleted-id"), (b"0", b"2")),
+    **{symbol: (symbol.encode(),) for symbol in "*$~="},
+    "group": (b"5",),
+    "max": (b"+", b"[5"),
+    "min": (b"-", b"(5"),
+}
+BLOCK_SECONDS = (b"0.001", b"0.01")
+BLOCK_MS = (b"1", b"10")
 INTEGERS = (b"1", b"-1", b"42")
 NUMBERS = {"double": (b"1.5", b"-3"), "unix-time": (b"1", b"99999999999")}
 PATTERNS = (b"*", b"?", b"[a-c]*", b"[", b"nothing")
@@ -95,8 +108,13 @@ class Speech:
         """A command that is as its row says."""
         row = row or self._random.choice(ROWS)
         command = row.name.encode().split(b"|")
+        counted = False
         for arg in row.arguments:
-            command += self._some(arg)
+            words = self._some(arg)
+            if counted and arg.type == "key" and not arg.optional:
+                command[-1] = b"%d" % len(words)
+            counted = arg.name == "numkeys"
+            command += words
         return command
 
     def _some(self, arg: Arg) -> list[bytes]:
@@ -120,10 +138,16 @@ class Speech:
             return token + [word for inner in arg.arguments for word in self._some(inner)]
         if arg.type == "key":
             return [*token, random.choice(self.keys)]
+        if arg.name == "timeout" and arg.type == "double":
+            return [*token, random.choice(BLOCK_SECONDS)]
+        if arg.token == "BLOCK":
+            return [*token, random.choice(BLOCK_MS)]
         if arg.name in RIGHT:
             return [*token, random.choice(RIGHT[arg.name])]
         if arg.type == "integer":
             return [*token, random.choice(RIGHT_INTEGERS.get(arg.name, INTEGERS))]
+        if arg.type == "string" and arg.name in RIGHT_STRINGS:
+            return [*token, random.choice(RIGHT_STRINGS[arg.name])]
         if arg.type in NUMBERS:
             return [*token, random.choice(NUMBERS[arg.type])]
         if arg.type == "pattern":

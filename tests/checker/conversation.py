@@ -16,6 +16,10 @@ one reply, in order, and only invalid commands get errors. The exceptions are:
 - A key without the fuzzer's prefix may hold anything, because broken framing can turn other arguments into keys.
 - After WATCH, EXEC may return null and run nothing. It also runs nothing if a command was refused instead of queued.
 - Commands about the connection or the node must get a reply, but its content is not checked.
+- A command that depends on chance or on the clock, such as SPOP, also makes the fuzzer switch to new keys.
+- A blocking command may end the connection. That is how a node reports an unknown outcome or cancels the wait.
+
+The fuzzer stays in database 0 and subscribes to nothing.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
+from itertools import takewhile
 from math import inf
 from random import Random
 from typing import Any, Final
@@ -38,6 +43,7 @@ from kvnode.scripting.scripts import Scripts
 from kvnode.store.commands.running import evaluation_of
 from kvnode.store.commands.spec import CommandSpec, Kind, finish
 from kvnode.store.commands.table import resolve
+from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.checker.collecting import AN_ERROR, Collecting
@@ -51,8 +57,12 @@ OTHER_VALUE: Final[Any] = object()
 """The same, or that the key holds something of another type; some look at what else they were given only if there is
 something."""
 
-RANDOM: Final = ("HRANDFIELD", "RANDOMKEY")
+RANDOM: Final = ("HRANDFIELD", "RANDOMKEY", "SRANDMEMBER", "ZRANDMEMBER", "PUBLISH", "SPUBLISH")
+"""The model cannot predict these replies, but it knows the keys afterwards."""
+RANDOM_WRITES: Final = ("SPOP", "XREADGROUP", "XCLAIM", "XAUTOCLAIM", "XGROUP|CREATECONSUMER")
+"""These store a random choice or the current time. So does XADD when it generates an id."""
 WAIT_MS_MAX: Final = 1000
+BLOCK_MS_MAX: Final = 10
 SCRIPT_MS_MAX: Final = 1000.0
 SCRIPT_BYTES_MAX: Final = 1 << 24
 
@@ -85,6 +95,10 @@ class Asked:
     @property
     def may_write(self) -> bool:
         return any(map(_may_write, self.runs))
+
+    @property
+    def blocks(self) -> bool:
+        return self.runs == [self.command] and _blocks(self.command)
 
     @property
     def may_be_in_doubt(self) -> bool:
@@ -130,7 +144,7 @@ class Conversation:
         self._changes_of_keys = 0
         self._speech = Speech(random, b"%b0." % prefix)
         self._last: list[bytes] = []
-        self._is_spoilt = False
+        self._is_spoilt = self._has_just_blocked = self._is_unpredictable = False
         self._is_silent = self._skips = self._reads_locally = self._tells_seq = False
 
     def __repr__(self) -> str:
@@ -141,8 +155,10 @@ class Conversation:
     def say(self, commands_max: int) -> bytes:
         """Up to so many commands, not sent yet."""
         random, speech = self._random, self._speech
-        data = b"".join(speech.written(self._command()) for _ in range(random.randint(1, commands_max)))
-        return speech.damaged(data) if random.random() < 0.02 else data
+        commands = [self._command() for _ in range(random.randint(1, commands_max))]
+        data = b"".join(map(speech.written, commands))
+        # Broken framing could give a blocking command another command's argument as its timeout.
+        return speech.damaged(data) if random.random() < 0.02 and not any(map(_blocks, commands)) else data
 
     def _command(self) -> list[bytes]:
         """One that does no harm to others."""
@@ -166,14 +182,26 @@ class Conversation:
                 return command[-1] in self._victims and len(command) < 5
             if row.name == "FAILOVER":
                 return len(command) > 1  # It names no member then. Leader changes belong to the fault schedule.
+            if row.name.endswith("SUBSCRIBE") or (row.name == "SELECT" and command[1].isdigit() and int(command[1])):
+                return False
+            if (wait := row.wait_of(command)) is not None and not 0 < wait.timeout_ms <= BLOCK_MS_MAX:
+                return False
             if row.kind is not Kind.WRITE:
                 return True
-            row.evaluate(self._evaluation, command)  # type: ignore[misc]
+            reply = row.evaluate(self._evaluation, command)  # type: ignore[misc]
+            if isinstance(reply, Generator):
+                finish(reply)
         except CommandError:
+            self._evaluation.roll_back()
             return True
         effects = self._evaluation.effects
         self._evaluation.roll_back()
-        return all(effect[1].startswith(self._prefix) if len(effect) > 1 else self._may_flush for effect in effects)
+        return all(map(self._is_own, effects))
+
+    def _is_own(self, effect: Entry) -> bool:
+        if len(effect) == 1:
+            return self._may_flush
+        return effect[0] != "IN" and effect[1].startswith(self._prefix)
 
     def sent(self, data: bytes) -> None:
         """The node will hear this. What it means to it a parser says that gets it in the same pieces."""
@@ -223,6 +251,9 @@ class Conversation:
             self._hear(reply)
 
     def closed(self) -> None:
+        unanswered = [*takewhile(lambda asked: asked.is_silent, self.asked), *self.due()[:1]]
+        if self._has_just_blocked or any(asked.blocks for asked in unanswered):
+            return
         if due := self.due():
             raise Unexpected(f"closed, and no reply to {'; '.join(map(str, due))}")
         if not self.is_over:
@@ -240,6 +271,7 @@ class Conversation:
                 return  # too many clients, or shutting down
             raise Unexpected(f"nobody asked for {reply!r:.200}")
         asked = self.asked.popleft()
+        self._has_just_blocked = asked.blocks
         if asked.tells_seq and not isinstance(reply, hiredis.ReplyError):
             if not isinstance(reply, list) or len(reply) != 2 or not isinstance(reply[0], int):
                 raise Unexpected(f"a reply without its seq: {asked} -> {reply!r:.200}")
@@ -282,7 +314,8 @@ class Conversation:
         replies = [self._reply(command, asked) for command in asked.runs]
         self._evaluation.mark_logged(0)
         self.keyspace.journal.commit(0)
-        if self.keyspace.db.expiries.count:  # Only the node knows when the key expires.
+        if self._is_unpredictable or self.keyspace.db.expiries.count:  # Only the node knows when the key expires.
+            self._is_unpredictable = False
             self._leave_open(asked)
             self.keyspace.apply([("FLUSHALL",)])
             replies = [ANYTHING if asked.is_exec else ANY_VALUE for _ in replies]
@@ -302,6 +335,8 @@ class Conversation:
         reply = self._evaluation.run(self._evaluation, command, False, True)
         reply = finish(reply) if isinstance(reply, Generator) else reply
         is_error = isinstance(reply, CommandError)
+        if not is_error and (row.name in RANDOM_WRITES or (row.name == "XADD" and b"*" in command)):
+            self._is_unpredictable = True
         keys = row.keys_of(command)
         others = [key for key in keys if not key.startswith(self._prefix)]
         if others and len(others) < len(keys) and row.kind is Kind.WRITE:
@@ -309,6 +344,13 @@ class Conversation:
         if others or (asked.reads_locally and row.kind is Kind.READ and not asked.is_exec):
             return ANYTHING if is_error else OTHER_VALUE
         return ANY_VALUE if (row.name in RANDOM or row.whole) and not is_error else reply
+
+
+def _blocks(command: list[bytes]) -> bool:
+    try:
+        return resolve(command).wait_of(command) is not None
+    except CommandError:
+        return False
 
 
 def _may_write(command: list[bytes]) -> bool:

@@ -18,21 +18,41 @@ LIMITS = Limits(key_bytes_max=200, value_bytes_max=2000)
 REQUEST_BYTES_MAX = 4096
 SEEDS = range(6)
 ENDS = ("QUIT", "CLIENT|KILL")
-SILENT = ("CLIENT|REPLY",)
+NOT_ONE_REPLY = ("CLIENT|REPLY", *(row.name for row in ROWS if row.name.endswith("SUBSCRIBE")))
+CREATE = {
+    "hash": [[b"HSET", b"5", b"5"]],
+    "list": [[b"RPUSH", b"5"]],
+    "set": [[b"SADD", b"5"]],
+    "sorted_set": [[b"ZADD", b"5", b"5"]],
+    "sort": [[b"RPUSH", b"5"]],
+    "stream": [[b"XADD", b"5", b"5", b"5"], [b"XGROUP CREATE", b"5", b"0"]],
+    "": [[b"SET", b"5"]],
+}
+"""By the start of a handler's module name: the commands, without their key, that create a value for it."""
 REFUSED = {
+    "AUTH": "not supported",
     "BITOP": "a single source key",
+    "CLUSTER": "disabled",
+    "COMMAND|GETKEYS": "Invalid command",
+    "CONFIG|SET": "CONFIG SET",
+    "COPY": "the same",
     "DISCARD": "without MULTI",
     "EVAL": "none",
     "EVALSHA": "NOSCRIPT",
     "EVALSHA_RO": "NOSCRIPT",
     "EVAL_RO": "none",
     "EXEC": "without MULTI",
+    "FAILOVER": "not a member",
     "LCS": "just use IDX",
     "MOVE": "the same",
     "OBJECT|FREQ": "LFU",
     "RESTORE": "-",
+    **{row.name: "No such master" for row in ROWS if row.name.startswith("SENTINEL|")},
+    "XGROUP|CREATE": "BUSYGROUP",
+    **dict.fromkeys(("ZINTER", "ZINTERSTORE", "ZUNION", "ZUNIONSTORE"), "syntax error"),  # The number of weights.
+    **dict.fromkeys(("XADD", "XREAD", "XREADGROUP", "XSETID", "XTRIM", "ZADD", "ZRANGE", "ZRANGESTORE"), "-"),
 }
-"""What may be wrong with a command that is as its row says."""
+"""The errors that a command may get although it matches its syntax. "-" allows any error."""
 
 
 def a_cluster() -> Cluster:
@@ -70,12 +90,14 @@ def test_nodes_answer_whatever_is_said(member: str, seed: int) -> None:
                 break
 
 
-def ask(cluster: Cluster, client: Client, command: list[bytes]) -> object:
+def ask(cluster: Cluster, client: Client, row: CommandSpec, command: list[bytes]) -> object:
     """One command on a connection where it was never silent, with all keys there, as it wants them."""
     keys = Speech(Random(1), b"mine.").keys
     client.ask([b"DEL", *keys])
-    for key in keys:
-        client.ask([b"HSET", key, b"5", b"5"] if command[0][:1] == b"H" else [b"SET", key, b"5"])
+    module = row.evaluate.__module__.rpartition(".")[2] if row.evaluate else ""
+    for name, *arguments in next(commands for start, commands in CREATE.items() if module.startswith(start)):
+        for key in keys:
+            client.ask([*name.split(), key, *arguments])
     client.send(command)
     cluster.run(50)
     replies = client.take()
@@ -83,7 +105,7 @@ def ask(cluster: Cluster, client: Client, command: list[bytes]) -> object:
     return replies[0]
 
 
-@pytest.mark.parametrize("row", [row for row in ROWS if row.name not in ENDS + SILENT], ids=lambda row: row.name)
+@pytest.mark.parametrize("row", [row for row in ROWS if row.name not in ENDS + NOT_ONE_REPLY], ids=lambda row: row.name)
 def test_what_is_as_its_row_says_is_no_error_and_what_is_not_is_one(row: CommandSpec) -> None:
     cluster = a_cluster()
     speech = Speech(Random(row.name), b"mine.")
@@ -91,15 +113,15 @@ def test_what_is_as_its_row_says_is_no_error_and_what_is_not_is_one(row: Command
     for client in map(cluster.client, "AB"):
         for _ in range(5):
             command = speech.right(row)
-            reply = ask(cluster, client, command)
+            reply = ask(cluster, client, row, command)
             client.ask("RESET")
-            assert not is_error(reply) or REFUSED.get(row.name, "-") in str(reply), (command, reply)
+            assert not is_error(reply) or (row.name in REFUSED and REFUSED[row.name] in str(reply)), (command, reply)
         wrong = [[*name[:-1], b"X" * len(name[-1]), *command[len(name) :]]]
         wrong += [[*command, b"more"]] * (row.arity > 0)
         wrong += [command[:-1]] * (row.arity > len(name))
         wrong += [speech.right(without_integers(row))] * any(map(is_number, row.arguments))
         for command in wrong:
-            assert is_error(ask(cluster, client, command)), command
+            assert is_error(ask(cluster, client, row, command)), command
 
 
 def is_error(reply: object) -> bool:
@@ -149,6 +171,15 @@ def test_a_connection_ends_for_a_reason_and_after_all_replies() -> None:
         talk.heard(heard.encode())
         with pytest.raises(Unexpected, match="closed"):
             talk.closed()
+
+
+def test_only_a_blocking_command_that_has_started_may_end_the_connection() -> None:
+    talk = a_conversation()
+    talk.sent(b"PING\r\nBLPOP mine.0.a 0.01\r\nPING\r\n")
+    with pytest.raises(Unexpected, match="closed"):
+        talk.closed()
+    talk.heard(b"+PONG\r\n")
+    talk.closed()
 
 
 def test_what_is_in_doubt_is_not_judged() -> None:
