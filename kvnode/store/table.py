@@ -7,7 +7,7 @@ A large table is therefore spread over many dicts. It is also sorted, scanned an
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -75,7 +75,7 @@ class _Candidates:
 
     def pick(self, random: Random) -> bytes:
         while True:
-            name = random.choice(self.names)
+            name = self.names[int(random.random() * len(self.names))]
             if name not in self.removed:
                 return name
 
@@ -177,24 +177,8 @@ class Table(Collection):
             yield self.sorted_items()
             return
         table = self.copy()
-        runs: list[list[bytes]] = []
-        work = 0
-        for dict_ in table.dicts:
-            runs.append(sorted(dict_))
-            work += len(dict_)
-            if work > SORT_SLICE:
-                work = 0
-                yield []
-        # The first run is a random sample of the names, so its elements divide all runs into ranges of similar size.
-        step = SORT_SLICE // len(runs)
-        starts = [0] * len(runs)
-        for pivot in [*runs[0][step::step], None]:
-            names: list[bytes] = []
-            for number, run in enumerate(runs):
-                end = len(run) if pivot is None else bisect_left(run, pivot, starts[number])
-                names += run[starts[number] : end]
-                starts[number] = end
-            yield table.items_of(sorted(names))
+        for names in sorted_names(table.dicts):
+            yield table.items_of(names)
 
     def pick(self, random: Random) -> bytes:
         """Return a uniformly random name, in amortized constant time. The table must not be empty."""
@@ -222,6 +206,31 @@ class Table(Collection):
         if self._order is not None:
             self.garbage += self._order.lists()
             self._order = None
+
+
+def sorted_names(dicts: Iterable[dict[bytes, Any]]) -> Iterator[list[bytes]]:
+    """Yield the names in a table's dicts in order, in slices that may be empty. Each dict is read in one step."""
+    runs: list[list[bytes]] = []
+    work = 0
+    for dict_ in dicts:
+        runs.append(sorted(dict_))
+        work += len(dict_)
+        if work > SORT_SLICE:
+            work = 0
+            yield []
+    # The first run is a random sample of the names, so its elements divide all runs into ranges of similar size.
+    step = SORT_SLICE // len(runs)
+    starts = [0] * len(runs)
+    for pivot in [*runs[0][step::step], None]:
+        names: list[bytes] = []
+        for number, run in enumerate(runs):
+            end = len(run) if pivot is None else bisect_left(run, pivot, starts[number])
+            names += run[starts[number] : end]
+            starts[number] = end
+        yield sorted(names)
+    while runs:
+        if len(runs.pop()) > SPREAD_MIN:  # Freeing all runs in one step would take long too.
+            yield []
 
 
 def memory_of(value: Any) -> int:

@@ -6,14 +6,14 @@ after each yield, because a snapshot switches to a copy when the set changes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, each_option
 from kvnode.store.commands.elements import parse_at_least
-from kvnode.store.commands.sets import list_members, members_of
+from kvnode.store.commands.sets import dicts_of, list_members, members_of
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
 from kvnode.store.commands.work import Work, at_once_or, on_snapshot, paced, store_result
 from kvnode.store.evaluation import Evaluation
@@ -28,12 +28,9 @@ Operation = Callable[[View, list[bytes]], Work]
 """Combines the sets at some keys, and returns a new table."""
 
 
-def _slices(view: View, key: bytes) -> Iterator[list[bytes]]:
-    """Yield a set's members in slices, without copying all of them at once."""
-    number = 0
-    while number < len(dicts := members_of(view, key).dicts):  # A copy has the same members in each dict.
-        members = list(dicts[number])
-        number += 1
+def _slices(dicts: Iterable[dict[bytes, Any]]) -> Iterator[list[bytes]]:
+    for dict_ in dicts:
+        members = list(dict_)
         for start in range(0, len(members), WORDS_AT_ONCE):
             yield members[start : start + WORDS_AT_ONCE]
 
@@ -52,7 +49,7 @@ def _smallest(view: View, keys: list[bytes]) -> Work:
 def _union(view: View, keys: list[bytes]) -> Work:
     result = Table(view.keyspace.garbage)
     for key in keys:
-        for members in _slices(view, key):
+        for members in _slices(dicts_of(view, key)):
             for member in members:
                 result.put(member, b"")
             yield len(members)
@@ -64,7 +61,7 @@ def _intersection(view: View, keys: list[bytes], limit: int = INT64_MAX) -> Work
     """The computation ends early once the result has at least `limit` members."""
     smallest = yield from _smallest(view, keys)
     result = Table(view.keyspace.garbage)
-    for members in _slices(view, smallest):
+    for members in _slices(dicts_of(view, smallest)):
         common = members
         for key in keys:
             work = LOOKUP_WORK + len(common)
@@ -85,14 +82,13 @@ def _difference(view: View, keys: list[bytes]) -> Work:
     result: Table = yield from _union(view, keys[:1])
     for key in keys[1:]:
         if members_of(view, key).count <= result.count:
-            for members in _slices(view, key):
+            for members in _slices(dicts_of(view, key)):
                 for member in members:
                     result.put(member, None)
                 yield len(members)
         else:
-            left = [member for dict_ in result.dicts for member in dict_]
-            for start in range(0, len(left), WORDS_AT_ONCE):
-                other, members = members_of(view, key), left[start : start + WORDS_AT_ONCE]
+            for members in _slices(result.dicts):  # A table that shrinks leaves its old list of dicts intact.
+                other = members_of(view, key)
                 for member in members:
                     if other.get(member) is not None:
                         result.put(member, None)
@@ -103,12 +99,12 @@ def _difference(view: View, keys: list[bytes]) -> Work:
 
 def _read(operation: Operation, view: View, args: list[bytes]) -> Reading:
     result = yield from paced(operation(view, args[1:]))
-    return (yield from list_members(view, result))
+    return (yield from list_members(view, result, result.dicts))
 
 
 def _write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reading:
     result: Table = yield from paced(operation(store, args[2:]))
-    slices = (list(dict_) for dict_ in result.dicts)
+    slices = _slices(result.dicts)
     return (yield from store_result(store, "SADD", args[1], slices, result.count, result.size))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from kvnode.reply import Members, Reply
@@ -17,15 +17,26 @@ from kvnode.store.commands.elements import (
     scan_elements,
 )
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command, finish
+from kvnode.store.commands.work import on_snapshot
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.table import SPREAD_MIN, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
 from kvnode.store.view import View
 
 
 def members_of(view: View, key: bytes) -> Table:
     return SET.read(view.lookup(key))
+
+
+def dicts_of(view: View, key: bytes) -> Iterator[dict[bytes, Any]]:
+    """Yield the dicts of a set without copying it. `view` must not change, and each dict must be read in one step.
+
+    If the set changes, a snapshot switches to a copy, which has the same members in each dict."""
+    number = 0
+    while number < len(dicts := members_of(view, key).dicts):
+        yield dicts[number]
+        number += 1
 
 
 def _log(store: Evaluation, verb: str, key: bytes, members: list[bytes]) -> int:
@@ -121,11 +132,13 @@ def smismember(view: View, args: list[bytes]) -> Reply:
 @command("SMEMBERS key", READ, "List the members of a set in sorted order", complexity="O(N) for N members")
 def smembers(view: View, args: list[bytes]) -> Reply | Reading:
     members = members_of(view, args[1])
-    return _list_later(view, args[1]) if members.count > SPREAD_MIN else _list_at_once(view, members)
+    if members.count <= SPREAD_MIN:
+        return _list_at_once(view, members)
+    return on_snapshot(view, lambda snapshot: _list_stable(snapshot, args[1]))
 
 
-def _list_later(view: View, key: bytes) -> Reading:
-    return (yield from list_members(view, members_of(view, key)))
+def _list_stable(view: View, key: bytes) -> Reading:
+    return list_members(view, members_of(view, key), dicts_of(view, key))
 
 
 def _list_at_once(view: View, members: Table) -> Members:
@@ -135,13 +148,13 @@ def _list_at_once(view: View, members: Table) -> Members:
     return Members(found)
 
 
-def list_members(view: View, members: Table) -> Reading:
+def list_members(view: View, members: Table, dicts: Iterable[dict[bytes, Any]]) -> Reading:
     """Return the members in an order that depends on them alone: by bytes, or by number where Redis does that too.
 
-    This yields only for a large set."""
+    This yields only for a large set, which it reads through `dicts`."""
     if members.count <= SPREAD_MIN:
         return _list_at_once(view, members)
-    found = yield from collect(view, members.sorted_slices(), slice(0, None, 2))
+    found = yield from collect(view, sorted_names(dicts), slice(None))
     return Members(found)
 
 
@@ -159,7 +172,7 @@ def sscan(view: View, args: list[bytes]) -> Reply | Reading:
     "SRANDMEMBER key [count:int]",
     READ,
     "Return random members of a set; a negative count allows repeats",
-    complexity="O(N) for N returned members; for more than 1,000, also linear in the size of the set",
+    complexity="O(N) for N returned members",
 )
 def srandmember(view: View, args: list[bytes]) -> Reply | Reading:
     if len(args) > 3:
@@ -168,14 +181,29 @@ def srandmember(view: View, args: list[bytes]) -> Reply | Reading:
         members = members_of(view, args[1])
         return members.pick(view.keyspace.random) if members.count else None
     count = parse_random_count(args)
-    reading = _random_members(view, args[1], count)
-    is_quick = abs(count) <= PICKS_MAX or max(-count, members_of(view, args[1]).count) <= SPREAD_MIN
-    return finish(reading) if is_quick else reading
+    if abs(count) <= PICKS_MAX or max(-count, members_of(view, args[1]).count) <= SPREAD_MIN:
+        return finish(_random_members(view, args[1], count))
+    return on_snapshot(view, lambda snapshot: _random_members(snapshot, args[1], count))
 
 
 def _random_members(view: View, key: bytes, count: int) -> Reading:
-    slices = random_slices(members_of(view, key), view.keyspace.random, count)
-    return (yield from collect(view, slices, slice(0, None, 2)))
+    members = members_of(view, key)
+    if PICKS_MAX < abs(count) < members.count // 2:
+        return (yield from collect(view, _picked_slices(view, key, count), slice(None)))
+    return (yield from collect(view, random_slices(members, view.keyspace.random, count), slice(0, None, 2)))
+
+
+def _picked_slices(view: View, key: bytes, count: int) -> Iterator[list[bytes]]:
+    """Pick a small part of a large set without copying the set. `view` must not change."""
+    seen = Table(view.keyspace.garbage)
+    left = abs(count)
+    while left:
+        members = members_of(view, key)
+        picked = [members.pick(view.keyspace.random) for _ in range(min(left, PICKS_MAX))]
+        if count > 0:
+            picked = [member for member in picked if seen.put(member, b"") is None]
+        left -= len(picked)
+        yield picked
 
 
 @command(
@@ -205,7 +233,7 @@ def _pop(store: Evaluation, key: bytes, count: int) -> Reading:
     if count < members.count:
         found = yield from collect(store, _pop_slices(store, key, count), slice(None))
         return Members(found)
-    reply = yield from list_members(store, members)
+    reply = yield from list_members(store, members, members.dicts)
     if members.count:
         store.do("DEL", key)
     return reply

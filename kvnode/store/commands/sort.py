@@ -15,6 +15,7 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import keyword, parse_int64, syntax_error
 from kvnode.store.commands.scores import parse_score
+from kvnode.store.commands.sets import dicts_of
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
 from kvnode.store.commands.work import WORK_SLICE, Work, at_once_or, on_snapshot, paced, store_result
 from kvnode.store.evaluation import Evaluation, TakesLong
@@ -130,16 +131,19 @@ class Sorter:
         value = self._view.lookup(self._options.key)
         if type(value) is Deque:
             return value.read(start, stop)
-        if type(value) is not SortedSet:
-            return [member for dict_ in SET.read(value).dicts for member in dict_]
         members: list[bytes] = []
-        for scored in value.slices(start, stop):
-            members += [member for _, member in scored]
-            yield len(scored)
+        if type(value) is SortedSet:
+            for scored in value.slices(start, stop):
+                members += [member for _, member in scored]
+                yield len(scored)
+        else:
+            for dict_ in dicts_of(self._view, self._options.key):
+                members += dict_
+                yield len(dict_)
         return members
 
     def _sorted(self, elements: list[bytes], start: int, stop: int) -> Work:
-        """Sort short runs and merge them, because one large sort would block the node."""
+        """Sort short runs and merge them, because one large sort would block the node. This uses up `elements`."""
         is_descending = self._options.is_descending
         is_list = type(self._view.lookup(self._options.key)) is Deque
         runs: list[list[tuple[Any, ...]]] = []
@@ -156,13 +160,14 @@ class Sorter:
                     yield work
                 run.sort(reverse=is_descending)
             ordered: list[bytes] = []
-            for item in islice(merge(*runs, reverse=is_descending), stop):
-                ordered.append(item[-1])
+            for position, item in enumerate(islice(merge(*runs, reverse=is_descending), stop)):
+                if position >= start:
+                    ordered.append(item[-1])
                 yield ELEMENT_WORK
-            return ordered[start:]
+            return ordered
         finally:
             if len(runs) > 1:
-                self._view.keyspace.garbage += runs
+                self._view.keyspace.garbage += (elements, *runs)
 
     def _weight(self, element: bytes) -> tuple[tuple[Any, ...], int]:
         """Return what decides an element's order before its own bytes do, and the work to find that."""

@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Effect, Entry, existing, split
-from kvnode.store.table import TABLE_BYTES, Table
+from kvnode.store.table import SORT_SLICE, TABLE_BYTES, Table, sorted_names
 from kvnode.store.types.tables import TableType
 
 MEMBER_BYTES: Final = 90
@@ -46,8 +46,12 @@ def _srem(contents: Contents, entry: Entry) -> None:
 
 class SetType(TableType):
     def dump(self, value: Any) -> Iterator[list[bytes]]:
-        for items in self.read(value).sorted_slices():
-            yield items[::2]
+        members = self.read(value)
+        if members.count > SORT_SLICE:
+            members = members.copy()
+            yield from sorted_names(members.dicts)
+        else:
+            yield sorted([member for dict_ in members.dicts for member in dict_])
 
     def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
         return split("SADD", key, items)

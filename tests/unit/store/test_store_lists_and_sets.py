@@ -161,7 +161,7 @@ def test_a_long_search_is_not_affected_by_later_writes(long_list):
     assert drain(reading) == SEARCH_SLICE + 50
 
 
-@pytest.mark.parametrize("request_", ["SUNION a b", "SINTER a b", "SDIFF a b", "SORT_RO a GET w*"])
+@pytest.mark.parametrize("request_", ["SMEMBERS a", "SUNION a b", "SINTER a b", "SDIFF a b", "SORT_RO a GET w*"])
 def test_a_long_read_of_several_keys_sees_one_moment(request_):
     leader = after(["SADD", "a", *range(3 * WORK_SLICE)], ["SADD", "b", *range(100, 2 * WORK_SLICE)], "SET w1 old")
     expected = repr(execute(leader, *request_.split()))
@@ -186,6 +186,19 @@ def test_a_large_pop_returns_distinct_members_and_removes_exactly_those():
     popped = execute(leader, "SPOP", "s", 2_990).items
     assert sorted(popped + execute(leader, "SMEMBERS", "s").items, key=int) == words(*range(3_000))
     assert_state_is_reproducible(leader)
+
+
+@pytest.mark.parametrize("count", [900, -900, 1_400, -1_400, 2_900])
+def test_random_members_are_distinct_unless_the_count_is_negative(count):
+    picked = execute(after(["SADD", "s", *range(3_000)]), "SRANDMEMBER", "s", count)
+    assert len(picked) == abs(count)
+    assert set(picked) <= set(words(*range(3_000)))
+    assert (len(set(picked)) == len(picked)) == (count > 0)
+
+
+def test_a_difference_that_shrinks_a_large_set_to_a_few_members():
+    leader = after(["SADD", "a", *range(3_000)], ["SADD", "b", *range(5, 4_000)])
+    assert execute(leader, "SDIFF", "a", "b").items == words(*range(5))
 
 
 def test_a_scan_of_a_large_set_returns_each_member_once():
