@@ -213,7 +213,7 @@ def _read_once(name: str) -> str:
 
     Return "" on success, or a warning if the read fails, for example because there is no leader.
     """
-    with KVClient(name, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
+    with KVClient(name, db=0, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
         try:
             client.dbsize()
         except KVError as error:
@@ -223,7 +223,7 @@ def _read_once(name: str) -> str:
 
 
 def _ask_cluster_name(address: str) -> str:
-    with KVClient(address, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
+    with KVClient(address, db=0, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
         reply = client.execute(command("CONFIG", "GET", "cluster_name"))
     name = reply.get(b"cluster_name", b"") if isinstance(reply, dict) else b"".join(reply[1:])
     return str(name, "utf-8", "surrogateescape")

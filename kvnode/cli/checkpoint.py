@@ -66,7 +66,7 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
 
 
 def _request_checkpoint(address: str) -> None:
-    with KVClient(address, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
+    with KVClient(address, db=0, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
         try:
             client.execute(command("BGSAVE"))
         except KVError as error:

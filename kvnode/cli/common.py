@@ -93,7 +93,7 @@ def ask_info(address: str, sections: str, timeout: float) -> dict[str, str | int
 
     `timeout` is in seconds and covers the whole call. Raises NoAnswer, also if the server is not a kvnode.
     """
-    with KVClient(address, timeouts=Timeouts(timeout, timeout, timeout)) as client:
+    with KVClient(address, db=0, timeouts=Timeouts(timeout, timeout, timeout)) as client:
         try:
             fields = client.info(*sections.split())
         except KVError as error:

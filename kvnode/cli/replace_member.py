@@ -117,7 +117,7 @@ def _ask(member: Member, retry_until_s: float = 0.0) -> Fields:
 
 def _set_members(member: Member, wanted: Sequence[Member]) -> None:
     timeouts = Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)
-    with KVClient(member.client_address, timeouts=timeouts) as client:
+    with KVClient(member.client_address, db=0, timeouts=timeouts) as client:
         try:
             client.execute(command("CONFIG", "SET", "cluster", ",".join(map(str, wanted))))
         except KVError as error:

@@ -79,7 +79,7 @@ def _is_transferring(member: Status) -> bool:
 
 
 def _request(contact: Status, options: Sequence[str], timeout: float) -> None:
-    with KVClient(contact["address"], timeouts=Timeouts(timeout, timeout, timeout)) as client:
+    with KVClient(contact["address"], db=0, timeouts=Timeouts(timeout, timeout, timeout)) as client:
         try:
             client.execute(command("FAILOVER", *options))
         except KVError as error:

@@ -11,6 +11,7 @@ next node.
 
 from __future__ import annotations
 
+from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
@@ -24,6 +25,10 @@ from kvnode.store.commands.spec import SESSION, command
 
 REPLICA_PRIORITY: Final = 100
 """Redis's default. All members are equally eligible to become the leader."""
+SWITCH_EVENTS: Final = {
+    b"+switch-master": "{name} {old.host} {old.port} {new.host} {new.port}",
+    b"+slave": "slave {old} {old.host} {old.port} @ {name} {new.host} {new.port}",
+}
 
 
 def check_service_name(host: Host, name: bytes) -> None:
@@ -131,14 +136,15 @@ def myid(host: Host, session: Session, args: Command) -> Reply:
 
 
 def announce_switch(host: NodeHost, old: Member, new: Member) -> None:
-    """Send `+switch-master` to this node's subscribers."""
+    """Send Sentinel's events for a new leader to this node's subscribers. node-redis reacts only to the second."""
     config = host.sessions.config
 
-    def message_for(session: Session) -> bytes:
-        addresses = *announced_address(config, session, old), *announced_address(config, session, new)
-        return " ".join(map(str, (config.sentinel_service_name, *addresses))).encode()
+    def message_for(template: str, session: Session) -> bytes:
+        before, after = (announced_address(config, session, member) for member in (old, new))
+        return template.format(name=config.sentinel_service_name, old=before, new=after).encode()
 
-    host.subscriptions.announce(b"+switch-master", message_for)
+    for channel, template in SWITCH_EVENTS.items():
+        host.subscriptions.announce(channel, partial(message_for, template))
 
 
 def info_fields(host: Host, session: Session) -> Fields:

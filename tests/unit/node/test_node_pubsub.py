@@ -240,5 +240,6 @@ def test_sentinel_clients_hear_of_a_new_leader():
     cluster.run(100)
     new = cluster.client("B").ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
     assert old != new
-    assert payloads(exact) == payloads(pattern) == [b" ".join([b"mymaster", *old, *new])]
+    switch, demotion = b" ".join([b"mymaster", *old, *new]), b"slave %b:%b %b %b @ mymaster %b %b" % (*old, *old, *new)
+    assert (payloads(exact), payloads(pattern)) == ([switch], [switch, demotion])
     assert payloads(everything) == []
