@@ -14,6 +14,7 @@ from kvnode.store import commands
 from kvnode.store.commands.spec import _DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
 from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import find, find_full, resolve
+from tests.unit.node.small_cluster import led_by
 
 ROWS = [row for command in COMMANDS for row in (command, *command.subcommands)]
 
@@ -44,10 +45,13 @@ def test_every_declaration_is_complete(row: CommandSpec) -> None:
     assert find_full(row.name.lower().encode()) is row
 
 
-@pytest.mark.parametrize("container", [row for row in COMMANDS if row.subcommands], ids=lambda row: row.name)
-def test_subcommands_are_session_commands_or_set_whole(container: CommandSpec) -> None:
-    """The leader caches the last command by name and argument count, which would confuse subcommands."""
-    assert all(row.kind is Kind.SESSION or row.whole for row in (container, *container.subcommands))
+def test_consecutive_subcommands_of_equal_length_are_told_apart() -> None:
+    """The leader caches the last command by name and argument count, which must not apply to subcommands."""
+    client = led_by("A").client("A")
+    assert client.ask("XGROUP CREATE s g $ MKSTREAM") == b"OK"
+    assert client.ask("XGROUP CREATECONSUMER s g c") == 1
+    assert client.ask("XGROUP DELCONSUMER s g c") == 0
+    assert client.ask("XINFO CONSUMERS s g") == []
 
 
 @pytest.mark.parametrize("row", [row for row in ROWS if not row.subcommands], ids=lambda row: row.name)
