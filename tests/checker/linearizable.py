@@ -42,6 +42,13 @@ STEPS_PER_LOOK = 1024
 """How often the limits are looked at."""
 SHOWN_MAX = 12
 
+Choices = Callable[[Any, Operation], Iterable[Operation]]
+"""Returns the ways in which an operation with an unknown outcome can take effect in a state. SPOP has several."""
+
+
+def _no_choice(_: Any, operation: Operation) -> Iterable[Operation]:
+    return (operation,)
+
 
 def check(
     history: Iterable[Operation],
@@ -102,8 +109,9 @@ class Node(NamedTuple):
 
 
 class Search:
-    def __init__(self, operations: Iterable[Operation], model: Model) -> None:
+    def __init__(self, operations: Iterable[Operation], model: Model, choices: Choices = _no_choice) -> None:
         self.model = model
+        self._choices_of = choices
         operations = list(operations)
         self.known = sorted((each for each in operations if each.status is OK), key=lambda each: each.returned)
         self.unknown = sorted(
@@ -185,11 +193,11 @@ class Search:
         for number in range(self._unknown_counts[low]):
             bit, twin = 1 << number, self._twins[number]
             if not unknown & bit and unknown & twin == twin:
-                operation = self.unknown[number]
-                fits, after = self._step(node, operation)
-                if fits and after != node.state:  # without an effect there is no need to take it
-                    child = Node(low, above, unknown | bit, after, node.taken, node, operation, without=node)
-                    yield self._take_reads(child)
+                for operation in self._choices_of(node.state, self.unknown[number]):
+                    fits, after = self._step(node, operation)
+                    if fits and after != node.state:  # without an effect there is no need to take it
+                        child = Node(low, above, unknown | bit, after, node.taken, node, operation, without=node)
+                        yield self._take_reads(child)
 
     def _step(self, node: Node, operation: Operation) -> tuple[bool, Any]:
         """Whether to take it here, and what it leaves."""
@@ -251,9 +259,10 @@ def check_part(
     steps_max: int = STEPS_MAX,
     until: float = float("inf"),
     clock: Callable[[], float] = time.monotonic,
+    choices: Choices = _no_choice,
 ) -> Verdict:
     """Check what belongs together. Undecided after `steps_max` steps, or when `clock()` has passed `until`."""
-    search = Search(operations, model)
+    search = Search(operations, model, choices)
     result = search.run(lambda steps: steps < steps_max and clock() < until)
     if result is None:
         return Verdict(Outcome.UNDECIDED, f"gave up after {search.steps} steps; {search.explain()}")

@@ -39,16 +39,16 @@ def simulate(
 ) -> Run:
     """A history of so many operations; `unknown` and `failing` are the shares of those with that outcome. A process
     asks again within `pause_max` of the reply."""
-    unsorted = _moments(random, processes, operations, unknown, failing, pause_max)
-    moments = sorted(unsorted, key=lambda moment: moment[0].invoked)
+    unsorted = moments(random, processes, operations, unknown, failing, pause_max)
+    ordered = sorted(unsorted, key=lambda moment: moment[0].invoked)
     asked = []
-    for operation, effect in moments:
+    for operation, effect in ordered:
         kind, key, argument = next_request(random)
         asked.append((operation._replace(kind=kind, key=key, argument=argument), effect))
     return _run(random, asked)
 
 
-def _moments(
+def moments(
     random: Random, processes: int, operations: int, unknown: float, failing: float, pause_max: int
 ) -> Iterator[tuple[Operation, float]]:
     """Operations without content, and when each takes effect."""

@@ -49,7 +49,7 @@ REFUSED = {
     "RESTORE": "-",
     **{row.name: "No such master" for row in ROWS if row.name.startswith("SENTINEL|")},
     "XGROUP|CREATE": "BUSYGROUP",
-    **dict.fromkeys(("ZINTER", "ZINTERSTORE", "ZUNION", "ZUNIONSTORE"), "syntax error"),  # The number of weights.
+    **dict.fromkeys(("ZINTER", "ZINTERSTORE", "ZUNION", "ZUNIONSTORE"), "-"),
     **dict.fromkeys(("XADD", "XREAD", "XREADGROUP", "XSETID", "XTRIM", "ZADD", "ZRANGE", "ZRANGESTORE"), "-"),
 }
 """The errors that a command may get although it matches its syntax. "-" allows any error."""

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from tests.checker.history import FAIL, OK, History, Operation
@@ -35,8 +35,26 @@ FAULTS_MAX = 10
 Log = Iterable[tuple[int, Sequence[Any]]]
 
 
-def check(history: Iterable[Operation], log: Log) -> Verdict:
-    return by_faults(Witness(history).faults(log))
+class Rules(NamedTuple):
+    """The model of the operations and entries. `changes_of` gets an entry and the state before it. `makes` returns
+    whether an operation with an unknown outcome can cause the given changes."""
+
+    may_write: Callable[[Operation], bool]
+    evaluate: Callable[[Read, Operation], tuple[Any, Changes]]
+    changes_of: Callable[[Sequence[Any], Mapping[bytes, Any]], Changes]
+    makes: Callable[[Read, Operation, Changes], bool]
+
+
+STRINGS = Rules(
+    may_write,
+    evaluate,
+    lambda entry, state: dict.fromkeys(state) if entry[0] == "FLUSHDB" else changes_of(entry, state.get),
+    lambda read, operation, changes: evaluate(read, operation)[1] == changes,
+)
+
+
+def check(history: Iterable[Operation], log: Log, rules: Rules = STRINGS) -> Verdict:
+    return by_faults(Witness(history, rules).faults(log))
 
 
 class Unclaimed(NamedTuple):
@@ -53,7 +71,8 @@ class TooMany(Exception):
 
 
 class Witness:
-    def __init__(self, history: Iterable[Operation]) -> None:
+    def __init__(self, history: Iterable[Operation], rules: Rules = STRINGS) -> None:
+        self._rules = rules
         self._history: History = list(history)
         self._state: dict[bytes, bytes] = {}
         self._unclaimed: list[Unclaimed] = []
@@ -67,7 +86,7 @@ class Witness:
         """What is wrong, the first FAULTS_MAX findings."""
         try:
             told = self._with_seq()
-            self._open = Candidates(self._check_order())
+            self._open = Candidates(self._check_order(), self._rules)
             self._replay(told, log)
             self._explain_unclaimed()
         except TooMany:
@@ -97,19 +116,19 @@ class Witness:
                 process = operation.process
                 sent_seq = newest.get(process, LOWEST)
                 newest[process] = seq = _seq(operation)
-                is_write = may_write(operation)
+                is_write = self._rules.may_write(operation)
                 if seq < returned_seq + is_write:
                     self._fault(f"seq {returned_seq} had been told before this was asked: {operation}")
                 elif seq < sent_seq + is_write:
                     self._fault(f"the same process was told seq {sent_seq} for what it sent before: {operation}")
-            elif operation.status is not FAIL and may_write(operation):
+            elif operation.status is not FAIL and self._rules.may_write(operation):
                 open_.append((returned_seq, operation))
         return open_
 
     # Replies
 
     def _replay(self, told: History, log: Log) -> None:
-        told.sort(key=lambda operation: (operation.seq, not may_write(operation)))
+        told.sort(key=lambda operation: (operation.seq, not self._rules.may_write(operation)))
         waiting = deque(told)
         last_seq = 0
         self._check_reads(waiting, 0)
@@ -117,7 +136,7 @@ class Witness:
             if seq != last_seq + 1:
                 self._fault(f"the log goes from seq {last_seq} to {seq}")
             last_seq = seq
-            changes = changes_of(entry, self._state.get)
+            changes = self._rules.changes_of(entry, self._state)
             self._check_writes(waiting, seq, entry, changes)
             for key, value in changes.items():
                 if value is None:
@@ -131,12 +150,12 @@ class Witness:
     def _check_writes(self, waiting: deque[Operation], seq: int, entry: Sequence[Any], changes: Changes) -> None:
         writer: Operation | None = None
         read = self._state.get
-        while waiting and waiting[0].seq == seq and may_write(waiting[0]):
+        while waiting and waiting[0].seq == seq and self._rules.may_write(waiting[0]):
             operation = waiting.popleft()
             if writer is not None:
                 self._fault(f"two writes tell seq {seq}: {writer} and {operation}")
             writer = operation
-            result, expected = evaluate(read, operation)
+            result, expected = self._rules.evaluate(read, operation)
             if expected != changes:
                 self._fault(f"the log has {entry!r:.200} at seq {seq}, which is not what was asked: {operation}")
             elif result != operation.result:
@@ -150,10 +169,10 @@ class Witness:
         read = self._state.get
         while waiting and waiting[0].seq == seq:
             operation = waiting.popleft()
-            if may_write(operation):
+            if self._rules.may_write(operation):
                 self._fault(f"there is no entry at seq {seq}, but a write tells it: {operation}")
                 continue
-            result, _ = evaluate(read, operation)  # with this result it changes nothing: see may_write
+            result, _ = self._rules.evaluate(read, operation)  # with this result it changes nothing: see may_write
             if result != operation.result:
                 self._fault(f"the reply should have been {result!r:.200} at seq {seq}: {operation}")
 
@@ -164,7 +183,7 @@ class Witness:
         given: dict[int, Unclaimed] = {}  # number of the operation -> the entry that it has made
         for unclaimed in self._unclaimed:
             if not _augment(unclaimed, self._open, given):
-                failed = (each for each in self._history if each.status is FAIL and _makes(each, unclaimed))
+                failed = (each for each in self._history if each.status is FAIL and self._open.makes(each, unclaimed))
                 culprit = next((f"; it failed, they say: {each}" for each in failed), "")
                 self._fault(f"nobody made {unclaimed.entry!r:.200}, which the log has at seq {unclaimed.seq}{culprit}")
 
@@ -184,6 +203,8 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
             return {key: (read(key) or b"") + operand}
         case ["NOOP" | "CHECKPOINT"] | ["LEVEL" | "VERSION" | "PERSIST", _] | ["EXPIREAT", _, _]:
             return {}
+        case ["PUBLISH" | "SPUBLISH", _, _] | ["IN", _, _]:  # The string workloads use only database 0.
+            return {}
         case ["TX", effects]:
             changes: Changes = {}
 
@@ -199,8 +220,9 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
 class Candidates:
     """Operations with unknown outcome, to be found by the entry that they may have made."""
 
-    def __init__(self, operations: list[tuple[int, Operation]]) -> None:
+    def __init__(self, operations: list[tuple[int, Operation]], rules: Rules) -> None:
         self.operations = operations
+        self._rules = rules
         self._by_key: dict[bytes, list[int]] = {}
         self._beside: dict[bytes, set[bytes]] = {}
         for number, (_, operation) in enumerate(operations):
@@ -217,15 +239,12 @@ class Candidates:
         numbers = self._by_key.get(next(iter(unclaimed.changes)), [])
         end = bisect_left(numbers, unclaimed.seq, key=lambda number: self.operations[number][0])  # floors only grow
         for position in range(end - 1, -1, -1):
-            if _makes(self.operations[numbers[position]][1], unclaimed):
+            if self.makes(self.operations[numbers[position]][1], unclaimed):
                 yield numbers[position]
 
-
-def _makes(operation: Operation, unclaimed: Unclaimed) -> bool:
-    keys = operation.keys
-    return all(key in keys for key in unclaimed.changes) and (
-        evaluate(unclaimed.before.get, operation)[1] == unclaimed.changes
-    )
+    def makes(self, operation: Operation, unclaimed: Unclaimed) -> bool:
+        keys, changes = operation.keys, unclaimed.changes
+        return all(key in keys for key in changes) and self._rules.makes(unclaimed.before.get, operation, changes)
 
 
 def _augment(unclaimed: Unclaimed, candidates: Candidates, given: dict[int, Unclaimed]) -> bool:

@@ -2,6 +2,7 @@
 
 There are 8 general clients, as in etcd's tests, 2 of which use real client libraries. Each node also has a reader.
 Transaction clients (traders.py, which needs transaction workloads) and fuzzers are optional.
+So are the clients of collection_clients.py, which record what they do in `collected`.
 
     with Fleet(addresses, all_workloads("first"), seed=1, answer_s_max=6) as fleet:
         ...
@@ -23,6 +24,7 @@ from typing import Any, Self
 from tests.checker.history import History
 from tests.checker.workloads import Workload
 from tests.torture.clients import CLIENTS, POLL_S, Address, Clients, Shared, readers, specs
+from tests.torture.collection_clients import Collected, Setting
 from tests.torture.fuzzers import Fuzzer
 from tests.torture.libraries import callers
 from tests.torture.traders import Trader
@@ -46,6 +48,7 @@ class Fleet:
         has_libraries: bool = True,
         fuzzers: int = 0,
         traders: int = 0,
+        collected: Collected | None = None,
     ) -> None:
         self.shared = Shared(list(workloads))
         ids, random = sorted(addresses), Random(f"fleet {seed}")
@@ -54,6 +57,7 @@ class Fleet:
         options: Any = {"pause_ms": pause_ms, "answer_s_max": answer_s_max, "seed": seed}
         others: list[Any] = [Fuzzer(self.shared, addresses, f"fuzzer{number}", **options) for number in range(fuzzers)]
         others += [Trader(self.shared, addresses, f"trader{number}", **options) for number in range(traders)]
+        others += Setting(self.shared, collected, addresses, **options).clients() if collected else []
         self._clients = Clients(self.shared, addresses, self.specs, answer_s_max=answer_s_max, seed=seed, others=others)
         self._callers = callers(self.shared, addresses, **options) if has_libraries else ()
         self._stack = ExitStack()

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -33,7 +33,8 @@ from tests.cluster.harness import Cluster, Info, eventually
 from tests.torture.clients import Null, Overdue, Shared
 
 ASKED = re.compile(rb".+\.[a-z]+\.\d+(\.\d+)?")
-"""A key of a workload. All others are the fuzzers', whose damaged framing may make a key of any word."""
+"""A key of a string workload. The checks here ignore all others. They belong to the collection workloads (see
+collection_judge.py) or to the fuzzers, whose broken framing can make a key of any word."""
 CONVERGE_S = 60.0
 """Twenty times what it takes on an idle machine; I7 of the fault matrix (10 s) is measured, and reported."""
 SECONDS_PER_KEY_MAX = 60.0
@@ -178,22 +179,22 @@ def _is_said(entry: Sequence[Any]) -> bool:
     """An entry is one command's, or one transaction's."""
     if entry[0] == "TX":
         return all(map(_is_said, entry[1]))
-    if entry[0].startswith("SCRIPT"):
+    if entry[0].startswith("SCRIPT") or entry[0] == "IN":
         return True
     return len(entry) > 1 and isinstance(entry[1], bytes) and not ASKED.fullmatch(entry[1])
 
 
 def _keys_of(entry: Sequence[Any]) -> set[bytes]:
-    if entry[0].startswith("SCRIPT"):
+    if entry[0].startswith("SCRIPT") or entry[0] in ("IN", "PUBLISH", "SPUBLISH"):
         return set()
     return set().union(*map(_keys_of, entry[1])) if entry[0] == "TX" else {entry[1]}
 
 
-def after_a_loss(history: History, lost_s: float) -> History:
+def after_a_loss(history: History, lost_s: float, writes: Callable[[Operation], bool] = may_write) -> History:
     """Members were set back to older disks then: whatever was asked before may be lost, or not."""
     later = [operation for operation in history if operation.invoked > lost_s]
     before = (operation for operation in history if operation.invoked <= lost_s and operation.status is not FAIL)
-    return [*map(_in_doubt, filter(may_write, before)), *later]
+    return [*map(_in_doubt, filter(writes, before)), *later]
 
 
 def _in_doubt(operation: Operation) -> Operation:
@@ -269,7 +270,7 @@ def state_after(entries: Entries, *, has_fuzzers: bool = True) -> dict[bytes, by
     go by itself."""
     state: dict[bytes, bytes] = {}
     for entry in [entry for _, entry in entries if not (has_fuzzers and _is_said(entry))]:
-        for key, value in witness.changes_of(entry, state.get).items():
+        for key, value in witness.STRINGS.changes_of(entry, state).items():
             if value is None:
                 state.pop(key, None)
             else:

@@ -20,15 +20,17 @@ from math import inf
 from pathlib import Path
 from random import Random
 
+from tests.checker import collection_models
 from tests.checker import history as histories
 from tests.checker.deadlines import Timers
 from tests.checker.history import OK, History
 from tests.checker.transactions import Bundles, Transfers
 from tests.checker.workloads import Workload
 from tests.cluster.harness import eventually
-from tests.torture import judge
+from tests.torture import collection_judge, judge
 from tests.torture.clients import all_workloads
 from tests.torture.cluster import TorturedCluster
+from tests.torture.collection_clients import Collected
 from tests.torture.faults import FAULTS
 from tests.torture.fleet import Fleet
 from tests.torture.judge import Violation
@@ -59,6 +61,10 @@ class Totals:
     rounds: int = 0
     clusters: int = 0
     operations: int = 0
+    collection_operations: Counter[str] = field(default_factory=Counter)
+    """By outcome. They are not counted in `operations`."""
+    messages: int = 0
+    """Received by subscribers."""
     said: int = 0
     """Commands of fuzzers."""
     seconds: float = 0.0
@@ -82,6 +88,7 @@ class Totals:
                 f"minutes {self.seconds / 60:.1f}, clusters {self.clusters}, rounds {self.rounds}, "
                 f"operations {self.operations:,} ({shown(self.outcomes)}), "
                 f"fuzzer commands {self.said:,}",
+                f"collection operations: {shown(self.collection_operations)}; messages received: {self.messages:,}",
                 f"faults {sum(self.faults.values())}: {shown(self.faults)}",
                 f"process exits: {shown(self.exits)}",
                 f"frames and connections: {shown(self.links)}",
@@ -105,6 +112,7 @@ class Tortured:
         self.cluster = TorturedCluster(directory, options.ids, options.node, library, seed)
         self.nemesis = Nemesis(self.cluster, f"{seed} {options.number}")
         addresses = {id: self.cluster.address(id) for id in self.cluster.ids}
+        self.collected = Collected()
         self.fleet = Fleet(
             addresses,
             [],
@@ -113,6 +121,7 @@ class Tortured:
             pause_ms=options.pause_ms,
             fuzzers=FUZZERS,
             traders=TRADERS,
+            collected=self.collected,
         )
         self.faults: list[str] = []
         """Of the present round."""
@@ -153,7 +162,9 @@ class Tortured:
         self.faults = [*map(str, faults)]
         workloads = self._workloads(f"{self.rounds}")
         new_from = len(self.fleet.history)
+        collections_from = len(self.collected.recorder.history())
         self.fleet.use(workloads)
+        self.collected.use_new_keys(f"{self.rounds}")
         self.fleet.go_on()
         self.nemesis.carry_out([], BEFORE_S)
         faults_s = time.monotonic()
@@ -165,6 +176,7 @@ class Tortured:
         self.fleet.pause()
         judge.converge(self.cluster)
         self._check(new_from, workloads)
+        self._check_collections(collections_from, totals)
         recent = self.fleet.history[new_from:]
         totals.operations += len(recent)
         totals.outcomes += Counter(operation.status.value for operation in recent)
@@ -181,6 +193,7 @@ class Tortured:
         ids = sorted(random.sample(self.cluster.ids, random.randint(1, len(self.cluster.ids))))
         self.faults = [f"set back {' '.join(ids)}"]
         self.fleet.use(self._workloads("last"))
+        self.collected.use_new_keys("last")
         self.fleet.go_on()
         self.nemesis.carry_out([], BEFORE_S)
         copies = self.nemesis.copy_disks(ids)
@@ -197,6 +210,8 @@ class Tortured:
         self._check_nodes()
         lost_s = max(lost_s, self.nemesis.strayed_s)
         judge.check_against_log(judge.after_a_loss(self.fleet.history, lost_s), self.entries)
+        history = judge.after_a_loss(self.collected.recorder.history(), lost_s, collection_models.may_write)
+        collection_judge.check_against_log(history, self.entries)
 
     def _wait_for_writes(self, healed_s: float) -> float:
         """Until every node has acknowledged a write; how long that took."""
@@ -221,17 +236,31 @@ class Tortured:
         self.fleet.shared.nulls.clear()
         judge.check_terms(self.cluster)
 
+    def _check_collections(self, new_from: int, totals: Totals) -> None:
+        history = self.collected.recorder.history()
+        collection_judge.check_history(history, new_from, self.entries)
+        collection_judge.check_subscribers(self.collected, self.entries)
+        totals.collection_operations += Counter(operation.status.value for operation in history[new_from:])
+        if self.rounds % 2:
+            collection_judge.flush_last_database(self.cluster, self.collected)
+            judge.converge(self.cluster)
+
     def _check_nodes(self) -> None:
         self.nemesis.listen()
         judge.check_replies(self.fleet.shared, self.nemesis.spells)
         self.entries = judge.read_logs(self.cluster, self.entries)
         judge.check_values(self.cluster, self.entries)
+        collection_judge.check_values(self.cluster, self.entries)
         judge.check_processes(self.cluster)
 
     def save(self, error: BaseException) -> None:
         """All that is needed to look at a failure, beside the data directories and what the nodes have printed."""
         with (self.directory / "history.jsonl").open("w") as file:
             histories.write(self.fleet.history, file)
+        with (self.directory / "collections.jsonl").open("w") as file:
+            histories.write(self.collected.recorder.history(), file)
+        with (self.directory / "subscriptions.txt").open("w") as file:
+            file.writelines(f"{subscription}\n" for subscription in self.collected.subscriptions)
         with (self.directory / "log.txt").open("w") as file:
             file.writelines(f"{seq} {entry}\n" for seq, entry in self.entries)
         told = [f"seed {self.seed}, {self.options}, round {self.rounds}", *self.faults, *self.nemesis.told, repr(error)]
@@ -312,6 +341,7 @@ class Run:
             self.totals.links += Counter(tortured.cluster.links.counts())
             self.totals.exits += tortured.nemesis.exits
             self.totals.said += tortured.fleet.shared.counts["said"]
+            self.totals.messages += sum(len(each.messages) for each in tortured.collected.subscriptions)
             tortured.close()
             if not has_failed:
                 shutil.rmtree(directory)

@@ -47,6 +47,8 @@ def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path) ->
     assert totals.rounds == ROUNDS
     assert totals.operations > 100 * ROUNDS
     assert totals.said > 100 * ROUNDS
+    assert totals.collection_operations["ok"] > 20 * ROUNDS
+    assert totals.messages > 5 * ROUNDS
     assert totals.faults["set back"] == totals.clusters
     assert not [each for each in tmp_path.iterdir() if each.name.startswith("cluster")]
 

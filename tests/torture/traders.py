@@ -56,15 +56,20 @@ class Line:
 
     async def ask(self, *commands: list[bytes]) -> list[Told]:
         """In one write; the replies. Raises Ended."""
+        self.send(*commands)
+        return [_told(await self.hear()) for _ in commands]
+
+    def send(self, *commands: list[bytes]) -> None:
+        if self.writer.is_closing():
+            raise Ended
         self.writer.write(b"".join(hiredis.pack_command(tuple(command)) for command in commands))
-        return [_told(await self._hear()) for _ in commands]
 
     async def greet(self) -> bool:
         """Whether the node serves."""
         (told,) = await self.ask([b"CLIENT", b"REPLYSEQ", b"ON"])
         return not told.is_error
 
-    async def _hear(self) -> Any:
+    async def hear(self) -> Any:
         while (reply := self._replies.gets()) is False:
             try:
                 data = await self._reader.read(READ_BYTES)

@@ -10,10 +10,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.checker import collection_models
+from tests.checker.history import OK
 from tests.checker.workloads import Request
 from tests.cluster.harness import eventually
+from tests.torture.clients import Clients, Shared
+from tests.torture.collection_clients import DATABASES, Collected, Setting, Worker
 from tests.torture.control import etcd, redis_server
 from tests.torture.control.etcd import EtcdClient, EtcdCluster
+from tests.torture.control.redis_server import RedisCluster
 from tests.torture.control.run import control_etcd, control_redis
 from tests.torture.libraries import NoAnswer
 from tests.torture.links import isolate
@@ -44,6 +49,24 @@ def test_nothing_is_found_in_redis_as_long_as_its_master_stays(tmp_path: Path) -
     findings = control_redis(tmp_path / "redis", rounds=0)
     assert findings.is_clean, str(findings)
     assert findings.acknowledged >= 20
+
+
+@needs_redis
+def test_the_collection_models_accept_redis(tmp_path: Path) -> None:
+    cluster, shared, collected = RedisCluster(tmp_path / "redis", SEED, "A"), Shared([]), Collected()
+    collected.use_new_keys("control")
+    try:
+        cluster.start(appendonly="no", hz=100)  # `hz` sets the precision of timeouts.
+        setting = Setting(shared, collected, {"A": cluster.address("A")}, SEED, 10.0, 1.0, tells_seq=False)
+        workers = [Worker(setting, f"worker{number}", database) for number, database in enumerate(DATABASES * 3)]
+        with Clients(shared, {}, [], answer_s_max=10.0, seed=SEED, others=workers):
+            eventually(lambda: shared.faults or len(collected.recorder.history()) >= 1500, "1,500 operations", 60)
+    finally:
+        cluster.close()
+    history = collected.recorder.history()
+    assert shared.faults == []
+    assert {each.kind for each in history if each.status is OK} == collection_models.KINDS.keys() - {"FLUSHDB"}
+    assert str(collection_models.check(history)) == "linearizable"
 
 
 @needs_etcd
