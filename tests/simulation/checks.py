@@ -231,7 +231,7 @@ class Checks:
     def _check_key_space(self, host: Host, evaluation: Evaluation, seq: int) -> None:
         if self.world.forgot is not None:
             return
-        digest = hash(repr(sorted(committed_content(evaluation).items())))
+        digest = hash(frozenset(map(repr, committed_content(evaluation).items())))
         known = self._digests.setdefault(seq, digest)
         self._require(digest == known, host, f"S8 the key space differs from another at seq {seq}")
 

@@ -48,6 +48,7 @@ class Host(Machine):
         self.stopping_since_ms: float | None = None
         self.watch: Callable[[Host], None] = lambda host: None
         """Called after each turn."""
+        self.before_turn: Callable[[Host, list[Event]], None] = lambda host, events: None
         self.retired: list[MemoryDisk] = []
         """Disks that were wiped."""
         self.forged: set[int] = set()  # checksums of records, and of those that they have replaced
@@ -278,6 +279,7 @@ class Host(Machine):
             return
         events, self.events = self.events, []
         self.world.events += len(events) + 1
+        self.before_turn(self, events)
         outputs = self.machine.turn(self.now_ms, self.wall_ms, events)
         self.watch(self)
         self.carry_out(outputs)

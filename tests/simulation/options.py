@@ -13,6 +13,7 @@ from random import Random
 from kvnode.node import applying, cluster_version, tail, turn
 from kvnode.node.checkpoints import fold, runs
 from kvnode.node.forwarding import sender
+from kvnode.node.pubsub import subscriptions
 from kvnode.node.service import batches, executor, follower, leader, reads
 from kvnode.node.sessions import session, sessions
 from kvnode.raft import Options as RaftOptions
@@ -20,6 +21,7 @@ from kvnode.store.commands import keys
 
 DAMAGE_NONE = 1e18
 """A mean time between faults that never comes."""
+QUEUES_SHARE = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +106,12 @@ class Options:
     """A member that holds the cluster version back restarts without that setting."""
     transfer_every_ms: float
     """An operator asks the leader to transfer leadership to a chosen member."""
+    # the queue workload, which only some seeds have
+    workers: int = 0
+    subscribers: int = 0
+    databases: tuple[int, ...] = (0,)
+    queue_types: tuple[str, ...] = ("list",)
+    backlog_bytes_max: int = subscriptions.BACKLOG_BYTES_MAX
 
     def __str__(self) -> str:
         return " ".join(f"{field.name}={getattr(self, field.name)}" for field in fields(self))
@@ -131,6 +139,7 @@ class Options:
             (fold, "MERGED_RUNS_MAX", 8),
             (runs, "FILE_STEP_BYTES", self.run_bytes),
             (applying, "ENTRIES_PER_TURN", self.entries_per_turn),
+            (subscriptions, "BACKLOG_BYTES_MAX", self.backlog_bytes_max),
         )
         before = [(place, name, getattr(place, name)) for place, name, _ in limits]
         try:
@@ -147,10 +156,31 @@ class Options:
 
 def draw(seed: int) -> Options:
     """The options of a seed."""
-    options = _draw(seed)
+    options = _with_queues(_draw(seed))
     if options.set_back_every_ms != DAMAGE_NONE:
         return replace(options, wipe_every_ms=DAMAGE_NONE, rot_every_ms=DAMAGE_NONE, forge_every_ms=DAMAGE_NONE)
     return options
+
+
+def _with_queues(options: Options) -> Options:
+    """Give a share of the seeds the queue workload. It replaces some other clients, to keep runs short."""
+    random = Random(f"queues {options.seed}")
+    pick = random.choice
+    if random.random() >= QUEUES_SHARE:
+        return options
+    return replace(
+        options,
+        clients=2,
+        movers=min(options.movers, 1),
+        fuzzers=min(options.fuzzers, 1),
+        first_version=pick((options.first_version, 2)),
+        upgrade_every_ms=300,
+        workers=pick((4, 6, 9)),
+        subscribers=pick((1, 2, 3)),
+        databases=pick(((0,), (0,), (3,), (0, 1), (0, 1, 15))),
+        queue_types=pick((("list",), ("list",), ("list", "zset"), ("stream",), ("list", "zset", "set", "stream"))),
+        backlog_bytes_max=pick((500, options.backlog_bytes_max)),
+    )
 
 
 def _draw(seed: int) -> Options:

@@ -20,6 +20,7 @@ from tests.simulation.host import Host
 from tests.simulation.movers import Mover
 from tests.simulation.network import Network
 from tests.simulation.options import Options, draw
+from tests.simulation.queues import Queues
 from tests.simulation.time_checks import SETTLE_MS, check_settled_time, check_timestamps
 from tests.simulation.timers import Timer
 from tests.simulation.verdict import judge
@@ -64,6 +65,7 @@ class Simulation:
             *(kind(*around, number, self.checks, self.history) for number, kind in enumerate(kinds)),
             *(Fuzzer(*around, number, self.checks) for number in range(options.fuzzers)),
         ]
+        self.queues = Queues(*around, self.checks) if options.workers else None
 
     def run(self) -> None:
         """Raises Violation, or whatever a node raised."""
@@ -77,6 +79,8 @@ class Simulation:
             world.after(random.choice((0, 10, 300)), host.start)
         for client in self.clients:
             world.after(random.random() * 1500, client.connect)
+        if self.queues:
+            self.queues.start()
         world.run_until(1000 + self.options.safety_ms)
         self._heal()
         world.run_until(world.now_ms + GO_ON_MS, self._is_all_done)
@@ -85,6 +89,8 @@ class Simulation:
         world.run_until(world.now_ms + CONVERGE_MS, self._has_converged)
         if not self._has_converged():
             raise Violation(f"S10 no convergence: {'; '.join(map(repr, self.hosts))}")
+        if self.queues:
+            self.queues.finish(self._has_converged)
         judge(self._committed_records(), self.history, world.forgot)
         version = max(host.node.applier.keyspace.level for host in self.hosts if host.node)
         world.count(f"runs from version {self.options.first_version} to {version}")

@@ -42,7 +42,15 @@ def test_a_seed_with_a_past(seed: int) -> None:
 
 
 def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
-    quiet = {"clients": 0, "movers": 0, "fuzzers": 0, "timers": 1, "disk_stall_chance": 0, "frames_lost_chance": 0}
+    quiet = {
+        "workers": 0,
+        "clients": 0,
+        "movers": 0,
+        "fuzzers": 0,
+        "timers": 1,
+        "disk_stall_chance": 0,
+        "frames_lost_chance": 0,
+    }
     return Simulation(replace(draw(7), members=3, **quiet, **options), faults)
 
 

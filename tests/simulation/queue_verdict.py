@@ -1,0 +1,130 @@
+"""S21: the workers' replies and the committed log explain each other.
+
+Each reply must be what queue_commands.py gives at a seq between the commit seqs at which the command was sent and
+answered, and not before the connection's previous command. A command that changes something claims the entry that made
+exactly that change, and no entry is claimed twice. Each entry that remains needs its own command whose outcome the
+client could not learn. So no element is invented, delivered twice, or lost while its client stayed connected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from tests.simulation.model import Change, Model
+from tests.simulation.queue_commands import ANY_COUNT, READS, Command, Reference, with_last_ids
+from tests.simulation.verdict import NOT_APPLIED
+from tests.simulation.workers import CHANNELS, KEYS, Call
+from tests.simulation.world import Violation, World
+
+
+def judge_calls(world: World, model: Model, calls: list[Call]) -> None:
+    """After disks were set back, only later calls are checked, and the commit seqs that they noted mean nothing."""
+    _Judge(world, model).run([call for call in calls if call.sent > (world.forgot or 0)])
+
+
+def _is_of_workers(change: Change) -> bool:
+    has_keys = not change.is_flush and any(key in KEYS for _, key in change.values)
+    return has_keys or any(message.channel in CHANNELS for message in change.messages)
+
+
+def _fits(reply: Any, expected: Any) -> bool:
+    if expected is ANY_COUNT:
+        return isinstance(reply, int)
+    if isinstance(expected, str):
+        return isinstance(reply, str) and reply.startswith(expected)
+    if isinstance(expected, list) and isinstance(reply, list):
+        return len(reply) == len(expected) and all(map(_fits, reply, expected))
+    return bool(reply == expected)
+
+
+class _Judge:
+    def __init__(self, world: World, model: Model) -> None:
+        self._world = world
+        self._model = model
+        self._is_whole = world.forgot is None
+        self._unclaimed = {seq: None for seq, change in enumerate(model.changes) if _is_of_workers(change)}
+
+    def run(self, calls: list[Call]) -> None:
+        in_doubt: list[Call] = []
+        previous: dict[object, int] = {}  # for each connection, the seq of its last command
+        for call in calls:
+            error = call.reply if isinstance(call.reply, str) else ""
+            if call.answered_seq is None:
+                in_doubt += [call] if call.is_abandoned and not call.must_fail else []
+            elif error.startswith("UNKNOWN"):
+                if call.timeout_ms is not None or call.command[0] in READS:
+                    raise Violation(f"S21 a read or a blocking command is never answered -UNKNOWN: {call}")
+                in_doubt += [] if call.must_fail else [call]
+            elif call.must_fail:
+                if not error:
+                    raise Violation(f"S21 should have failed: {call}")
+                self._world.count("rolled-back publishers")
+            elif not error.startswith(NOT_APPLIED):
+                previous[call.connection] = self._place(call, previous.get(call.connection, 0))
+                self._world.count("queue replies checked")
+        if self._is_whole:
+            self._explain_unclaimed(in_doubt)
+
+    def _place(self, call: Call, least: int) -> int:
+        """Return the first seq at which the reply is true, and claim its entry if the command changed something."""
+        assert call.answered_seq is not None
+        first, last = (
+            (max(least, call.sent_seq), call.answered_seq) if self._is_whole else (least, self._model.last_seq)
+        )
+        for seq, is_write in self._places(call, first, last):
+            if call.told_seq in (None, seq):
+                if is_write:
+                    del self._unclaimed[seq]
+                return seq if is_write or call.told_seq is None else first
+        told = "" if call.told_seq is None else f", or not at the seq that it tells ({call.told_seq})"
+        raise Violation(f"S21 {call}: is not true from seq {first} to {last}{told}")
+
+    def _places(self, call: Call, first: int, last: int) -> Iterator[tuple[int, bool]]:
+        """Yield each seq at which the reply is true, and whether the command wrote the entry there."""
+        forms: list[Command] = []  # `$` may have been resolved at any seq so far
+        for seq in range(first, last + 1):
+            if seq > first and seq in self._unclaimed and b"$" not in call.command:
+                reply, has_written = self._write(call, seq)
+                if has_written and _fits(call.reply, reply):
+                    yield seq, True
+            form = with_last_ids(call.command, self._model, call.database, seq)
+            forms += [] if form in forms else [form]
+            for form in forms:
+                reference = Reference(self._model, call.database, seq)
+                if _fits(call.reply, _run(reference, call, form)) and reference.change == Change():
+                    yield seq, False
+
+    def _write(self, call: Call, seq: int) -> tuple[Any, bool]:
+        """Return the reply that the call would get as the entry at `seq`, and whether it would make that change."""
+        logged = self._model.changes[seq]
+        reference = Reference(self._model, call.database, seq - 1, logged)
+        return _run(reference, call, call.command), reference.change == logged
+
+    def _explain_unclaimed(self, in_doubt: list[Call]) -> None:
+        """Match the remaining entries to the calls in doubt, by augmenting paths."""
+        writes = [call for call in in_doubt if call.command[0] not in READS]
+        candidates = {
+            seq: [call for call in writes if call.sent_seq < seq and self._write(call, seq)[1]]
+            for seq in self._unclaimed
+        }
+        matched: dict[Call, int] = {}
+
+        def match(seq: int, tried: set[Call]) -> bool:
+            for call in candidates[seq]:
+                if not call.is_canceled and call not in tried:
+                    tried.add(call)
+                    if call not in matched or match(matched[call], tried):
+                        matched[call] = seq
+                        return True
+            return False
+
+        for seq in self._unclaimed:
+            if not match(seq, set()):
+                canceled = "".join(f"; canceled: {call}" for call in candidates[seq] if call.is_canceled)
+                raise Violation(f"S21 no command explains seq {seq}: {self._model.changes[seq]}{canceled}")
+            self._world.count("queue writes without a reply")
+
+
+def _run(reference: Reference, call: Call, command: Command) -> Any:
+    return [reference.run(each) for each in call.queued] if call.queued else reference.run(command)

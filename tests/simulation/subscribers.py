@@ -1,0 +1,174 @@
+"""Simulated subscribers, and S23: each subscription receives a contiguous run of the log's messages.
+
+The run includes every message that was sent after the confirmation arrived, until the subscription ends. A connection
+receives the messages of all its subscriptions in log order, and only once they are committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import hiredis
+
+from tests.simulation.checks import Checks
+from tests.simulation.clients import ANSWER_MS_MAX, some_node
+from tests.simulation.host import Host
+from tests.simulation.model import Message, Model
+from tests.simulation.network import Connection, Network
+from tests.simulation.verdict import NOT_APPLIED
+from tests.simulation.workers import CHANNELS, Call
+from tests.simulation.world import Violation, World
+
+
+class Topic(NamedTuple):
+    """`prefix` is that of the command: none for a channel, p for a pattern and s for a shard channel."""
+
+    prefix: bytes
+    name: bytes
+
+    def matches(self, message: Message) -> bool:
+        is_named = message.channel in CHANNELS if self.prefix == b"p" else message.channel == self.name
+        return is_named and (message.verb == "SPUBLISH") == (self.prefix == b"s")
+
+
+TOPICS = (*(Topic(b"", channel) for channel in CHANNELS), Topic(b"p", b"ch:*"), Topic(b"s", CHANNELS[0]))
+
+
+@dataclass(slots=True)
+class Subscription:
+    """`confirmed` is the world's order. `heard` holds all messages of the connection, each with the commit seq on its
+    arrival. `heard_count` is their number when UNSUBSCRIBE was confirmed."""
+
+    topic: Topic
+    connection: Connection
+    confirmed: int
+    heard: list[tuple[Message, int]]
+    heard_count: int | None = None
+    messages: list[Message] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        return f"{self.connection!r}{self.topic.prefix.decode()}subscribe {self.topic.name.decode()}"
+
+
+class Subscriber:
+    """Subscribes and unsubscribes at any node, one request at a time. `active` holds the confirmed subscriptions."""
+
+    def __init__(self, world: World, network: Network, hosts: Sequence[Host], number: int, checks: Checks) -> None:
+        self.id = f"subscriber{number}"
+        self.world = world
+        self.network = network
+        self.hosts = hosts
+        self.checks = checks
+        self.random = world.random(self.id)
+        self.connection: Connection | None = None
+        self.pending: list[bytes] | None = None
+        self.subscriptions: list[Subscription] = []
+        self.active: dict[Topic, Subscription] = {}
+        self._heard: list[tuple[Message, int]] = []
+        self._reader = hiredis.Reader()
+
+    def start(self) -> None:
+        if self.world.is_faulty:
+            self.act()
+            self.world.after(self.random.expovariate(1 / (400 if self.active else 50)), self.start)
+
+    def act(self) -> None:
+        random = self.random
+        if self.connection is None:
+            if (host := some_node(self.hosts, random)) is not None:
+                self.connection = Connection(self.network, (self, host), (0, host.next_id()), "")
+                self._reader, self._heard = hiredis.Reader(), []
+                host.on_client(self.connection)
+                self._send([b"HELLO", random.choice((b"2", b"3"))])
+        elif random.random() < 0.05:
+            self.leave(self.connection)
+        elif self.pending is None:
+            topic = random.choice(TOPICS)
+            if topic not in self.active or random.random() < 0.4:
+                self._send([topic.prefix + (b"unsubscribe" if topic in self.active else b"subscribe"), topic.name])
+
+    def leave(self, connection: Connection | None) -> None:
+        if connection is not None:
+            self.network.close(connection, 0)
+            self.on_closed(connection)
+
+    def on_closed(self, connection: Connection) -> None:
+        if connection is self.connection:
+            self.connection, self.pending, self.active = None, None, {}
+
+    def _send(self, command: list[bytes]) -> None:
+        assert self.connection is not None
+        self.pending = command
+        self.network.write(self.connection, 0, hiredis.pack_command(tuple(command)))
+        self.world.after(ANSWER_MS_MAX, self._check_answered, self.connection, command)
+
+    def _check_answered(self, connection: Connection, command: list[bytes]) -> None:
+        if self.pending is command and connection.ends[1].must_answer(connection):
+            raise Violation(f"S23 a command hangs: {self.id}: {command} [{connection.ends[1]!r}]")
+
+    def on_data(self, connection: Connection, data: bytes) -> None:
+        if connection is self.connection:
+            self._reader.feed(data)
+            while (reply := self._reader.gets()) is not False:
+                self._take(connection, reply)
+
+    def _take(self, connection: Connection, reply: Any) -> None:
+        if isinstance(reply, list) and reply[0].endswith(b"message"):
+            topic = Topic(reply[0].removesuffix(b"message"), reply[1])
+            if topic not in self.active:
+                raise Violation(f"S23 {self.id} receives {reply} without a confirmed subscription")
+            message = Message("SPUBLISH" if topic.prefix == b"s" else "PUBLISH", *reply[-2:])
+            self.active[topic].messages.append(message)
+            self._heard.append((message, self.checks.committed_seq))
+            return
+        command, self.pending = self.pending, None
+        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(NOT_APPLIED):
+            return
+        if command is not None and command[0] == b"HELLO":
+            return
+        if command is None or not isinstance(reply, list) or reply[:2] != command:
+            raise Violation(f"S23 {self.id} receives {reply!r} in reply to {command}")
+        topic = Topic(command[0].removesuffix(b"subscribe").removesuffix(b"un"), command[1])
+        if topic in self.active:
+            self.active.pop(topic).heard_count = len(self._heard)
+        else:
+            self.active[topic] = Subscription(topic, connection, self.world.tick(), self._heard)
+            self.subscriptions.append(self.active[topic])
+
+
+def judge_subscribers(world: World, model: Model, subscribers: list[Subscriber], calls: list[Call]) -> None:
+    """Call this when nothing is in flight, so that an open subscription must have received everything."""
+    logged = [(message, seq) for seq, change in enumerate(model.changes) for message in change.messages]
+    places = {message: place for place, (message, _) in enumerate(logged)}
+    sent = {command[-1]: call.sent for call in calls for command in (*call.queued, call.command)}
+    for subscriber in subscribers:
+        for subscription in subscriber.subscriptions:
+            if subscription.confirmed < (world.forgot or 0):
+                continue
+            heard = subscription.heard[: subscription.heard_count]
+            for message, committed_seq in (
+                heard if world.forgot is None else [(m, model.last_seq) for m in subscription.messages]
+            ):
+                if message not in places or logged[places[message]][1] > committed_seq:
+                    raise Violation(f"S23 {subscription}: its connection receives {message}, which is not committed")
+            order = [places[message] for message, _ in heard if message in places]
+            if order != sorted(order):
+                raise Violation(f"S23 {subscription}: its connection receives messages out of log order: {order}")
+            is_open = subscriber.active.get(subscription.topic) is subscription
+            end = len(logged) if is_open else max(order, default=0)
+            _check_run(subscription, [message for message, _ in logged], end, sent)
+            world.counts["messages received"] = world.counts.get("messages received", 0) + len(subscription.messages)
+
+
+def _check_run(subscription: Subscription, logged: list[Message], end: int, sent: dict[bytes, int]) -> None:
+    """The subscription was still open when its node delivered `logged[:end]`."""
+    received = subscription.messages
+    matching = list(filter(subscription.topic.matches, logged))
+    start = matching.index(received[0]) if received and received[0] in matching else 0
+    if received != matching[start : start + len(received)]:
+        raise Violation(f"S23 {subscription}: receives {received}, but the log has {matching[start:]}")
+    for message in filter(subscription.topic.matches, logged[:end]):
+        if sent[message.text] > subscription.confirmed and message not in received:
+            raise Violation(f"S23 {subscription}: misses {message}, which was sent after the confirmation")
