@@ -75,6 +75,17 @@ def test_sliced_commands_keep_their_database_while_other_sessions_run(at):
     assert values(cluster) == {b"k0": b"20"} | {(3, key): b"3" for key in keys}
 
 
+def test_a_follower_applies_records_to_database_0_during_a_long_read_of_another():
+    cluster = led_by("A")
+    keys = [b"k%d" % number for number in range(30 * WORDS_AT_ONCE)]
+    reader = client_in(cluster, "B", 3).send([b"EXISTS", *keys])
+    while not cluster["B"].applier.keyspace.database(3).snapshots:
+        assert cluster._step()
+    cluster.client("A").send("SET k0 0")
+    assert values(cluster) == {b"k0": b"0"}
+    assert reader.take() == [0]
+
+
 def test_a_write_that_runs_again_keeps_the_database_that_it_was_sent_for():
     cluster = led_by("A")
     client = client_in(cluster, "A", 1)
