@@ -43,6 +43,8 @@ class Contents:
         self.number = 0
         self.db = Database(self.garbage)
         self.databases: dict[int, Database] = {0: self.db}
+        self.has_several = False
+        """Whether `databases` has more than `db`. The hot path tests this instead of going through them."""
         self.scripts = Table(self.garbage)
 
     def __repr__(self) -> str:
@@ -55,14 +57,14 @@ class Contents:
     @property
     def memory(self) -> int:
         """The bytes that all databases count toward `maxmemory`."""
-        if len(self.databases) == 1:
+        if not self.has_several:
             return self.db.memory
         return sum([db.memory for db in self.databases.values()])
 
     @property
     def size(self) -> int:
         """The bytes of the keys and values in all databases."""
-        if len(self.databases) == 1:
+        if not self.has_several:
             return self.db.size
         return sum([db.size for db in self.databases.values()])
 
@@ -80,15 +82,12 @@ class Contents:
         db = self.databases.get(number)
         if db is None:
             db = self.databases[number] = Database(self.garbage)
+            self.has_several = True
         return db
 
     def lookup_in(self, number: int, key: bytes) -> Any:
         """Like `lookup`, in any database."""
         return self.database(number).get(key)
-
-    def numbers_with_expiry(self) -> list[int]:
-        """Return the numbers of the databases in which a key has an expiry time."""
-        return [number for number, db in self.databases.items() if db.expiries.count]
 
     # The selected database
 
@@ -109,6 +108,8 @@ class Contents:
 
     def merge_some(self) -> bool:
         """Update the indexes of all databases for a slice of keys, and return whether more remain."""
+        if not self.has_several:
+            return self.db.merge_some()
         left = MERGE_SLICE
         for db in self.databases.values():
             count = db.unmerged
@@ -118,6 +119,9 @@ class Contents:
         return False
 
     def limit_unmerged(self) -> None:
+        if not self.has_several:
+            self.db.limit_unmerged()
+            return
         for db in self.databases.values():
             db.limit_unmerged()
 
@@ -196,6 +200,7 @@ class Contents:
         if self.number not in databases:
             databases[self.number] = Database(self.garbage)
         self.databases, self.db = databases, databases[self.number]
+        self.has_several = len(databases) > 1
 
     def put_script(self, sha: bytes, source: bytes) -> None:
         self._scripts_will_change()

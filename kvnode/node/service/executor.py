@@ -65,7 +65,8 @@ class Executor:
         self._may_block = session.id > 0
         evaluation.seen = 0
         evaluation.caller_scripts = session.scripts
-        evaluation.keyspace.select(session.database)
+        if session.database:
+            evaluation.keyspace.select(session.database)
         is_plain, reads_locally = session.is_plain, session.reads_locally
         # If all of the request fits in the open batch, its writes need not be measured one by one.
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
@@ -103,7 +104,8 @@ class Executor:
                 self.is_full |= evaluation.bytes + self._batches.outcomes.size + reply_bytes > self._batch_bytes_max
             if self.is_full or reply_bytes > self._reply_bytes_max:
                 break
-        evaluation.keyspace.select(0)
+        if session.database:
+            evaluation.keyspace.select(0)
         self.is_cut_short = reply_bytes > cut_at
         pending.reply_bytes = reply_bytes
         if fits and pending.replies:

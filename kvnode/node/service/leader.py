@@ -246,7 +246,9 @@ class LeaderService:
     def expire_keys(self) -> None:
         """Actively delete some expired keys. If the disk is full, keep at most one such record in flight."""
         keyspace, raft = self.evaluation.keyspace, self.raft
-        numbers = keyspace.numbers_with_expiry()
+        if not keyspace.has_several and not keyspace.db.expiries.count:
+            return
+        numbers = [number for number, db in keyspace.databases.items() if db.expiries.count]
         if not numbers or not self._batches.below_uncommitted_limit or not self._can_evaluate():
             return
         is_full = not self.can_serve()

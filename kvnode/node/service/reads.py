@@ -134,7 +134,7 @@ class Reads:
         of keys that have expired or are about to. A leader that cannot evaluate commands waits until
         the expired key has been deleted."""
         keyspace = self._keyspace
-        expiries = keyspace.database(session.database).expiries
+        expiries = (keyspace.database(session.database) if session.database else keyspace.db).expiries
         if spec.whole or session.reads_locally or not expiries.count:
             return False
         if not self._time.is_confirmed:

@@ -73,8 +73,8 @@ def folded(shortest: list[Entry], entries: list[Entry]) -> list[Entry]:
     first, second = Changes(Preamble()), Changes(Preamble())
     first.add(entries[: len(entries) // 2])
     second.add(entries[len(entries) // 2 :])
-    runs = [second.in_order()] if second.has_flushed else [first.in_order(), second.in_order()]
-    return list(fold(iter([] if first.has_flushed or second.has_flushed else shortest), runs, lambda: None))
+    runs = [changes.databases[0].in_order() for changes in ([second] if second.flushed else [first, second])]
+    return list(fold(iter([] if first.flushed or second.flushed else shortest), runs, lambda: None))
 
 
 @given(WANTED, st.lists(st.integers(0, 30)))
