@@ -202,7 +202,7 @@ ENTRIES: list[list[Any]] = [
 
 def unknown_entries() -> Iterator[Any]:
     yield from (value for value in TYPES if value != [])
-    yield from ([verb, b"k", b"v"] for verb in ("GET", "set", "SETX", "RPUSH", "TX", b"SET", None, 1))
+    yield from ([verb, b"k", b"v"] for verb in ("GET", "set", "SETX", "GEOADD", "TX", b"SET", None, 1))
     for verb, size in ((b"TX", 2), (b"NOOP", 4), (b"FLUSHALL", 8)):
         yield [int.from_bytes(verb, "big"), *([[]] if size == 2 else [])]  # the same bytes, as a number
     yield from (["TX", [inner]] for inner in (["TX", []], ["NOOP"], ["SET", b"k"], [], b"SET", ["TX", [["DEL", b"k"]]]))
@@ -246,7 +246,7 @@ def test_a_record_with_an_entry_that_can_not_be_applied_is_refused(cluster: Clus
         check_refused(cluster, payloads(cluster["B"].raft.index, [["SET", b"k", b"v"], entry]))
     reasons = {str(fields["reason"]) for _, event, fields in cluster.hosts["B"].log_events if event == "link dropped"}
     assert all("cannot apply a record" in reason for reason in reasons)
-    assert any("'RPUSH' with 3 fields): the sender may be running a newer release" in reason for reason in reasons)
+    assert any("'GEOADD' with 3 fields): the sender may be running a newer release" in reason for reason in reasons)
     check_well(cluster)
 
 

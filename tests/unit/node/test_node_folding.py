@@ -98,4 +98,4 @@ def test_any_steps_lead_to_the_same(wanted: list[tuple[str, bytes, bytes]], cuts
 
 def test_an_unknown_entry_is_not_passed_over() -> None:
     with pytest.raises(InvariantError, match="cannot compact entry"):
-        folded([], [("RPUSH", b"key", b"value")])
+        folded([], [("GEOADD", b"key", b"value")])
