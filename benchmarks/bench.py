@@ -46,8 +46,8 @@ class Bench:
         """Create a Redis master and its replicas. Like the factories below, return None if it is not installed."""
         return Redis(self.home / name, self.tools, replicas) if "redis" in self.peers else None
 
-    def valkey(self, name: str = "valkey") -> Valkey | None:
-        return Valkey(self.home / name, self.tools) if "valkey" in self.peers else None
+    def valkey(self, name: str = "valkey", replicas: int = 2) -> Valkey | None:
+        return Valkey(self.home / name, self.tools, replicas) if "valkey" in self.peers else None
 
     def etcd(self) -> Etcd | None:
         return Etcd(self.home / "etcd", self.tools) if "etcd" in self.peers else None

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 from benchmarks.plots import PLOTS
@@ -38,6 +39,16 @@ VALKEY_WORKLOADS = {
     "HSET": "hset",
     "Rate limiter in Lua": "rate limiter",
 }
+COLLECTION_WORKLOADS = {"LPUSH and RPOP": "push-pop", "SADD": "sadd", "XADD": "xadd", "ZADD": "zadd"}
+QUEUE_WORKLOADS = {"Celery": "celery", "BullMQ": "bullmq"}
+DELIVERIES = {
+    "LPUSH to BLPOP at the leader": "pop at leader",
+    "LPUSH to BLPOP at a follower": "pop at follower",
+    "PUBLISH to a subscriber at the leader": "message at leader",
+    "PUBLISH to a subscriber at a follower": "message at follower",
+}
+GROWTH_COMMANDS = ("LPUSH", "RPOP", "SADD", "SPOP", "ZADD", "ZPOPMIN", "XADD")
+COLLECTION_TYPES = {"List": "list", "Set": "set", "Sorted set": "zset", "Stream": "stream"}
 WORKLOADS = (  # label, benchmark, workload
     ("SET, pipelines of 16", "throughput", "set 16"),
     ("SET, 16 KiB values", "throughput", "set 16 KiB"),
@@ -131,11 +142,11 @@ def _taken(parts: Sequence[Part], name: str) -> str:
     return " and ".join(sorted({part.taken[name] for part in parts if name in part.taken})) or "unknown"
 
 
-def valkey(parts: Parts) -> Iterator[str]:
+def beside_valkey(name: str, labels: Mapping[str, str], parts: Parts) -> Iterator[str]:
     """Show the ratio's range across rounds too, so that a reader can tell a difference from noise."""
-    part = _part(parts, "valkey")
+    part = _part(parts, name)
     rows = []
-    for label, work in VALKEY_WORKLOADS.items():
+    for label, work in labels.items():
         if ratios := part.ratios("per_second", (work, "kvnode"), (work, "valkey")):
             rows.append([label, _rate(part, work, "kvnode"), _rate(part, work, "valkey"), _span(ratios, ".2f")])
     yield from table(["Workload", "kvnode", "Valkey", "Range of the ratio"], rows)
@@ -149,14 +160,59 @@ def set_throughput(parts: Parts) -> Iterator[str]:
 
 def set_latency(parts: Parts) -> Iterator[str]:
     part = _part(parts, "throughput")
-
-    def cell(work: str, system: str) -> str:
-        p50, p99 = (part.median(work, system, figure) for figure in ("p50_ms", "p99_ms"))
-        return "" if p50 is None or p99 is None else f"{p50:.2f} / {p99:.2f}"
-
     counts = [count for count in part.sizes("set") if count in LATENCY_CLIENTS]
-    rows = [[str(count), *(cell(f"set/{count}", system) for system in SYSTEMS)] for count in counts]
+    rows = [[str(count), *(_latency(part, f"set/{count}", system) for system in SYSTEMS)] for count in counts]
     yield from table(["Clients", *SYSTEMS.values()], rows)
+
+
+def _latency(part: Part, work: str, system: str) -> str:
+    p50, p99 = (part.median(work, system, figure) for figure in ("p50_ms", "p99_ms"))
+    return "" if p50 is None or p99 is None else f"{p50:.2f} / {p99:.2f}"
+
+
+def waiters(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "waiters")
+    works = [f"set/{count}" for count in part.sizes("set")]
+    rows = []
+    for label, system in (("kvnode", "kvnode"), ("Valkey", "valkey")):
+        if works and part.of(works[0], system):
+            rows.append([label, *_change(part, works, system, "per_second", ",.0f")])
+    yield from table(["System", "No waiters", "With waiters", "Ratio", "Range of the ratio"], rows)
+
+
+def deliveries(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "waiters")
+    rows = [
+        [label, *(_latency(part, work, name) for name in ("kvnode", "valkey"))] for label, work in DELIVERIES.items()
+    ]
+    yield from table(["Delivery", "kvnode", "Valkey"], [row for row in rows if any(row[1:])])
+
+
+def collection_growth(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "collection_growth")
+    if sizes := part.sizes(GROWTH_COMMANDS[0]):
+        rows = [
+            [command, *_change(part, [f"{command}/{size}" for size in sizes], "kvnode", "microseconds", ".2f")]
+            for command in GROWTH_COMMANDS
+        ]
+        yield from table(["Command", *(f"{size:,} elements" for size in sizes), "Ratio", "Range of the ratio"], rows)
+
+
+def _change(part: Part, works: Sequence[str], system: str, figure: str, spec: str) -> list[str]:
+    """Format a figure of each workload, then the median and the range of the last divided by the first."""
+    pair = (works[-1], system), (works[0], system)
+    medians = [_format(part.median(work, system, figure), spec) for work in works]
+    return [*medians, _format(part.ratio(figure, *pair), ".2f"), _span(part.ratios(figure, *pair), ".2f")]
+
+
+def collection_memory(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "collection_growth")
+    columns = (("kvnode", "resident_bytes"), ("kvnode", "counted_bytes"), ("valkey", "resident_bytes"))
+    rows = [
+        [label, *(_format(part.median(type_, *column), ".0f") for column in columns)]
+        for label, type_ in COLLECTION_TYPES.items()
+    ]
+    yield from table(["Type", "kvnode", "Counted by `maxmemory`", "Valkey"], [row for row in rows if any(row[1:])])
 
 
 def workloads(parts: Parts) -> Iterator[str]:
@@ -284,7 +340,7 @@ def durability(parts: Parts) -> Iterator[str]:
     """Report the total. A run stores no results if an acknowledged write is missing (see proof.py)."""
     total = sum(part.proof.get("acknowledged", 0) for part in parts.values())
     if total:
-        yield f"All {total:,} acknowledged SETs were in the logs of a quorum."
+        yield f"All {total:,} acknowledged writes were in the logs of a quorum."
 
 
 def _part(parts: Parts, name: str) -> Part:
@@ -335,7 +391,13 @@ GROWTH_COLUMNS = {
 BLOCKS: dict[str, Block] = {
     "environment": environment,
     "durability": durability,
-    "valkey": valkey,
+    "valkey": partial(beside_valkey, "valkey", VALKEY_WORKLOADS),
+    "collections": partial(beside_valkey, "collections", COLLECTION_WORKLOADS),
+    "queues": partial(beside_valkey, "queues", QUEUE_WORKLOADS),
+    "waiters": waiters,
+    "deliveries": deliveries,
+    "collection_growth": collection_growth,
+    "collection_memory": collection_memory,
     "throughput": set_throughput,
     "latency": set_latency,
     "workloads": workloads,
@@ -357,8 +419,9 @@ SOURCES: dict[str, tuple[str, ...]] = {
         name: (name,)
         for name in ("valkey", "throughput", "failover", "start", "missed", "checkpoints", "growth", "soak")
     },
-    "scaling": ("scaling",),
-    "store_costs": ("store_costs",),
+    **{name: (name,) for name in ("scaling", "store_costs", "collections", "queues", "waiters", "collection_growth")},
+    "deliveries": ("waiters",),
+    "collection_memory": ("collection_growth",),
     "latency": ("throughput",),
     "workloads": ("throughput", "commands"),
     "memory": ("start",),

@@ -21,6 +21,8 @@ from kvnode.log.viewing.reader import Fault, Found, Reader
 RUN_BYTES = 16
 NUMBER_END = RUN_BYTES + 1 + 12
 SHOWN_MAX = 5
+WRITES = frozenset({"SET", "UPD", "LPUSH", "SADD", "ZADD", "XADD"})
+"""The effects that the load generator's writes are logged as. The value is the last field of each."""
 
 
 class LostWrites(Exception):
@@ -66,9 +68,9 @@ def note_writes(log: Path, bit: int, holders: Mapping[str, bytearray]) -> None:
             continue
         entries = item.record.entries
         for entry in chain.from_iterable(entry[1] if entry[0] == "TX" else (entry,) for entry in entries):
-            if len(entry) != 3 or entry[0] == "EXPIREAT":
+            if entry[0] not in WRITES:
                 continue
-            value = entry[2]
+            value = entry[-1]
             writes = by_name.get(value[:RUN_BYTES])
             if writes is not None:
                 number = int(value[RUN_BYTES + 1 : NUMBER_END])

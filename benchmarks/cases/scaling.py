@@ -17,15 +17,7 @@ from pathlib import Path
 from benchmarks.bench import Bench, Measured
 from benchmarks.results import Sample
 from benchmarks.store.leader import NOW_MS, Leader, Request, cpu_seconds, fold
-from benchmarks.store.requests import (
-    ALWAYS_FAIL,
-    DATA_COMMANDS,
-    NEEDS_NUMBER,
-    Shape,
-    Workload,
-    repeats_argument,
-    types_for,
-)
+from benchmarks.store.requests import DATA_COMMANDS, NEEDS_NUMBER, Shape, Workload, repeats_argument, types_for
 from kvnode.reply import CommandError
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.transactions import size_of
@@ -49,7 +41,12 @@ RETRIES = 3
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # from malloc.h
 
 GROWS_WITH_STORE = re.compile(r"^O\(N\) for N keys in the store")
-GROWS_WITH_VALUE = re.compile(r"^O\(N\) for N \w+ in the (value|values|range|hash)$")
+GROWS_WITH_VALUE = re.compile(
+    r"^O\(N\) for N \w+ in the (value|values|range|hash)$"
+    r"|^O\(N\*log\(N\)\)"  # SORT
+    r"|.* members in (all (sets|inputs)|the (smallest|first))"  # unions, intersections and differences
+    r"|.* (entries removed|pending entries of the \w+)$"  # XTRIM, and deleting a consumer or a group
+)
 QUADRATIC = "O(N*M)"
 
 
@@ -73,7 +70,7 @@ def measure(bench: Bench) -> Measured:
     }
     excesses: dict[str, list[float]] = {}
     for spec in DATA_COMMANDS:
-        for type_ in [] if spec.name in ALWAYS_FAIL else types_for(spec):
+        for type_ in types_for(spec):
             for dimension in _dimensions(spec, type_, empty, filled):
                 for mode, (ratio, allowed) in _compare(spec, type_, dimension, bench.home).items():
                     excesses.setdefault(dimension.name, []).append(ratio / allowed)

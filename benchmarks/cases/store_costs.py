@@ -6,12 +6,8 @@ The sizes below are for the default `--keys` of 1,000,000, and scale with it.
 from __future__ import annotations
 
 import gzip
-import os
-from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
-from multiprocessing import get_context
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeVar
 
 import msgpack
 
@@ -19,13 +15,12 @@ from benchmarks.ask import ask
 from benchmarks.bench import Bench, Measured
 from benchmarks.results import Sample
 from benchmarks.store.leader import NOW_MS, Leader, cpu_seconds
+from benchmarks.store.memory import in_new_process, resident_bytes
 from benchmarks.systems.redis import Redis
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.effects import Entry
 from kvnode.store.limits import MIB
 from kvnode.store.types.registry import effects_of
-
-T = TypeVar("T")
 
 SPREAD_MS = 20_000
 FIELDS = 1_001
@@ -42,14 +37,14 @@ FILL_STEP = 20_000
 
 def measure(bench: Bench) -> Measured:
     """Each workload has a `measured` and a `baseline` sample. Every measurement gets a new process."""
-    yield from _pair("rollback", "seconds", *_in_new_process(_roll_back, bench.keys // 4))
-    together, spread = (_in_new_process(_expire, bench.keys * 4 // 5, span_ms) for span_ms in (1, SPREAD_MS))
+    yield from _pair("rollback", "seconds", *in_new_process(_roll_back, bench.keys // 4))
+    together, spread = (in_new_process(_expire, bench.keys * 4 // 5, span_ms) for span_ms in (1, SPREAD_MS))
     yield from _pair("expiry", "seconds", together, spread)
-    yield from _pair("hgetall", "seconds", *_in_new_process(_hgetall, bench.keys * 3 // 2))
+    yield from _pair("hgetall", "seconds", *in_new_process(_hgetall, bench.keys * 3 // 2))
     if redis := bench.redis(replicas=0):
         hashes = 2 * bench.keys
-        yield from _pair("hashes", "bytes", _in_new_process(_hold_hashes, hashes), _hold_hashes_in_redis(redis, hashes))
-    before, after = (_in_new_process(step, bench.home / "bitmaps") for step in (_set_bits, _reload))
+        yield from _pair("hashes", "bytes", in_new_process(_hold_hashes, hashes), _hold_hashes_in_redis(redis, hashes))
+    before, after = (in_new_process(step, bench.home / "bitmaps") for step in (_set_bits, _reload))
     yield from _pair("setbit counted", "bytes", after[0], before[0])
     yield from _pair("setbit resident", "bytes", after[1], before[1])
 
@@ -57,15 +52,6 @@ def measure(bench: Bench) -> Measured:
 def _pair(work: str, figure: str, measured: float, baseline: float) -> Iterator[Sample]:
     yield Sample(work, "measured", 0, {figure: measured})
     yield Sample(work, "baseline", 0, {figure: baseline})
-
-
-def _in_new_process(function: Callable[..., T], *args: Any) -> T:
-    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
-        return pool.submit(function, *args).result()
-
-
-def _resident_bytes() -> int:
-    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def _strings(count: int) -> Iterator[Entry]:
@@ -123,7 +109,7 @@ def _hold_hashes(count: int) -> int:
         leader.keyspace.take(("HSET", b"hash:%d" % number, *items))
     leader.idle()
     _expect_keys(leader, count)
-    return _resident_bytes()
+    return resident_bytes()
 
 
 def _hold_hashes_in_redis(redis: Redis, count: int) -> int:
@@ -143,7 +129,7 @@ def _set_bits(path: Path) -> tuple[int, int]:
         leader.ask(b"SETBIT", key, b"%d" % HIGH_OFFSET, b"1")
         leader.commit()
     leader.idle()
-    memory = leader.keyspace.db.memory, _resident_bytes()
+    memory = leader.keyspace.db.memory, resident_bytes()
     with gzip.open(path, "wb", compresslevel=1) as file:
         for key in keys:
             file.writelines(map(msgpack.packb, effects_of(key, leader.keyspace.lookup(key))))
@@ -157,7 +143,7 @@ def _reload(path: Path) -> tuple[int, int]:
         leader.load(msgpack.Unpacker(file, use_list=False))
     leader.idle()
     _expect_keys(leader, BITMAPS)
-    return leader.keyspace.db.memory, _resident_bytes()
+    return leader.keyspace.db.memory, resident_bytes()
 
 
 def _expect_keys(leader: Leader, count: int) -> None:

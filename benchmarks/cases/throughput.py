@@ -16,7 +16,7 @@ from benchmarks.load import Load
 from benchmarks.load.scripts import SCRIPTS
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import Kvnode
-from benchmarks.systems.processes import Servers
+from benchmarks.systems.processes import FILL, Servers
 
 CLIENTS = (1, 10, 50, 100, 200)
 KEYS = 100_000
@@ -86,6 +86,7 @@ VALKEY_STRINGS = (
     Work("get 16", VALKEY, pipeline=16, command="get"),
 )
 VALKEY_OTHERS = (Work("hset", VALKEY, command="hset"), Work("rate limiter", VALKEY, command="limit"))
+COLLECTIONS = tuple(Work(command, VALKEY, command=command) for command in ("push-pop", "sadd", "xadd", "zadd"))
 
 
 def measure(bench: Bench) -> Measured:
@@ -103,6 +104,22 @@ def measure_valkey(bench: Bench) -> Measured:
     if "valkey" in bench.peers:
         yield from compare(bench, VALKEY_STRINGS, [bench.kvnode(), bench.valkey()])
         yield from compare(bench, VALKEY_OTHERS, [bench.kvnode("kvnode-2"), bench.valkey("valkey-2")])
+
+
+def measure_collections(bench: Bench) -> Measured:
+    """Compare writes to lists, sets, streams and sorted sets with Valkey. The lists are filled first."""
+    valkey = bench.valkey()
+    if valkey is None:
+        return
+    with bench.kvnode() as kvnode, valkey:
+        systems: dict[str, Servers] = {system.label: system for system in (kvnode, valkey)}
+        for system in systems.values():
+            system.run(Load("lpush", count=KEYS, **FILL))
+            system.settle()
+        for number in range(bench.rounds):
+            for work in COLLECTIONS:
+                yield from one_round(bench, work, systems, number)
+        yield kvnode.prove()
 
 
 def compare(bench: Bench, works: Sequence[Work], made: Sequence[Servers | None]) -> Measured:

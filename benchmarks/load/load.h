@@ -13,6 +13,8 @@ struct connection {
     int waits_to_send;
     double began;          /* when it was sent, in seconds */
     int holds_lock;
+    int has_pushed;        /* whether the next command pops from the list of `element` */
+    long element;
     /* Parser state for a partially received reply. */
     char head[64];
     size_t head_size;

@@ -7,13 +7,19 @@
              set-ex     like set, with a random TTL between MILLISECONDS and twice that
              incr       INCR a random key
              hset       HSET a random field among KEYS fields, ten to a hash
+             lpush      LPUSH a value to a random list among KEYS / 100 lists
+             push-pop   alternately like lpush, and RPOP from the same list, so that every pop finds an element
+             sadd       SADD a value to a random set among KEYS / 100 sets
+             zadd       like sadd, for sorted sets, with a random score
+             xadd       like sadd, for streams, with one field and a generated ID
              limit      call the rate limiter SHA1 with a random key and a window of one hour
              exec       MULTI, five SETs and EXEC, sent together
              lock       alternately acquire the connection's own lock with SET NX PX and release it with EVALSHA SHA1
              get        GET a random key
              put        like set, for etcd (gRPC)
              ...-wait   a RESP write with `WAIT 1 0` after each pipeline, so that the server waits for a replica
-   -n COUNT  write COUNT keys once each, from key number FIRST, instead of running for SECONDS (set, set-ex and put)
+   -n COUNT  write COUNT keys once each, from key number FIRST, instead of running for SECONDS (set, set-ex and put);
+             with lpush, fill COUNT / 100 lists with 100 elements each
 
    Each connection sends a pipeline and waits for all replies before it sends the next. Connections are assigned to the
    ports round-robin. A timed run starts with an uncounted warm-up of 10% of SECONDS, at most 0.5 s. SIGTERM ends a
@@ -23,9 +29,9 @@
    to 22 bytes, and values 50% to 150% of VALUE_BYTES, as defined in ../keys.py. Every value is unique: it starts with
    the run ID (16 hex digits), a colon, the write number (12 digits) and a colon.
 
-   The output is one JSON object. `acknowledged` counts all SETs, including the warm-up. `per_second` excludes the
-   warm-up and WAIT. Latencies are per pipeline, in milliseconds. `percentiles_ms` lists percentiles 0, 1, 2 ... 99,
-   99.5, 99.9 and 100.
+   The output is one JSON object. `acknowledged` counts the values written, including the warm-up (0 for hset).
+   `per_second` excludes the warm-up and WAIT. Latencies are per pipeline, in milliseconds. `percentiles_ms` lists
+   percentiles 0, 1, 2 ... 99, 99.5, 99.9 and 100.
 
    Exit code 0 means that every write was acknowledged. On an error reply, or if WAIT reports no replica, the program
    prints the reason and exits with 1. */
@@ -55,6 +61,7 @@
 #define KEY_PADDING_MAX 12
 #define KEY_BYTES_MAX (10 + KEY_PADDING_MAX)
 #define FIELDS_PER_HASH 10
+#define KEYS_PER_COLLECTION 100
 
 char *value;
 long value_bytes, life_ms;
@@ -135,9 +142,16 @@ static const char *key_name(char *key, const char *kind, long number) {
     return key;
 }
 
+static long next_number(void) { return count ? next_key++ : random_below(keys); }
+
 static const char *next_name(const char *kind) {
     static char key[KEY_BYTES_MAX + 1];
-    return key_name(key, kind, count ? next_key++ : random_below(keys));
+    return key_name(key, kind, next_number());
+}
+
+static const char *collection_name(const char *kind, long number) {
+    static char key[KEY_BYTES_MAX + 1];
+    return key_name(key, kind, number / KEYS_PER_COLLECTION);
 }
 
 static void next_value(void) {
@@ -168,6 +182,37 @@ static char *put_hset(struct connection *c, char *at) {
     next_value();
     key_name(key, "map", number / FIELDS_PER_HASH);
     return put_words(at, "HSET", key, key_name(field, "fld", number % FIELDS_PER_HASH), value, NULL);
+}
+
+static char *put_lpush(struct connection *c, char *at) {
+    next_value();
+    c->element = next_number();
+    return put_words(at, "LPUSH", collection_name("lst", c->element), value, NULL);
+}
+
+static char *put_push_or_pop(struct connection *c, char *at) {
+    c->has_pushed = !c->has_pushed;
+    return c->has_pushed ? put_lpush(c, at) : put_words(at, "RPOP", collection_name("lst", c->element), NULL);
+}
+
+static char *put_sadd(struct connection *c, char *at) {
+    (void)c;
+    next_value();
+    return put_words(at, "SADD", collection_name("set", next_number()), value, NULL);
+}
+
+static char *put_zadd(struct connection *c, char *at) {
+    (void)c;
+    char score[48];
+    snprintf(score, sizeof score, "%ld.%03ld", random_below(1000000), random_below(1000));
+    next_value();
+    return put_words(at, "ZADD", collection_name("zst", next_number()), score, value, NULL);
+}
+
+static char *put_xadd(struct connection *c, char *at) {
+    (void)c;
+    next_value();
+    return put_words(at, "XADD", collection_name("stm", next_number()), "*", "data", value, NULL);
 }
 
 static char *put_limit(struct connection *c, char *at) {
@@ -281,12 +326,17 @@ static void read_command(char *word) {
     if (!strcmp(word, "set") || !strcmp(word, "set-ex")) put_command = put_set;
     if (!strcmp(word, "incr")) put_command = put_incr;
     if (!strcmp(word, "hset")) put_command = put_hset;
+    if (!strcmp(word, "lpush")) put_command = put_lpush;
+    if (!strcmp(word, "push-pop")) put_command = put_push_or_pop;
+    if (!strcmp(word, "sadd")) put_command = put_sadd, zero_is_error = 1;
+    if (!strcmp(word, "zadd")) put_command = put_zadd, zero_is_error = 1;
+    if (!strcmp(word, "xadd")) put_command = put_xadd;
     if (!strcmp(word, "limit")) put_command = put_limit;
     if (!strcmp(word, "exec")) put_command = put_exec, replies = SETS_IN_EXEC + 2;
     if (!strcmp(word, "lock")) put_command = put_lock, zero_is_error = 1;
     if (!strcmp(word, "get")) put_command = put_get;
     if (!strcmp(word, "put")) put_command = put_set, protocol = &etcd;
-    if (!put_command) fail("usage", "COMMAND must be one of set, set-ex, incr, hset, limit, exec, lock, get, put");
+    if (!put_command) fail("usage", "unknown COMMAND; see the comment at the top of main.c");
     if (strcmp(word, "set-ex")) life_ms = 0;
     else if (life_ms < 1) fail("usage", "set-ex requires -t");
 }
@@ -313,7 +363,8 @@ int main(int words_count, char **words) {
     }
     if (words_count - optind < 2 || words_count - optind > PORTS_MAX) fail("usage", "expected COMMAND PORT...");
     read_command(words[optind++]);
-    if (clients < 1 || pipeline < 1 || keys < 1 || count < 0 || (count && put_command != put_set)) fail("usage", "a number is out of range");
+    if (clients < 1 || pipeline < 1 || keys < 1 || count < 0) fail("usage", "a number is out of range");
+    if (count && put_command != put_set && put_command != put_lpush) fail("usage", "this COMMAND does not take -n");
     if (value_bytes_mean < VALUE_BYTES_MIN) fail("usage", "VALUE_BYTES must be at least 64");
     value_bytes_max = value_bytes_mean + value_bytes_mean / 2;
     if (protocol == &etcd &&

@@ -42,7 +42,7 @@ static char *set(struct connection *c, char *at, const char *key) {
 static void take_line(struct connection *c, const char *line) {
     if (line[0] == '-') fail("refused", line);
     if (line[0] == ':' && line[1] == '0' && (zero_is_error || (has_wait && c->missing == 1)))
-        fail("refused", "0: WAIT found no replica, or the lock was not held");
+        fail("refused", "0: WAIT found no replica, the lock was not held, or the member was not new");
     if (line[0] == '$' && line[1] != '-')
         c->body = atol(line + 1) + 2;
     else if (line[0] == '*')

@@ -5,8 +5,10 @@ A request has the required arguments, the first of any alternatives, and a chose
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
 from typing import Final
 
 from benchmarks.store.leader import NOW_MS, Leader, Request
@@ -15,14 +17,12 @@ from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.syntax import Arg
 from kvnode.store.effects import Entry
 from kvnode.store.script_sources import sha_of
-from kvnode.store.types.registry import TYPES
+from kvnode.store.types.registry import TYPES, effects_of
 
 DATA_COMMANDS: Final = [spec for each in COMMANDS for spec in each.subcommands or (each,) if spec.evaluate]
-ALWAYS_FAIL: Final = {"MOVE"}
-"""kvnode has only one database."""
 NEEDS_MISSING_KEY: Final = {"RESTORE", "MSETNX", "SETNX", "OBJECT|FREQ"}
 NEEDS_NUMBER: Final = {"INCR", "INCRBY", "INCRBYFLOAT", "DECR", "DECRBY"}
-TARGETS: Final = {"newkey", "destination", "destkey"}
+TARGETS: Final = {"newkey", "destination", "destkey", "dst"}
 """The names of key arguments that the command creates."""
 
 SCRIPT: Final = b"return #KEYS + #ARGV"
@@ -38,11 +38,30 @@ BY_NAME: Final = {
     "unix-time-milliseconds": b"%d" % (NOW_MS + 1_000_000),
 }
 """The arguments for which "1" is invalid or would skip the command's work."""
-TYPE_OF_GROUP: Final = {"bitmap": "string"}
+IN_COLLECTIONS: Final = {
+    **dict.fromkeys(("index", "start", "stop", "min-idle-time"), b"0"),
+    "group": b"group",
+    "consumer": b"consumer",
+    "last-id": b"1000000000",
+}
+"""The same for the commands of COLLECTIONS. Ranges select one element, so that any work on the others shows."""
+BY_COMMAND: Final = {
+    ("LTRIM", "start"): b"1",
+    ("LTRIM", "stop"): b"-1",
+    ("XADD", "*"): b"*",
+    ("XREAD", "id"): b"0",
+    ("XREADGROUP", "id"): b">",
+}
+COLLECTIONS: Final = {"list", "set", "zset", "stream"}
+TYPE_OF_GROUP: Final = {"bitmap": "string", "pubsub": "string", "sorted-set": "zset"}
+SORTS: Final = {"SORT", "SORT_RO"}
+USES_UP_ELEMENTS: Final = re.compile(r"POP|^[LSZ]REM|^B?[LS]MOVE|^(LTRIM|XDEL|XACK)$")
 
 
 def types_for(spec: CommandSpec) -> list[str]:
     """Return the value types that a command is measured with: that of its group, or all types."""
+    if spec.name in SORTS:
+        return ["list", "set", "zset"]
     own = TYPE_OF_GROUP.get(spec.group, spec.group)
     return [own] if own in TYPES else list(TYPES)
 
@@ -51,13 +70,38 @@ def repeats_argument(spec: CommandSpec) -> bool:
     return any(arg.multiple for arg in spec.arguments)
 
 
-def value_entries(type_: str, key: bytes, size: int) -> list[Entry]:
-    """Return the entries that create a value of `size` elements. A string of size 1 is a number."""
+def value_entries(type_: str, key: bytes, size: int, is_unread: bool = False) -> list[Entry]:
+    """Return the entries that create a value of `size` elements. A string of size 1 is a number.
+
+    Lists, sets and sorted sets hold the numbers from 0, and streams the IDs from 1. A stream has one consumer group,
+    in which all entries are pending unless `is_unread` is set.
+    """
     if type_ == "string":  # After APPEND, a long string is editable in place, and some reads of it must copy it.
         return [("SET", key, b"1"), ("APPEND", key, b"1" * (size - 1))]
     if type_ == "hash":
         return [("HSET", key, *(item for number in range(size) for item in (b"field:%d" % number, b"1")))]
-    raise LookupError(f"add a value of type {type_} to value_entries")
+    return [(entry[0], key, *entry[2:]) for entry in _collection_entries(type_, size, is_unread)]
+
+
+@cache
+def _collection_entries(type_: str, size: int, is_unread: bool) -> list[Entry]:
+    leader = Leader()
+    for number in range(size):
+        element = b"%d" % number
+        requests = {
+            "list": (b"RPUSH", b"key", element),
+            "set": (b"SADD", b"key", element),
+            "zset": (b"ZADD", b"key", element, element),
+            "stream": (b"XADD", b"key", b"%d" % (number + 1), b"field", element),
+        }
+        leader.ask(*requests[type_])
+        leader.commit()
+    if type_ == "stream":
+        leader.ask(b"XGROUP", b"CREATE", b"key", b"group", b"0")
+        for _ in range(0, 0 if is_unread else size, 1000):
+            leader.ask(*b"XREADGROUP GROUP group consumer COUNT 1000 STREAMS key >".split())
+            leader.commit()
+    return list(effects_of(b"key", leader.keyspace.lookup(b"key")))
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,9 +128,13 @@ class Workload:
             for repeat in range(shape.repeats)
         ]
         self.keys = [] if spec.name in NEEDS_MISSING_KEY else list(self._used)
-        # A command with a repeated field needs that many fields to work on.
-        size = max(shape.size, shape.width) if len(self.keys) == 1 and type_ != "string" else shape.size
-        self.entries = [entry for key in self.keys for entry in value_entries(type_, key, size)]
+        size = shape.size
+        if len(self.keys) == 1 and type_ != "string" and spec.name not in SORTS:
+            size = max(size, shape.width)  # A command with a repeated field needs that many fields to work on.
+        if shape.shares_keys and USES_UP_ELEMENTS.search(spec.name):
+            size = max(size, shape.repeats)
+        is_unread = spec.name == "XREADGROUP"
+        self.entries = [entry for key in self.keys for entry in value_entries(type_, key, size, is_unread)]
 
     def _generate(self, arguments: tuple[Arg, ...], repeat: int, position: int) -> Iterator[bytes]:
         for arg in arguments:
@@ -115,7 +163,28 @@ class Workload:
         elif arg.name == "serialized-value":
             yield self._dump()
         elif arg.type != "pure-token":
-            yield BY_NAME.get(arg.name, b"1")
+            is_collection = TYPE_OF_GROUP.get(self._spec.group, self._spec.group) in COLLECTIONS
+            number = position + (repeat if self._shape.shares_keys else 0)
+            yield self._in_collection(arg.name, number) if is_collection else BY_NAME.get(arg.name, b"1")
+
+    def _in_collection(self, name: str, number: int) -> bytes:
+        """Return an argument of a command of COLLECTIONS. `number` selects the element."""
+        command = self._spec.name
+        if (command, name) in BY_COMMAND:
+            return BY_COMMAND[command, name]
+        if name in ("element", "pivot", "member", "score"):
+            return b"%d" % (number if command != "LPOS" and name != "pivot" else 0)
+        if name in ("min", "max"):
+            return b"%b%d" % (b"[" if "LEX" in command else b"", number)
+        if name == "id":
+            return b"%d" % (number + 1)
+        if self._type == "stream" and name in ("start", "end"):
+            return b"1"
+        if name == "numkeys":
+            return b"%d" % self._shape.width
+        if (command, name) in (("XGROUP|CREATE", "group"), ("XGROUP|CREATECONSUMER", "consumer")):
+            return b"new:%d" % number
+        return IN_COLLECTIONS.get(name) or BY_NAME.get(name, b"1")
 
     def _dump(self) -> bytes:
         if not self._payload:

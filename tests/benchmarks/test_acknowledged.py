@@ -92,6 +92,19 @@ def test_hset_fills_and_overwrites_hashes_of_ten_fields(cluster: Cluster, progra
     assert [client.hlen(key_name(number, "map")) for number in range(3)] == [10, 10, 0]
 
 
+def test_writes_to_collections_reach_a_quorum(cluster: Cluster, program: Path) -> None:
+    loads = [Load(command, clients=5, seconds=0.1, keys=200) for command in ("sadd", "zadd", "xadd")]
+    loads += [Load("lpush", clients=3, pipeline=16, count=200), Load("push-pop", 5, 2, seconds=0.1, keys=200)]
+    answers = [begin(cluster, program, load).wait() for load in loads]
+    client = cluster.client(cluster.wait_for_leader())
+    lengths = {"set": client.scard, "zst": client.zcard, "stm": client.xlen}
+    added = [length(key_name(0, kind)) + length(key_name(1, kind)) for kind, length in lengths.items()]
+    assert added == [answer.acknowledged for answer in answers[:3]]
+    assert [client.llen(key_name(number, "lst")) for number in range(3)] == [100, 100, 0]
+    assert all(answer.acknowledged for answer in answers)
+    assert kill_and_prove(cluster, answers).acknowledged == sum(answer.acknowledged for answer in answers)
+
+
 def test_the_rate_limiter_counts_requests_and_sets_a_ttl(cluster: Cluster, program: Path) -> None:
     client = cluster.client(cluster.wait_for_leader())
     client.script_load(SCRIPTS["limit"])

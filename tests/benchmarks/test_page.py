@@ -16,6 +16,7 @@ from benchmarks.plots import PLOTS
 from benchmarks.results import Part, Sample, percentile
 
 ROUNDS = {"kvnode": [10.0, 30.0, 20.0], "redis": [10.0, 10.0, 40.0], "etcd": [5.0]}
+NOT_MEASURED_YET = {"collections", "queues", "waiters", "collection_growth"}
 
 
 def part(work: str = "set/50", figure: str = "per_second") -> Part:
@@ -60,7 +61,7 @@ def test_rendering_fills_in_the_blocks_and_keeps_the_prose(tmp_path: Path) -> No
     written = page.write({"throughput": part()}, tmp_path).read_text(encoding="utf-8")
     assert prose(written) == prose(template)
     assert "| 50 | 20 | 10 (1.00) | 5 (2.00) |  |" in written
-    assert "All 7 acknowledged SETs" in written
+    assert "All 7 acknowledged writes" in written
     assert f"<!-- failover -->\n{page.NOT_MEASURED}\n" in written
 
 
@@ -101,6 +102,27 @@ def test_background_work_is_compared_with_its_own_baseline() -> None:
     assert rows == ["| Checkpoint | 12.0 s total | 0.75 | 1.50 |"]
 
 
+def test_waiters_are_compared_with_no_waiters_in_the_same_round() -> None:
+    rates = {"set/0": [100, 200, 400], "set/5000": [90, 200, 200]}
+    samples = [Sample(work, "kvnode", at, {"per_second": rates[work][at]}) for work in rates for at in range(3)]
+    samples.append(Sample("pop at follower", "kvnode", 0, {"p50_ms": 1, "p99_ms": 2}))
+    parts = {"waiters": Part({}, samples)}
+    assert list(page.waiters(parts))[2:] == ["| kvnode | 200 | 200 | 0.90 | 0.50–1.00 |"]
+    assert list(page.deliveries(parts))[2:] == ["| LPUSH to BLPOP at a follower | 1.00 / 2.00 |  |"]
+
+
+def test_a_large_collection_is_compared_with_a_small_one() -> None:
+    samples = [
+        Sample("LPUSH/1000", "kvnode", 0, {"microseconds": 2}),
+        Sample("LPUSH/1000000", "kvnode", 0, {"microseconds": 3}),
+        Sample("list", "kvnode", 0, {"resident_bytes": 73, "counted_bytes": 70}),
+        Sample("list", "valkey", 0, {"resident_bytes": 18}),
+    ]
+    parts = {"collection_growth": Part({}, samples)}
+    assert list(page.collection_growth(parts))[2] == "| LPUSH | 2.00 | 3.00 | 1.50 | 1.50 |"
+    assert list(page.collection_memory(parts))[2:] == ["| List | 73 | 70 | 18 |"]
+
+
 def test_failover_shows_the_times_of_a_trial_and_the_counts_of_all_trials() -> None:
     samples = [
         Sample("partition", "redis", at, {"gap_seconds": gap, "writes": 1000, "lost": lost, "errors": 2})
@@ -112,10 +134,11 @@ def test_failover_shows_the_times_of_a_trial_and_the_counts_of_all_trials() -> N
 
 def test_the_committed_page_and_charts_match_the_stored_results(tmp_path: Path) -> None:
     parts = results.load(page.RESULTS)
-    assert sorted(parts) == sorted(CASES)
+    assert CASES.keys() - NOT_MEASURED_YET <= parts.keys() <= CASES.keys()
     written = page.write(parts, tmp_path).read_text(encoding="utf-8")
     assert written == (page.DOCS / page.PAGE).read_text(encoding="utf-8")
-    assert page.NOT_MEASURED not in written
+    empty = {found["name"] for found in page.BLOCK.finditer(written) if page.NOT_MEASURED in found[0]}
+    assert empty == {block for block, names in page.SOURCES.items() if parts.keys().isdisjoint(names)}
     assert [label for label, _, _ in page.WORKLOADS if f"| {label} |" not in written] == []
     assert [label for label in page.VALKEY_WORKLOADS if f"| {label} |" not in written] == []
     for name in PLOTS:

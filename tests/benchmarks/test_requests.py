@@ -1,4 +1,4 @@
-"""Tests that the scaling benchmark has a working request for every data command. Nothing is timed."""
+"""Tests that the scaling benchmark has a working request for every data command. No time is checked."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.cases.collection_growth import measure_type
 from benchmarks.store.leader import Leader, fold
-from benchmarks.store.requests import ALWAYS_FAIL, DATA_COMMANDS, Shape, Workload, types_for
+from benchmarks.store.requests import DATA_COMMANDS, USES_UP_ELEMENTS, Shape, Workload, types_for
 from kvnode.reply import CommandError
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.types.registry import effects_of
@@ -23,10 +24,31 @@ def test_the_generated_requests_succeed_in_every_mode(spec: CommandSpec) -> None
         workload.prepare(leader)
         for run in runs:
             reply = run(workload.requests)
-            assert isinstance(reply, CommandError) == (spec.name in ALWAYS_FAIL), (run, workload.requests, reply)
+            assert not isinstance(reply, CommandError), (run, workload.requests, reply)
             leader.roll_back()
         workload.remove(leader)
         assert len(leader.keyspace) == 0
+
+
+@pytest.mark.parametrize(
+    "spec", [spec for spec in DATA_COMMANDS if USES_UP_ELEMENTS.search(spec.name)], ids=lambda spec: spec.name
+)
+def test_repeated_removals_from_one_key_each_find_an_element(spec: CommandSpec) -> None:
+    leader, workload = Leader(), Workload(spec, types_for(spec)[0], Shape(repeats=3, shares_keys=True))
+    workload.prepare(leader)
+    leader.run_alone(workload.requests)
+    assert len(leader.store.effects) == 3
+
+
+@pytest.mark.parametrize(
+    ("type_", "commands"),
+    [("list", {"LPUSH", "RPOP"}), ("set", {"SADD", "SPOP"}), ("zset", {"ZADD", "ZPOPMIN"}), ("stream", {"XADD"})],
+)
+def test_collections_keep_their_size_while_they_are_measured(type_: str, commands: set[str]) -> None:
+    """`measure_type` raises an error if a size changes."""
+    memory, *times = measure_type(type_, size=1100, rounds=1, batches=2)
+    assert memory.figures["counted_bytes"] > 16
+    assert {sample.work for sample in times} == {f"{command}/{size}" for command in commands for size in (1000, 1100)}
 
 
 def test_the_fold_of_a_workload_recreates_its_result(tmp_path: Path) -> None:
