@@ -121,7 +121,8 @@ def _words(text: str) -> list[str]:
 
 
 def _without_peer(address: str) -> str:
-    return address if "://" in address else _PEER.sub(r"\1", address)  # In a URL, the suffix is a database.
+    """In a URL, a suffix of one or two digits is a database and not a peer port."""
+    return address if re.fullmatch(r".*://.*/[0-9]{1,2}", address) else _PEER.sub(r"\1", address)
 
 
 def default_nodes(environment: Mapping[str, str]) -> tuple[Node, ...]:
