@@ -30,10 +30,10 @@ COMPILED = {
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop",
     "kvnode/scripting": "clock machine memory scripts source values",
-    "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit scan_order "
-    "script_sources sequence slices table view watches",
-    "kvnode/store/commands": "arguments expiry hashes list_pops lists running scores scripts sets sorted_sets spec "
-    "stream_arguments streams strings table transactions",
+    "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit nested_calls "
+    "scan_order script_sources sequence slices table view watches",
+    "kvnode/store/commands": "arguments expiry hashes list_pops lists running scored scores scripts sets "
+    "sorted_set_pops sorted_set_ranges sorted_sets spec stream_arguments streams strings table transactions",
     "kvnode/store/types": "hashes interface lists registry sets sorted_sets sorted_table stream_dumps stream_value "
     "streams strings tables",
 }

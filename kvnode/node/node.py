@@ -228,7 +228,9 @@ class Node:
 
     def _deadline_ms(self) -> float:
         soon_ms = min(self.batches.deadline_ms(), self.late_applier.deadline_ms())
-        sweep_ms = max(min(self._sweep_due_ms, self.services.waiters.deadline_ms()), self.long_turns.cooldown_until_ms)
+        waiters = self.services.waiters
+        due_ms = min(self._sweep_due_ms, waiters.deadline_ms()) if waiters.count else self._sweep_due_ms
+        sweep_ms = max(due_ms, self.long_turns.cooldown_until_ms)
         return min(soon_ms, self.raft.deadline_ms(), self.admission.deadline_ms(), sweep_ms)
 
     def _do_what_is_due(self) -> None:
@@ -249,7 +251,7 @@ class Node:
                 self.services.run_commands()
             if self.raft.leading:
                 self.leader_service.maybe_propose()
-            self.services.flush()
+            self.services.sender.flush()
             self.raft.flush()
             if not self._take_raft_output() and not (runs_commands and self.sessions.runnable):
                 break
@@ -327,7 +329,8 @@ class Node:
         self.leader_service.maybe_resume()
         if self.applier.keyspace.free_some():
             self.present.outputs.wants_turn = True
-        self.services.waits.check()
+        if self.services.waits.pending:
+            self.services.waits.check()
         self.reads.on_applied(self.applier.applied_seq)
         leader = self.raft.leading
         if leader is not None and applied_before < leader.noop_seq <= self.applier.applied_seq:

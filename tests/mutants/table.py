@@ -658,4 +658,187 @@ TABLE = {
         unseen=TESTS_ONLY,
     ),
     "M271": Row(_in(ONCE, "test_a_request_that_a_rollback_ended_does_not_resume"), unseen=TESTS_ONLY),
+    "M272": Row(
+        _in("unit/store/test_store_lists_and_sets", "test_rotating_one_element_keeps_the_expiry_time"),
+        unseen=TESTS_ONLY,
+    ),
+    "M273": Row(
+        _in("unit/store/test_store_lists_and_sets", "test_a_move_to_another_type_changes_nothing"), unseen=TESTS_ONLY
+    ),
+    "M274": Row(
+        _in("unit/store/test_store_lists_and_sets", "test_a_long_search_is_not_affected_by_later_writes"),
+        unseen=TESTS_ONLY,
+    ),
+    "M275": Row(
+        _in("unit/store/test_store_lists_and_sets", "test_picks_stay_uniform_while_a_large_table_changes"),
+        unseen=TESTS_ONLY,
+    ),
+    "M276": Row(_in("unit/node/test_node_sort", "test_an_expired_key_is_missing[SORT-A]"), unseen=TESTS_ONLY),
+    "M277": Row(_in("unit/node/test_node_sort", "test_an_expired_key_is_missing[SORT_RO-B]"), unseen=TESTS_ONLY),
+    "M278": Row(
+        _in("unit/store/test_store_lists_and_sets", "test_a_long_read_of_several_keys_sees_one_moment"),
+        unseen=TESTS_ONLY,
+    ),
+    "M279": Row(
+        _in(
+            "unit/store/test_store_lists_and_sets",
+            "test_a_store_of_few_large_members_changes_nothing_before_it_runs_in_slices",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M280": Row(
+        _in("unit/store/test_store_sorted_sets", "test_an_invalid_dump_or_entry_is_refused"), unseen=TESTS_ONLY
+    ),
+    "M281": Row(
+        _in("unit/store/test_store_sorted_sets", "test_copies_change_and_are_freed_independently"), unseen=TESTS_ONLY
+    ),
+    "M282": Row(
+        _in("unit/store/test_store_sorted_sets", "test_copies_change_and_are_freed_independently"), unseen=TESTS_ONLY
+    ),
+    "M283": Row(
+        _in("unit/store/test_store_sorted_sets", "test_a_scan_misses_nothing_when_a_copy_is_freed_meanwhile"),
+        unseen=TESTS_ONLY,
+    ),
+    "M284": Row(
+        _in("unit/store/test_store_sorted_sets", "test_a_long_read_sees_the_moment_of_its_first_slice"),
+        unseen=TESTS_ONLY,
+    ),
+    "M285": Row(
+        _in("unit/store/test_store_sorted_sets", "test_limits_are_stated_and_nothing_changes"), unseen=TESTS_ONLY
+    ),
+    "M286": Row(
+        _in("unit/store/test_store_streams", "test_generated_ids_increase_when_time_goes_back"), unseen=TESTS_ONLY
+    ),
+    "M287": Row(
+        _in("unit/store/test_store_sorted_table", "test_a_table_and_its_copies_change_independently"), unseen=TESTS_ONLY
+    ),
+    "M288": Row(_in("unit/store/test_store_streams", "test_a_long_read_does_not_see_later_changes"), unseen=TESTS_ONLY),
+    "M289": Row(
+        _in("unit/store/test_store_streams", "test_a_request_beyond_a_limit_changes_nothing"), unseen=TESTS_ONLY
+    ),
+    "M290": Row(_in("unit/store/test_store_streams", "test_an_entry_is_delivered_to_one_consumer"), unseen=TESTS_ONLY),
+    "M291": Row(
+        _in("unit/store/test_store_streams", "test_a_claim_needs_enough_idle_time_and_takes_the_entry_from_its_owner"),
+        unseen=TESTS_ONLY,
+    ),
+    "M292": Row(_in("unit/store/test_store_streams", "test_xread_resolves_the_last_id_once"), unseen=TESTS_ONLY),
+    "M293": Row(_in("unit/store/test_store_streams", "test_restore_refuses_an_invalid_stream"), unseen=TESTS_ONLY),
+    "M294": Row(
+        _in("unit/node/test_node_databases", "test_a_write_that_runs_again_keeps_the_database_that_it_was_sent_for"),
+        unseen=TESTS_ONLY,
+    ),
+    "M295": Row(
+        _in("unit/node/test_node_databases", "test_below_version_2_nothing_is_forwarded_for_another_database"),
+        unseen=TESTS_ONLY,
+    ),
+    "M296": Row(
+        _in(
+            "unit/node/test_node_databases",
+            "test_below_version_2_move_changes_nothing_and_flushdb_is_logged_as_flushall",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M297": Row(
+        _in("unit/node/test_node_databases", "test_below_version_2_other_databases_refuse_writes"), unseen=TESTS_ONLY
+    ),
+    "M298": Row(
+        _in(
+            "unit/node/test_node_databases",
+            "test_a_follower_applies_records_to_database_0_during_a_long_read_of_another",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M299": Row(
+        _in("unit/node/test_node_databases", "test_select_in_a_script_lasts_until_the_script_ends"), unseen=TESTS_ONLY
+    ),
+    "M300": Row(
+        _in("unit/node/test_node_databases", "test_a_transaction_may_select_only_its_own_database"), unseen=TESTS_ONLY
+    ),
+    "M301": Row(
+        _in("unit/store/test_store_journal", "test_a_rollback_restores_the_state_of_the_remaining_log"),
+        unseen=TESTS_ONLY,
+    ),
+    "M302": Row(
+        _in("unit/runtime/test_runtime_loading", "test_select_is_answered_even_when_other_commands_exceed_the_limit"),
+        unseen=TESTS_ONLY,
+    ),
+    "M303": Row(
+        _in("unit/node/test_node_fold_databases", "test_an_entry_that_cannot_be_applied_is_not_accepted_from_a_peer"),
+        unseen=TESTS_ONLY,
+    ),
+    "M304": Row(
+        _in("unit/node/test_node_fold_databases", "test_each_database_folds_to_its_replayed_state"), unseen=TESTS_ONLY
+    ),
+    "M305": Row(
+        _in("unit/node/test_node_databases", "test_a_watch_belongs_to_the_database_in_which_it_began"),
+        unseen=TESTS_ONLY,
+    ),
+    "M306": Row(
+        _in("unit/client/test_kvclient_databases", "test_the_database_survives_a_reconnect_and_a_failover"),
+        unseen=TESTS_ONLY,
+    ),
+    "M307": Row(
+        _in("unit/client/test_kvclient_databases", "test_piped_input_stops_after_a_failed_select"), unseen=TESTS_ONLY
+    ),
+    "M308": Row(
+        _in("unit/client/test_kvclient_waiting", "test_ctrl_c_in_the_shell_closes_the_waiting_connection"),
+        unseen=TESTS_ONLY,
+    ),
+    "M309": Row(_in("unit/client/test_kvclient_waiting", "test_commands_that_are_not_resent"), unseen=TESTS_ONLY),
+    "M310": Row(
+        _in("unit/client/test_kvclient_waiting", "test_a_subscription_yields_messages_and_then_reports_the_loss"),
+        unseen=TESTS_ONLY,
+    ),
+    "M311": Row(
+        _in("unit/client/test_kvclient_waiting", "test_a_pooled_connection_never_changes_subscriptions"),
+        unseen=TESTS_ONLY,
+    ),
+    "M312": Row(
+        _in("unit/node/test_node_blocking", "test_a_change_during_an_empty_attempt_causes_another"), unseen=TESTS_ONLY
+    ),
+    "M313": Row(
+        _in("unit/node/test_node_blocking", "test_a_waiter_does_not_time_out_during_an_attempt"), unseen=TESTS_ONLY
+    ),
+    "M314": Row(
+        _in("unit/node/test_node_blocking", "test_a_waiter_that_takes_another_key_passes_its_wake_up_on"),
+        unseen=TESTS_ONLY,
+    ),
+    "M315": Row(_in("unit/node/test_node_blocking", "test_a_disconnected_client_takes_nothing"), unseen=TESTS_ONLY),
+    "M316": Row(_in("unit/node/test_node_blocking", "test_no_pop_starts_after_the_end_of_input"), unseen=TESTS_ONLY),
+    "M317": Row(
+        _in("unit/node/test_node_blocking", "test_an_attempt_that_waits_for_a_leader_is_dropped_with_its_client"),
+        unseen=TESTS_ONLY,
+    ),
+    "M318": Row(
+        _in(
+            "unit/node/test_node_blocking",
+            "test_a_waiter_and_the_commands_behind_it_survive_a_leader_change_and_a_long_wait",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M319": Row(
+        _in("unit/node/test_node_blocking", "test_a_pop_that_is_rolled_back_wakes_the_waiter"), unseen=TESTS_ONLY
+    ),
+    "M320": Row(
+        _in("unit/node/test_node_pubsub", "test_a_message_is_logged_although_the_leader_knows_no_subscriber"),
+        unseen=TESTS_ONLY,
+    ),
+    "M321": Row(
+        _in("unit/node/test_node_pubsub", "test_a_message_is_delivered_only_after_it_commits"), unseen=TESTS_ONLY
+    ),
+    "M322": Row(
+        _in("unit/node/test_node_pubsub", "test_subscribers_are_disconnected_if_delivery_falls_too_far_behind"),
+        unseen=TESTS_ONLY,
+    ),
+    "M323": Row(
+        _in("unit/node/test_node_pubsub", "test_a_node_that_restarts_closes_its_subscriptions_and_waiters"),
+        unseen=TESTS_ONLY,
+    ),
+    "M324": Row(
+        _in("unit/node/test_node_pubsub", "test_a_node_that_is_catching_up_delays_a_subscription"), unseen=TESTS_ONLY
+    ),
+    "M325": Row(
+        _in("unit/node/test_node_cluster_version", "test_collections_and_messages_wait_for_version_2"),
+        unseen=TESTS_ONLY,
+    ),
 }

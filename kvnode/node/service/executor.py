@@ -174,7 +174,7 @@ class Executor:
             raise
         if spec is not SET and evaluation.nested.calls:
             self._stats.take_nested(evaluation.nested)
-        if not is_scalar(reply) and isinstance(reply, Generator):
+        if spec is not SET and not is_scalar(reply) and isinstance(reply, Generator):
             raise TakesLong("ERR the write needs more than one time slice")
         if evaluation.finish(first):
             self.wrote = self._has_written = True

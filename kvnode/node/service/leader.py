@@ -75,7 +75,7 @@ class LeaderService:
         self._slow_log = slow_log
         self._executor = Executor(sessions, batches)
         self._reply_bytes_max = REPLY_BYTES_MAX
-        self._wide: list[PendingReply] = []
+        self.wide: list[PendingReply] = []  # the large writes, oldest first
         self._wide_ended_in = 0  # the turn in which the last large write finished
         self._has_freed = False
         self._expiry_rounds = 0
@@ -230,11 +230,11 @@ class LeaderService:
         if spec.waits_for_replicas:
             self._waits.start(pending)
         elif spec.kind is WRITE:
-            self._wide.append(pending)
+            self.wide.append(pending)
         elif session.reads_locally:
             self._reads.read_locally(pending)
         elif spec.is_wide(command) and self._has_expired(session.database, spec.keys_of(command)):
-            self._wide.append(pending)  # the expired keys must be deleted first, which is a write
+            self.wide.append(pending)  # the expired keys must be deleted first, which is a write
         else:
             self._reads.add(pending, self._ticket())
         return True
@@ -271,10 +271,10 @@ class LeaderService:
     def run_wide(self) -> None:
         """Run some slices of the current or next large write. Each large write gets its own batch."""
         turn, evaluation = self._turn, self.evaluation
-        while self._wide:
-            pending = self._wide[0]
+        while self.wide:
+            pending = self.wide[0]
             if self.large_write is None and pending.session.id < 0 and pending.session.is_gone:
-                del self._wide[0]  # Safety: A dropped request must not start, because it may have been fenced.
+                del self.wide[0]  # Safety: A dropped request must not start, because it may have been fenced.
                 continue
             if self.large_write is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
                 return
@@ -307,7 +307,7 @@ class LeaderService:
         return Encoded((yield from encode_in_slices(reply, pending.session.protocol)))
 
     def _finish_wide(self, pending: PendingReply, reply: Reply) -> None:
-        del self._wide[0]
+        del self.wide[0]
         self._wide_ended_in = self._turn.number
         self.large_write = None
         session, evaluation = pending.session, self.evaluation
@@ -326,12 +326,12 @@ class LeaderService:
 
     def expire(self) -> None:
         """If the oldest queued large write times out before starting, return all queued ones to their sessions."""
-        if self._wide and self.large_write is None and self._wide[0].deadline_ms <= self._turn.now_ms:
+        if self.wide and self.large_write is None and self.wide[0].deadline_ms <= self._turn.now_ms:
             self._requeue_wide()  # each is then refused or retried
 
     def _requeue_wide(self) -> None:
         """Return all queued large writes to their sessions. None has been logged, so they are safe to retry."""
-        wide, self._wide = self._wide, []
+        wide, self.wide = self.wide, []
         self.evaluation.nested.clear()
         self.large_write = None
         for pending in wide:

@@ -87,13 +87,10 @@ class Services:
         if self.waiters.count:
             self.waiters.run()
         self.scheduler.run()
-        self.leader.run_wide()
-
-    def flush(self) -> None:
-        """Send this turn's messages. Counts go first, so that a forwarded PUBLISH counts earlier subscriptions."""
+        if self.leader.wide:
+            self.leader.run_wide()
         if self.counts.has_changes:
-            self.counts.flush()
-        self.sender.flush()
+            self.counts.flush()  # Counts precede this turn's forwards, so a PUBLISH counts earlier subscriptions.
 
     def _on_applied(self, record: Record) -> None:
         """Safety: Waiters and subscribers hear of a record only when all of it is committed and applied."""

@@ -64,7 +64,7 @@ class WaitQueue:
 
 
 class Waiters:
-    """`count` is the number of waiters. While it is 0, the node need not call `run` or `on_applied`."""
+    """`count` is the number of waiters. While it is 0, the node calls neither `run` nor `on_applied`."""
 
     def __init__(self, sessions: Sessions) -> None:
         self.count = 0
@@ -173,8 +173,6 @@ class Waiters:
 
     def deadline_ms(self) -> float:
         """Return the time at which `run` has work."""
-        if not self.count:
-            return inf
         if self._woken or (self._changed and not self._applier.is_halfway):
             return self._turn.now_ms
         return self._timers[0][0] if self._timers else inf

@@ -14,7 +14,7 @@ class Waits:
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self._turn = sessions.turn
-        self._pending: list[tuple[PendingReply, int, int, float]] = []  # (reply, followers required, seq, end)
+        self.pending: list[tuple[PendingReply, int, int, float]] = []  # (reply, followers required, seq, end)
 
     def start(self, pending: PendingReply) -> None:
         """Start `WAIT numreplicas timeout`. The timeout is in milliseconds, and 0 means no timeout."""
@@ -29,13 +29,13 @@ class Waits:
             return
         end_ms = self._turn.now_ms + timeout_ms if timeout_ms else inf
         pending.deadline_ms = max(pending.deadline_ms, end_ms)  # It applies if WAIT is retried on the next leader.
-        self._pending.append((pending, count, pending.session.last_write_seq, end_ms))
+        self.pending.append((pending, count, pending.session.last_write_seq, end_ms))
         self.check()
 
     def check(self) -> None:
         """Reply to each WAIT that has reached its count or timed out."""
         leader = self._sessions.raft.leading
-        waiting, self._pending = self._pending, []
+        waiting, self.pending = self.pending, []
         if leader is None:
             return  # they were requeued when this node lost leadership
         for pending, count_wanted, seq, end_ms in waiting:
@@ -45,4 +45,4 @@ class Waits:
             if count >= count_wanted or self._turn.now_ms >= end_ms:
                 self._sessions.answer(pending, count)
             else:
-                self._pending.append((pending, count_wanted, seq, end_ms))
+                self.pending.append((pending, count_wanted, seq, end_ms))

@@ -14,7 +14,7 @@ from kvnode.store.view import View
 @command(
     "OBJECT|ENCODING key",
     READ,
-    "Return the encoding that Redis would use: int, embstr, raw, listpack or hashtable",
+    "Return the encoding that Redis would use for the value, such as int, listpack or skiplist",
     whole=True,
 )
 def encoding(view: View, args: list[bytes]) -> Reply:

@@ -113,3 +113,17 @@ def test_a_hold_below_the_cluster_version_is_reported(members):
     cluster.run(3_000)
     events = [event for _, event, _ in cluster.hosts["A"].log_events]
     assert events.count("cluster_version_max has no effect: the cluster version is already higher") == 1
+
+
+@pytest.mark.parametrize(
+    "command", ["LPUSH k a", "SADD k a", "ZADD k 1 a", "XADD k * f v", "XGROUP CREATE k g 0 MKSTREAM", "PUBLISH c m"]
+)
+def test_collections_and_messages_wait_for_version_2(command):
+    cluster = led_by("A", cluster_version_max=1)
+    client = cluster.client("B").send(command)
+    transaction = cluster.client("A").send("MULTI", "SET other 1", command, "EXEC")
+    cluster.run(2_100)
+    for reply in (client.take()[0], transaction.take()[-1]):
+        assert reply.startswith("-CLUSTERDOWN this needs cluster version 2, but cluster_version_max holds it at 1")
+    assert client.ask("DBSIZE") == 0
+    assert versions(cluster) == {1}

@@ -382,7 +382,7 @@ def test_a_wait_that_was_taken_back_waits_once() -> None:
     cluster.start_disk("A", "B", "C")
     cluster.run(150)
     assert client.take() == [ALL_FULL, 2]
-    assert cluster["A"].waits._pending == []
+    assert cluster["A"].services.waits.pending == []
 
 
 def test_an_expired_write_behind_one_in_doubt_says_why() -> None:

@@ -316,7 +316,7 @@ def test_a_fence_discards_a_large_write_that_has_not_started():
     cluster.settle()
     client = cluster.client("B").send(LARGE_MSET)
     cluster.settle()
-    assert cluster["A"].leader_service._wide
+    assert cluster["A"].leader_service.wide
     cluster.lose("A>B")
     cluster.run(100)
     cluster.start_disk("B", "C")

@@ -42,6 +42,33 @@ WRITES = f"""
     HSET k f 1; HMSET k f 1; HSETNX k f 1; HDEL k f; HDEL k missing; HINCRBY k f 0; HINCRBYFLOAT k f 0
     FLUSHALL; FLUSHDB
 """
+COLLECTION_STATES = (
+    "DEL k",
+    "RPUSH k 1",
+    "RPUSH k 1 2 3",
+    "SADD k 1",
+    "ZADD k 1 a 1 b",
+    "XADD k 1-1 f 1; XADD k 1-2 f 2; XGROUP CREATE k g 0; XREADGROUP GROUP g c COUNT 1 STREAMS k >",
+)
+COLLECTION_WRITES = """
+    LPUSH k 1; RPUSH k 1; LPUSHX k 1; RPUSHX k 1; LPOP k; RPOP k; LPOP k 0; LSET k 0 1; LSET k 9 1; LTRIM k 1 -1
+    LINSERT k BEFORE 1 0; LINSERT k AFTER 9 0; LREM k 0 1; LREM k 0 9; LMPOP 1 k LEFT; BLMPOP 0.001 1 k LEFT
+    LMOVE k k LEFT LEFT; LMOVE k other LEFT LEFT; RPOPLPUSH k new; BLMOVE k k LEFT RIGHT 0.001
+    BRPOPLPUSH k new 0.001; BLPOP k 0.001; BRPOP k 0.001; SORT k; SORT k STORE other; SORT missing STORE k
+    SADD k 1; SADD k 2; SREM k 1; SREM k 2; SPOP k; SPOP k 0; SMOVE k k 1; SMOVE k new 1; SMOVE k new 2
+    SUNIONSTORE k k; SINTERSTORE k missing; SDIFFSTORE other k
+    ZADD k 1 a; ZADD k 2 a; ZADD k NX 2 a; ZADD k XX 1 c; ZINCRBY k 0 a; ZREM k a; ZREM k c; ZPOPMIN k; ZPOPMAX k 0
+    ZMPOP 1 k MIN; BZMPOP 0.001 1 k MIN; BZPOPMIN k 0.001; BZPOPMAX k 0.001; ZRANGESTORE k k 0 -1
+    ZREMRANGEBYRANK k 0 0; ZREMRANGEBYRANK k 5 6; ZREMRANGEBYSCORE k 2 3; ZREMRANGEBYLEX k - +
+    ZUNIONSTORE k 1 k; ZINTERSTORE k 1 missing; ZDIFFSTORE other 1 k
+    XADD k 2-1 f 1; XADD k NOMKSTREAM 2-1 f 1; XDEL k 1-1; XDEL k 9-9; XTRIM k MAXLEN 1; XTRIM k MAXLEN 5
+    PUBLISH k 1; SPUBLISH k 1
+"""
+# Redis does not count these as changes. In kvnode, every logged change of a key does.
+STREAM_METADATA_WRITES = """
+    XSETID k 5-5; XGROUP CREATE k g2 0; XREADGROUP GROUP g c STREAMS k >; XACK k g 1-1; XCLAIM k g c2 0 1-1
+    XAUTOCLAIM k g c2 0 0
+"""
 NOT_IN_REDIS_7 = {
     "UPD k 1": True,
     "SET k 1 IFEQ 1": True,
@@ -84,8 +111,15 @@ def aborts_in_kvnode(state, command, key):
 
 def test_every_write_command_is_covered():
     """Scripts are left out because they write only through these commands."""
-    writes = {command.name for command in COMMANDS if command.kind is Kind.WRITE and command.group != "scripting"}
-    assert writes == {command[0] for command in parse(WRITES + ";".join(NOT_IN_REDIS_7))}
+    specs = [(command.name, spec) for command in COMMANDS for spec in (command, *command.subcommands)]
+    writes = {name for name, spec in specs if spec.kind is Kind.WRITE and spec.group != "scripting"}
+    tested = ";".join([*map(str.strip, (WRITES, COLLECTION_WRITES, STREAM_METADATA_WRITES)), *NOT_IN_REDIS_7])
+    assert writes == {command[0] for command in parse(tested)}
+
+
+@pytest.mark.parametrize("command", parse(STREAM_METADATA_WRITES), ids=" ".join)
+def test_a_change_to_a_consumer_group_aborts_watchers(command):
+    assert aborts_in_kvnode(COLLECTION_STATES[-1], command, "k")
 
 
 def test_writes_abort_watchers_as_in_redis(tmp_path):
@@ -93,7 +127,9 @@ def test_writes_abort_watchers_as_in_redis(tmp_path):
     with running_redis(tmp_path) as redis:
         if b"redis_version:7.0." not in redis.ask("INFO", "server"):
             pytest.skip("the installed redis-server is not version 7.0")
-        for state, command, key in product(STATES, parse(WRITES), ("k", "other")):
+        redis.ask("CONFIG", "SET", "hz", "500")  # Blocking commands time out at this frequency.
+        cases = [*product(STATES, parse(WRITES)), *product(COLLECTION_STATES, parse(COLLECTION_WRITES))]
+        for (state, command), key in product(cases, ("k", "other")):
             expected = aborts_in_redis(redis, state, command, key)
             if aborts_in_kvnode(state, command, key) != expected:
                 differences.append(f"{state}; WATCH {key}; {shlex.join(command)}: Redis aborts: {expected}")
