@@ -83,7 +83,7 @@ def test_nodes_answer_whatever_is_said(member: str, seed: int) -> None:
                 cluster.settle()
             if talk.due():
                 cluster.run(4200)  # WAIT
-            assert not talk.due()
+            assert client.is_closed or not talk.due()  # A protocol error cancels a blocking command before it.
             assert client.is_closed == talk.is_over
             if client.is_closed:
                 talk.closed()
