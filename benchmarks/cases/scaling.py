@@ -30,6 +30,8 @@ SUSPECT = 2
 OTHER_KEYS = 10_000
 STRING_BYTES = 500_000
 ELEMENTS = 6_000
+STREAM_ENTRIES = 4_000
+"""Each is also pending. At 10 N, the two together stay below the limit on the elements that COPY and DUMP handle."""
 QUADRATIC_SIZE = 30
 WIDTH = 40
 SPLIT_WIDTH = 250
@@ -105,7 +107,7 @@ def _dimensions(
         yield Dimension(name, leaders, (Shape(), Shape()), FACTOR if GROWS_WITH_STORE.match(spec.complexity) else 1)
     leaders = empty, empty
     if spec.name not in NEEDS_NUMBER:
-        size = STRING_BYTES if type_ == "string" else ELEMENTS
+        size = {"string": STRING_BYTES, "stream": STREAM_ENTRIES}.get(type_, ELEMENTS)
         allowed = FACTOR if GROWS_WITH_VALUE.match(spec.complexity) else 1
         if spec.complexity.startswith(QUADRATIC):
             size, allowed = QUADRATIC_SIZE, FACTOR**2
@@ -130,7 +132,10 @@ def _compare(spec: CommandSpec, type_: str, dimension: Dimension, home: Path) ->
         ]
         # Any command needs time in proportion to its reply, and a checkpoint has to write the whole value.
         allowed = FACTOR if reply_bytes[1] > FACTOR / 2 * max(1, reply_bytes[0]) else 1
-        allowed_in = {"checkpointed": FACTOR} if dimension.name == "value size" else {}
+        allowed_in: dict[str, float] = {"checkpointed": FACTOR} if dimension.name == "value size" else {}
+        if allowed_in and dimension.allowed > 1 and "rolled back" in small:
+            # Undoing a new value takes constant time if one effect created it, and linear time beyond that size.
+            allowed_in["rolled back"] = large["alone"] / small["rolled back"]
         found = {
             mode: (large[mode] / small[mode], max(dimension.allowed, allowed, allowed_in.get(mode, 1)))
             for mode in small
