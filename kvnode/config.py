@@ -133,7 +133,7 @@ class Config:
         1024 * 1024 * MIB,
     )
     arguments_max: int = _setting(256 * 1024, "maximum number of arguments in a request", 16, 1024 * 1024)
-    pattern_bytes_max: int = _setting(KIB, "maximum size of a pattern (KEYS, SCAN, CONFIG GET)", 1, 4 * KIB)
+    pattern_bytes_max: int = _setting(KIB, "maximum size of a pattern or channel name", 1, 4 * KIB)
     partial_requests_bytes_max: int = _setting(
         256 * MIB,
         "limit on all partly received requests together; above it, the client with the largest is disconnected",

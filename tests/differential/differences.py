@@ -46,6 +46,21 @@ def _is_close(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     return ours[0] == theirs[0] == "$" and isclose(float(ours[1]), float(theirs[1]), rel_tol=1e-15)
 
 
+def _is_same_without_times(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+    """Compare replies that contain idle times or timestamps, apart from their integers. Unit tests compare those."""
+
+    def masked(reply: Typed) -> object:
+        kind, value = reply
+        return kind, list(map(masked, value)) if isinstance(value, list) else kind == ":" or value
+
+    return masked(ours) == masked(theirs)
+
+
+def _is_reordered(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+    has_by = b"BY" in map(bytes.upper, command)
+    return has_by and ours[0] == theirs[0] == "*" and sorted(ours[1], key=repr) == sorted(theirs[1], key=repr)
+
+
 def _always(kind: str, value: object) -> Explains:
     return lambda command, ours, theirs: ours == (kind, value)
 
@@ -86,10 +101,11 @@ DIFFERENCES = (
     Difference("BITFIELD BITFIELD_RO", "At most 2,000 arguments.", is_same=True),
     Difference("BITOP", "At most 1,997 source keys and 64 MiB of input.", is_same=True),
     Difference("HGETALL HKEYS HVALS", "Fields are sorted by name, not in insertion order.", is_same=True),
-    Difference("HRANDFIELD", "A negative count is [limited](LIMITS.md#data).", is_same=True),
+    Difference("SMEMBERS SUNION SINTER SDIFF", "Members are sorted.", is_same=True),
+    Difference("HRANDFIELD SRANDMEMBER ZRANDMEMBER", "A negative count is [limited](LIMITS.md#data).", is_same=True),
     Difference(
-        "COPY DUMP RESTORE",
-        "A large value blocks the node, and hashes have a [size limit](LIMITS.md#data).",
+        "COPY MOVE DUMP RESTORE",
+        "A large value blocks the node, and collections have a [size limit](LIMITS.md#data).",
         is_same=True,
     ),
     Difference(
@@ -118,6 +134,21 @@ DIFFERENCES = (
         "A replicated, durable write. Other connections keep the scripts that they sent with `EVAL`.",
         is_same=True,
     ),
+    Difference(
+        "SORT SORT_RO",
+        "`ALPHA` compares bytes, whatever the locale. A set is sorted even with `BY nosort`.",
+        _is_reordered,
+    ),
+    Difference("ZADD ZINCRBY", "A score of -0 is stored as 0.", is_same=True),
+    Difference("XADD XTRIM", "`~` trims in batches of up to 100 entries, so the counts can differ.", is_same=True),
+    Difference(
+        "XREADGROUP",
+        "Creates the consumer even if it finds nothing. Such a read updates the consumer's idle time at most every "
+        "10 s, and a blocked consumer counts as idle.",
+        is_same=True,
+    ),
+    Difference("XINFO|STREAM", "`radix-tree-keys` and `radix-tree-nodes` are estimates.", _is_same_without_times),
+    Difference("XINFO|CONSUMERS XPENDING", "", _is_same_without_times),
     Difference("SCAN", "A cursor is valid on every node and survives restarts.", _is_unfinished_scan),
     Difference("HSCAN SSCAN ZSCAN", "Cursor values and batch sizes differ.", _is_unfinished_scan),
     Difference(
@@ -126,7 +157,7 @@ DIFFERENCES = (
         "Hexadecimal numbers are rejected.",
         _is_close,
     ),
-    Difference("SELECT", "There are 16 databases. A transaction or script cannot change the database.", is_same=True),
+    Difference("SELECT", "There are 16 databases. A transaction cannot change the database.", is_same=True),
     Difference(
         "BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP",
         "Waiters are served in order [per node](QUEUES.md#blocking-commands).",

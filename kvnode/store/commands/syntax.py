@@ -1,6 +1,6 @@
 """Parses the syntax string of a command into its arguments, and derives the arity and the key positions from them.
 
-    WORD           a keyword
+    WORD           a keyword; so are the symbols *, $, = and ~
     name           a string; `key` is a key and `pattern` is a glob pattern
     name:type      an argument of another type: int, float, time (a Unix time) or key
     [a b]          optional
@@ -20,6 +20,7 @@ from typing import Final
 _TYPES: Final = {"int": "integer", "float": "double", "time": "unix-time", "key": "key"}
 _ANNOTATION: Final = re.compile(rf":({'|'.join(_TYPES)})\b")
 _TOKEN: Final = re.compile(r"[][<>|]|[^][<>|\s]+")
+_SYMBOLS: Final = ("*", "$", "=", "~")
 _CLOSING: Final = {"[": "]", "<": ">"}
 
 
@@ -80,7 +81,7 @@ def _accept(tokens: list[str], token: str) -> bool:
 
 
 def _word(word: str) -> Arg:
-    if word.isupper():
+    if word.isupper() or word in _SYMBOLS:
         return Arg(word.lower(), "pure-token", word)
     name = without_types(word)
     if name != word:
