@@ -25,6 +25,9 @@ Other modules check the remaining invariants:
     S18  Transactions are atomic (verdict.py).
     S19  Keys expire on time (timers.py).
     S20  From cluster version 2 on, only a timeout or a restart of its node leaves a write unknown (clients.py).
+    S21  The replies to queue commands and the log explain each other (queue_verdict.py).
+    S22  No wake-up is lost, no wait ends early, and no state outlives its client (queues.py, workers.py).
+    S23  A subscription receives the log's messages in order and without gaps (subscribers.py).
 """
 
 from __future__ import annotations
@@ -125,11 +128,11 @@ class Checks:
         self.committed = {0: 0, index.last_seq: index.last_checksum}
         self.committed |= {record.last_seq: record.checksum for record in self.records()}
 
-    def records(self) -> list[Record]:
+    def records(self, after_seq: int = 0) -> list[Record]:
         """The committed ones, whether or not there is a log that still has them."""
         found: list[Record] = []
         seq, checksum = self.committed_seq, self.committed[self.committed_seq]
-        while seq:
+        while seq > after_seq:
             record = self.world.records[seq, checksum]
             found.append(record)
             seq, checksum = record.first_seq - 1, record.prev_checksum

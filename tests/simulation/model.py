@@ -79,9 +79,8 @@ class Model:
         return values[bisect_right(seqs, seq) - 1]
 
     def extend(self, records: Iterable[Record]) -> None:
-        """Apply those of the records that are new."""
         for record in records:
-            for entry in record.entries if record.last_seq > self.last_seq else ():
+            for entry in record.entries:
                 self.apply(entry)
 
     def apply(self, entry: Any) -> Change:

@@ -1,8 +1,8 @@
-"""The queue workload of a run, and S22: once the faults have stopped, no client waits for an element that exists.
+"""The queue workload of a run, and S22: no client keeps waiting for an element that exists.
 
-A lost wake-up is repaired by the next push to the same key, so the workload ends in rounds. In each round all workers
-act at nearly the same time, and the cluster must then come to rest with no waiter that it could serve. Finally all
-clients leave, and no node may keep any state for them.
+The next push to a key hides a lost wake-up, so each node's waiters are checked after every turn. Once the faults have
+stopped, the workload ends in rounds. In each round all workers act at nearly the same time, and the cluster must then
+come to rest with no waiter that it could serve. Finally all clients leave, and no node may keep any state for them.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from typing import Any
 import hiredis
 
 from kvnode import versions
-from kvnode.log.record import Record
 from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
+from kvnode.node.service.waiters import Waiters
 from kvnode.store.commands.spec import finish
 from kvnode.store.digest import digest
 from kvnode.store.view import View
@@ -32,7 +32,7 @@ from tests.simulation.workers import KEYS, Call, Worker
 from tests.simulation.world import Violation, World
 
 ELEMENT = re.compile(rb"worker\d+\.\d+")
-ROUNDS = 12
+ROUNDS = 4
 REST_MS_MAX = 20_000.0
 """Allows for a request that times out, and for the commands queued behind it."""
 
@@ -47,9 +47,13 @@ class Queues:
         self.workers = [Worker(world, network, hosts, number, checks, self.calls) for number in range(options.workers)]
         self.subscribers = [Subscriber(world, network, hosts, number, checks) for number in range(options.subscribers)]
         self._model = Model()
+        self._idle_at: dict[object, int] = {}  # for each waiter, the last seq at which it had a reason to wait
         self._resolved: dict[Call, Command] = {}  # XREADs at rest, with ids that are at least what their `$` stands for
+        for worker in self.workers:
+            worker.colleagues = self.workers
         for host in hosts:
             host.before_turn = self._note_disconnects
+            host.watch = self._after_turn
 
     def start(self) -> None:
         for client in (*self.workers, *self.subscribers):
@@ -65,12 +69,39 @@ class Queues:
                         call.is_canceled |= call.answered_seq is None and _is_idle(node, arguments[0], call, events)
                         break
 
+    def _after_turn(self, host: Host) -> None:
+        self.checks.after_turn(host)
+        node = host.node
+        if node is None or not node.services.waiters.count or self.world.forgot is not None:
+            return
+        applier, seq = node.applier, self.checks.committed_seq
+        is_ahead = node.raft.leading is not None and (node.raft.index.last_seq > seq or applier.evaluation.effects)
+        if applier.applied_seq == seq and not (is_ahead or applier.is_halfway or node.disk.refusal):
+            self._check_wake_ups(host, node.services.waiters, seq)
+
+    def _check_wake_ups(self, host: Host, waiters: Waiters, seq: int) -> None:
+        """The node has exactly the committed state. If that can serve a waiter, the node must be acting on its key."""
+        active_keys, idle = set(waiters._changed), []
+        for waiter in waiters._waiters.values():
+            if waiter.is_woken or waiter.attempt is not None:
+                active_keys.update(demand.key for demand in waiter.wait.demands)
+            elif self._idle_at.get(waiter) != seq and waiter.wait.demands[0].key in KEYS:
+                idle.append(waiter)
+        for waiter in idle:
+            if active_keys.isdisjoint(demand.key for demand in waiter.wait.demands):
+                self._model.extend(self.checks.records(self._model.last_seq))
+                if Reference(self._model, waiter.database, seq).run(waiter.wait.attempt) is not None:
+                    raise Violation(f"S22 a wake-up is lost: db {waiter.database}: {waiter.wait.attempt} [{host!r}]")
+                self._idle_at[waiter] = seq
+
     # The end of a run
 
     def finish(self, has_converged: Callable[[], bool]) -> None:
         """Run the rounds and all checks. The cluster has converged, and the other clients are done."""
         world = self.world
         random = world.random("rounds")
+        if world.forgot is not None:
+            self._model = Model()  # Some of its entries may have been lost.
         self._wait_until(has_converged, self._why_not_at_rest)
         for _ in range(ROUNDS):
             spread_ms = random.choice((0.5, 4 * (world.options.network_ms + world.options.disk_ms)))
@@ -89,8 +120,9 @@ class Queues:
         def reason() -> str | None:
             if not has_converged():
                 return f"no convergence: {'; '.join(map(repr, self.hosts))}"
-            if self._model.last_seq < self.hosts[0].node.raft.commit_seq:
-                self._model.extend(self._records())
+            if self.world.forgot is not None:
+                self.checks.take_for_committed(self.hosts[0])
+            self._model.extend(self.checks.records(self._model.last_seq))
             return why_not()
 
         end_ms = self.world.now_ms + REST_MS_MAX
@@ -98,11 +130,6 @@ class Queues:
             if self.world.now_ms > end_ms:
                 raise Violation(f"S22 {found}")
             self.world.run_until(self.world.now_ms + 10)
-
-    def _records(self) -> list[Record]:
-        if self.world.forgot is not None:
-            self.checks.take_for_committed(self.hosts[0])
-        return self.checks.records()
 
     def _why_not_at_rest(self) -> str | None:
         for client in (*self.workers, *self.subscribers):

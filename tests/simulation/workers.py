@@ -26,6 +26,7 @@ SORTED_SETS = (b"q:y", b"q:z")
 SET = b"q:set"
 STREAMS = (b"q:s", b"q:t")
 KEYS = (*LISTS, MOVED, *SORTED_SETS, SET, *STREAMS)
+KEYS_BY_TYPE = {"list": LISTS, "zset": SORTED_SETS, "set": (SET,), "stream": STREAMS}
 GROUP = b"g"
 CHANNELS = (b"ch:a", b"ch:b")
 TIMEOUTS_MS = (0, 0, 1, 30, 200, 1000)
@@ -67,7 +68,7 @@ class Call:
 
 
 class Worker:
-    """Sends short pipelines, each with at most one blocking command. Some workers only produce or only consume."""
+    """Sends short pipelines, each with at most one blocking command. Every third worker mostly produces."""
 
     def __init__(
         self, world: World, network: Network, hosts: Sequence[Host], number: int, checks: Checks, calls: list[Call]
@@ -79,9 +80,10 @@ class Worker:
         self.checks = checks
         self.calls = calls
         self.random = world.random(self.id)
+        self.colleagues: list[Worker] = []
         self.pending: list[Call] = []
         self.connection: Connection | None = None
-        self._produces_chance = (0.9, 0.1, 0.5)[number % 3]
+        self._produces_chance = (0.8, 0.05, 0.1)[number % 3]
         self._reader = hiredis.Reader()
         self._database = self._elements = 0
         self._tells_seq = self._is_leaving = False
@@ -135,8 +137,19 @@ class Worker:
             self._connect()
         if is_ready:
             self._send(self._pipeline())
-        elif random.random() < 0.1:
+            if self.world.is_faulty and random.random() < 0.4:
+                self.world.after(random.random() * 2 * self.world.options.network_ms, self._ask_for_push)
+        if random.random() < (0.03 if is_ready else 0.1):
             self.world.after(random.random() * 2, self.leave, self.connection, random.random() < 0.5)
+
+    def _ask_for_push(self) -> None:
+        """Have an idle worker push to all keys that this one waits for, so that the pushes race with its attempt."""
+        idle = [each for each in self.colleagues if each.connection and not (each.pending or each._is_leaving)]
+        for call in self.pending:
+            if idle and call.timeout_ms is not None:
+                other = self.random.choice(idle)
+                pushes = [Call(other._push_to(key, 1)) for key in call.command if key in KEYS and key != MOVED]
+                other._send([Call([b"SELECT", b"%d" % call.database], is_mode=True), *pushes])
 
     def _send(self, calls: list[Call]) -> None:
         connection = self.connection
@@ -182,16 +195,20 @@ class Worker:
     def _push(self) -> Command:
         pick = self.random.choice
         kind = pick(self.world.options.queue_types)
-        elements = [self._element() for _ in range(pick((1, 1, 1, 3)))]
-        if kind == "list":
-            return [pick((b"RPUSH", b"LPUSH")), pick(LISTS), *elements]
-        if kind == "zset":
-            return [b"ZADD", pick(SORTED_SETS), pick((b"-1", b"0.5", b"7")), elements[0]]
-        if kind == "set":
-            return [b"SADD", SET, *elements]
-        if self.random.random() < 0.2:
+        if kind == "stream" and self.random.random() < 0.3:
             return [b"XGROUP", b"CREATE", pick(STREAMS), GROUP, b"0", b"MKSTREAM"]
-        return [b"XADD", pick(STREAMS), b"MAXLEN", b"5", b"*", b"job", elements[0]]
+        return self._push_to(pick(KEYS_BY_TYPE[kind]), pick((1, 1, 1, 3)))
+
+    def _push_to(self, key: bytes, count: int) -> Command:
+        pick = self.random.choice
+        elements = [self._element() for _ in range(count)]
+        if key in LISTS:
+            return [pick((b"RPUSH", b"LPUSH")), key, *elements]
+        if key in SORTED_SETS:
+            return [b"ZADD", key, pick((b"-1", b"0.5", b"7")), elements[0]]
+        if key == SET:
+            return [b"SADD", key, *elements]
+        return [b"XADD", key, b"MAXLEN", b"5", b"*", b"job", elements[0]]
 
     def _publish(self) -> Command:
         return [
@@ -231,7 +248,7 @@ class Worker:
             return Call([b"SPOP", SET])
         if kind == "stream" and self._unacknowledged and random.random() < 0.5:
             return Call(self._unacknowledged.pop())
-        keys = random.sample({"list": LISTS, "zset": SORTED_SETS, "stream": STREAMS}[kind], pick((1, 2)))
+        keys = random.sample(KEYS_BY_TYPE[kind], pick((1, 2)))
         keys += [MOVED] if kind == "list" and random.random() < 0.3 else []
         timeout_ms = pick(TIMEOUTS_MS) if may_block and random.random() < 0.85 else None
         if kind == "stream":
