@@ -8,7 +8,6 @@ const nodes = nodesOf(process.argv[2])
 const client = createSentinel({
   name: 'mymaster',
   sentinelRootNodes: nodes,
-  scanInterval: 5000,
   sentinelClientOptions: { socket: { socketTimeout: 1000 }, pingInterval: 250 },
   nodeClientOptions: { socket: { reconnectStrategy: false } },
 })

@@ -100,7 +100,7 @@ def test_client_survives_a_graceful_stop_and_a_kill(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", [*ALL[:3], "sentinel-ioredis.mjs timeout", ALL[4]])
+@pytest.mark.parametrize("program", ALL)
 def test_client_leaves_a_frozen_leader(program: str, cluster: Cluster, tmp_path: Path) -> None:
     with running(program, cluster, tmp_path) as client:
         cluster.send_signal(cluster.wait_for_leader(), signal.SIGSTOP)
