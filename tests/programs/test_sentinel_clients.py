@@ -60,10 +60,14 @@ class Program:
 
 
 @contextmanager
-def running(program: str, cluster: Cluster, directory: Path, python: str = "") -> Iterator[Program]:
-    """The leader is the first Sentinel in the list, so a failure takes the client's master and its Sentinel at once."""
+def running(
+    program: str, cluster: Cluster, directory: Path, python: str = "", asks_follower: bool = False
+) -> Iterator[Program]:
+    """By default the leader is the first Sentinel, so a failure takes the client's master and its Sentinel at once."""
     name, *arguments = program.split()
     nodes = [cluster.address(id) for id in (cluster.wait_for_leader(), *cluster.followers())]
+    if asks_follower:
+        nodes.reverse()
     command = [python or interpreter(name), str(HERE / name), json.dumps(nodes), *arguments]
     output = directory / "output"
     with output.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, env=ENVIRONMENT) as process:
@@ -103,6 +107,19 @@ def test_client_survives_a_graceful_stop_and_a_kill(
 @pytest.mark.parametrize("program", ALL)
 def test_client_leaves_a_frozen_leader(program: str, cluster: Cluster, tmp_path: Path) -> None:
     with running(program, cluster, tmp_path) as client:
+        cluster.send_signal(cluster.wait_for_leader(), signal.SIGSTOP)
+        client.wait_for_progress()
+        assert client.repeated_writes() <= 1
+        assert client.error_codes() == set()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("program", ["sentinel-ioredis.mjs", "sentinel-node-redis.mjs"])
+def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
+    program: str, cluster: Cluster, tmp_path: Path
+) -> None:
+    """No connection fails or times out, so only a published event can move the client."""
+    with running(program, cluster, tmp_path, asks_follower=True) as client:
         cluster.send_signal(cluster.wait_for_leader(), signal.SIGSTOP)
         client.wait_for_progress()
         assert client.repeated_writes() <= 1
