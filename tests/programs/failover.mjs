@@ -1,5 +1,7 @@
 // Shared code for the Node.js programs that report errors and continue.
 
+import { setTimeout as sleep } from 'node:timers/promises'
+
 export const nodesOf = (json) => JSON.parse(json).map(([host, port]) => ({ host, port }))
 
 export const report = (error) => console.log(`error ${error.message}`)
@@ -11,6 +13,7 @@ export async function repeat(command) {
       return await command()
     } catch (error) {
       report(error)
+      await sleep(10) // An immediate retry could keep the event loop from running.
     }
   }
 }

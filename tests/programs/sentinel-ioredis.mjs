@@ -12,7 +12,10 @@ const options = {
   failoverDetector: true,
   reconnectOnError: (error) => error.message.startsWith('CLUSTERDOWN') && 2,
 }
+// If +switch-master arrives while ioredis is reconnecting, it ends the client. The `end` listeners revive it.
 const master = new Redis(options).on('error', console.error)
+master.on('end', () => master.connect().catch(console.error))
 const replica = new Redis({ ...options, role: 'slave' }).on('error', console.error)
+replica.on('end', () => replica.connect().catch(console.error))
 
 await countForever(master, replica)

@@ -46,7 +46,8 @@ class Program:
         return [count for count, _ in rounds]
 
     def error_codes(self) -> set[str]:
-        return set(re.findall(r"^error (\S+)", self._output.read_text(), re.MULTILINE))
+        """Return the first word of each error, except ioredis's for a reconnect that its failover detector canceled."""
+        return set(re.findall(r"^error (?!Connection is closed)(\S+)", self._output.read_text(), re.MULTILINE))
 
     def wait_for_progress(self) -> None:
         wanted = len(self.counts()) + ROUNDS
