@@ -15,7 +15,8 @@ const options = {
 // If +switch-master arrives while ioredis is reconnecting, it ends the client. The `end` listeners revive it.
 const master = new Redis(options).on('error', console.error)
 master.on('end', () => master.connect().catch(console.error))
-const replica = new Redis({ ...options, role: 'slave' }).on('error', console.error)
+// No event reports a replica that hangs, so this connection needs a timeout.
+const replica = new Redis({ ...options, role: 'slave', socketTimeout: 3000 }).on('error', console.error)
 replica.on('end', () => replica.connect().catch(console.error))
 
 await countForever(master, replica)
