@@ -36,6 +36,7 @@ from bisect import bisect_right
 from contextlib import suppress
 from typing import Any
 
+from kvnode import versions
 from kvnode.log.record import Record
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node.node import Node
@@ -201,7 +202,7 @@ class Checks:
         has_work = (
             raft.commit_seq < raft.index.last_seq
             or node.leader_service.evaluation.effects
-            or len(node.sessions.waiting)
+            or (len(node.sessions.waiting) and not self._may_wait_for_version(node))
         )
         if stands != self._stands or not has_work:
             self._stands, self._stands_since_ms = stands, now_ms
@@ -211,6 +212,11 @@ class Checks:
                 self._stands_since_ms = now_ms
             is_brief = now_ms - self._stands_since_ms <= self._stands_ms_max
             self._require(is_brief, host, f"S15 commits nothing, and has work and a majority: {node.leader_service!r}")
+
+    def _may_wait_for_version(self, node: Node) -> bool:
+        """Whether some clients send commands that need a higher cluster version. Those wait until they time out."""
+        options = self.world.options
+        return node.applier.keyspace.level < versions.COLLECTIONS and options.workers + options.fuzzers > 0
 
     def _check_commit(self, host: Host, index: LogIndex, seq: int) -> None:
         if self.world.forgot is not None:

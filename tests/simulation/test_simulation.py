@@ -17,8 +17,11 @@ from kvnode.node import applying, tail
 from kvnode.node.service import batches
 from tests.cluster.harness import ROOT, is_installed_as_it_stands
 from tests.simulation.faults import Fault, plan
+from tests.simulation.model import Model
 from tests.simulation.options import draw
+from tests.simulation.queue_verdict import judge_calls
 from tests.simulation.run import Simulation, run
+from tests.simulation.subscribers import judge_subscribers
 from tests.simulation.world import Violation
 
 SEEDS = int(os.environ.get("KVNODE_TEST_SEEDS", "200"))
@@ -51,7 +54,7 @@ def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
         "disk_stall_chance": 0,
         "frames_lost_chance": 0,
     }
-    return Simulation(replace(draw(7), members=3, **quiet, **options), faults)
+    return Simulation(replace(draw(7), members=3, **quiet | options), faults)
 
 
 def test_drifting_clocks_do_not_accumulate_an_error() -> None:
@@ -65,6 +68,41 @@ def test_time_recovers_after_all_clocks_were_ahead(first_version: int) -> None:
     simulation = _quiet_simulation(faults, first_version=first_version, clock_drift=0, safety_ms=13_000)
     simulation.run()
     assert simulation.world.counts[f"runs from version {first_version} to 2"]
+
+
+def _queue_simulation() -> Simulation:
+    types = ("list", "zset", "set", "stream")
+    workload = {"workers": 6, "subscribers": 2, "databases": (0, 1), "queue_types": types, "requests_max": 80}
+    faults = [Fault(2500, "crash", 0), Fault(3000, "transfer", 1)]
+    return _quiet_simulation(faults, first_version=2, safety_ms=3000, disk_ms=1, network_ms=0.5, **workload)
+
+
+def test_the_queue_workload_reaches_its_checks() -> None:
+    simulation = _queue_simulation()
+    simulation.run()
+    for what in ("queue replies checked", "waits that timed out", "messages received", "rolled-back publishers"):
+        assert simulation.world.counts.get(what), what
+
+
+def test_the_queue_checks_reject_altered_histories() -> None:
+    simulation = _queue_simulation()
+    simulation.run()
+    world, queues = simulation.world, simulation.queues
+    model = Model()
+    model.extend(simulation.checks.records())
+    calls = queues.calls
+    pop = next(call for call in calls if call.command[0] in (b"BLPOP", b"BRPOP") and isinstance(call.reply, list))
+    with pytest.raises(Violation, match="is not true"):  # delivered twice
+        judge_calls(world, model, [*calls, replace(pop, connection=None)])
+    with pytest.raises(Violation, match="is not true"):  # invented
+        judge_calls(world, model, [replace(pop, reply=[pop.reply[0], b"invented"]), *calls])
+    push = next(call for call in calls if call.command[0] == b"RPUSH" and isinstance(call.reply, int))
+    with pytest.raises(Violation, match="no command explains"):  # applied although it was refused
+        judge_calls(world, model, [replace(call, reply="CLUSTERDOWN") if call is push else call for call in calls])
+    subscriptions = [each for subscriber in queues.subscribers for each in subscriber.subscriptions]
+    del max(subscriptions, key=lambda each: len(each.messages)).messages[1]
+    with pytest.raises(Violation, match="but the log has"):
+        judge_subscribers(world, model, queues.subscribers, calls)
 
 
 def test_a_seed_runs_the_same_way_each_time() -> None:

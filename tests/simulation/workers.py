@@ -175,12 +175,12 @@ class Worker:
                 calls.append(self._select())
             elif chance < 0.12:
                 calls.append(Call(self._read()))
+            elif chance < 0.27:
+                calls.append(Call(self._publish()))
             elif self.random.random() >= self._produces_chance:
                 calls.append(self._consume(may_block=all(call.timeout_ms is None for call in calls)))
-            elif chance < 0.3:
-                calls += self._transaction()
             else:
-                calls.append(Call(self._publish() if chance < 0.5 else self._push()))
+                calls += self._transaction() if chance < 0.5 else [Call(self._push())]
         return calls
 
     # Commands
