@@ -637,7 +637,8 @@ def test_the_reader_leaves_the_mark_to_the_writer() -> None:
 def test_of_slow_fsyncs_the_slowest_is_told_and_the_others_are_counted(slow: list[tuple[str, int]], told: str) -> None:
     logger = structlog.testing.CapturingLogger()
     noted: list[tuple[str, int]] = []
-    node = SimpleNamespace(slow_log=SimpleNamespace(event=lambda *event: noted.append(event)))
+    slow_log = SimpleNamespace(event=lambda *event: noted.append(event))
+    node = SimpleNamespace(services=SimpleNamespace(slow_log=slow_log))
     runtime = Runtime(Config("A", DIRECTORY, ()), cast(Any, SimpleNamespace(time=time, create_future=dict)), logger)
     waiting = deque(slow)
     runtime._log_slow_fsyncs(cast(Any, node), waiting)
