@@ -197,8 +197,8 @@ class Checks:
             return
         raft, now_ms = node.raft, self.world.now_ms
         followers = raft.leading.progress.values() if raft.leading else ()
-        furthest = max((progress.match_seq for progress in followers), default=0)  # it may still be catching up
-        stands = (host.id, host.life, raft.term, raft.commit_seq, furthest)
+        matched = sum(progress.match_seq for progress in followers)  # A voter that is needed may still be catching up.
+        stands = (host.id, host.life, raft.term, raft.commit_seq, matched)
         has_work = (
             raft.commit_seq < raft.index.last_seq
             or node.leader_service.evaluation.effects

@@ -5,7 +5,7 @@ arrives. One direction between two members can be blocked, which delays its byte
 delayed for too long (TCP_USER_TIMEOUT) or if nothing comes back.
 
 Unlike in TCP, frames between members can also be lost, duplicated or reordered, as they could be across reconnects.
-Forwarded requests are exempt, because their exactly-once guarantee relies on the stream.
+Forwarded requests and subscriber counts are exempt, because they rely on the stream and start over on a new one.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
 from kvnode.node import wire
+from kvnode.node.pubsub.messages import SubscriberCounts
 from tests.simulation.world import World
 
 if TYPE_CHECKING:
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
 USER_TIMEOUT_MS = 5000.0
 DIAL_AGAIN_MS = (50.0, 100.0, 200.0, 400.0)
 CONNECT_TIMEOUT_MS = 2000.0
-_FORWARDS = {code for code, kind in enumerate(wire._TYPES) if kind.__module__ == wire.Forward.__module__}
+_EXEMPT_MODULES = (wire.Forward.__module__, SubscriberCounts.__module__)
+_EXEMPT = {code for code, kind in enumerate(wire._TYPES) if kind.__module__ in _EXEMPT_MODULES}
 
 
 class End(Protocol):
@@ -138,7 +140,7 @@ class Network:
 
     def _misfortune(self, stream: Stream, data: bytes) -> list[bytes]:
         options, random = self.options, self.random
-        if len(data) > 5 and data[5] in _FORWARDS:
+        if len(data) > 5 and data[5] in _EXEMPT:
             return [data]
         chance = random.random()
         if chance < options.frames_lost_chance:
@@ -149,7 +151,7 @@ class Network:
             return [data, data]
         if random.random() < options.frames_reordered_chance and stream.waits:
             due_ms, before = stream.waits[-1]
-            if len(before) > 5 and before[5] not in _FORWARDS and before[:4] == (len(before) - 4).to_bytes(4, "big"):
+            if len(before) > 5 and before[5] not in _EXEMPT and before[:4] == (len(before) - 4).to_bytes(4, "big"):
                 self.world.count("frames reordered")
                 stream.waits[-1] = (due_ms, data)
                 return [before]
