@@ -23,6 +23,9 @@ WIDE_RECORD_BYTES: Final = 4 * 1024
 WIDE_ENTRY_SHIFT: Final = 9
 GROWTH_COST_SHIFT: Final = 10
 """Each KiB of new data costs as much as an entry, because a short SETRANGE entry can allocate megabytes."""
+REMOVED_COUNT_AT: Final = {"LPOP": 2, "RPOP": 2, "LSPLICE": 3}
+"""The position of the number of list elements that an entry removes. Eight of them cost as much as an entry."""
+REMOVAL_COST_SHIFT: Final = 3
 
 
 def is_checkpoint(record: Record) -> bool:
@@ -137,7 +140,10 @@ class Applier:
         count = 0
         while count < len(effects) and count < self.budget:
             # Hash fields cost more than the same number of keys.
-            self.budget -= max(0, len(unwrap(effects[count])[1]) - 3)
+            effect = unwrap(effects[count])[1]
+            self.budget -= max(0, len(effect) - 3)
+            if effect[0] in REMOVED_COUNT_AT:
+                self.budget -= effect[REMOVED_COUNT_AT[effect[0]]] >> REMOVAL_COST_SHIFT
             count += 1
         self._rest = effects[count:]
         return effects[:count]

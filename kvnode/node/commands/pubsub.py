@@ -14,7 +14,7 @@ from kvnode.store.commands.spec import SESSION, CommandSpec, Reading, command
 from kvnode.store.glob import Pattern
 
 NAMES_AT_ONCE: Final = 1_000
-NOT_CURRENT: Final = "CLUSTERDOWN this node has no leader or is catching up; the command was not applied"
+NOT_CURRENT: Final = "CLUSTERDOWN this node is not up to date with a leader; the command was not applied"
 KINDS_BY_PREFIX: Final = {b"": CHANNEL, b"p": PATTERN, b"s": SHARD_CHANNEL}
 
 
@@ -55,8 +55,7 @@ def subscribe(host: NodeHost, session: Session, args: Command) -> Reply:
     if not subscriptions.is_current:
         raise CommandError(NOT_CURRENT)
     host.store.limits.check_channel(max(args[1:], key=len))
-    if kind == PATTERN:
-        subscriptions.check_room(args[1:])
+    subscriptions.check_room(kind, args[1:])
     confirmations = []
     for name in _take_names(host, session, args):
         subscriptions.subscribe(session, kind, name)

@@ -15,6 +15,7 @@ from kvnode.node.wire import DATA
 from kvnode.store.evaluation import Evaluation
 
 ROWS_PER_MESSAGE: Final = 500
+CHANGES_PER_PULSE: Final = 4_096
 
 Counts = dict[tuple[int, bytes], int]
 """Maps a kind and a name to a number of subscribers, which is never 0."""
@@ -28,6 +29,8 @@ class ClusterCounts:
         self.patterns = Patterns(lambda: evaluation.pulse())
         self.has_changes = False
         self._peers = peers
+        self._evaluation = evaluation
+        self._changes = 0
         self._id = peers.raft.id
         self._by_member: dict[str, Counts] = {member: {} for member in peers.raft.members}
         self._unsent: dict[tuple[int, bytes], None] = {}
@@ -59,6 +62,9 @@ class ClusterCounts:
             self._set(peer, kind, name, 0)
 
     def _set(self, member: str, kind: int, name: bytes, count: int) -> None:
+        self._changes += 1
+        if not self._changes % CHANGES_PER_PULSE:
+            self._evaluation.pulse()  # A disconnect can change very many counts at once.
         counts, totals = self._by_member[member], self.totals[kind]
         before = totals.get(name, 0)
         total = before + count - counts.pop((kind, name), 0)

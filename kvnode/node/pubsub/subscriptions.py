@@ -18,6 +18,8 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError, Reply
 from kvnode.store.effects import Entry
 
+NAMES_MAX = 250_000
+"""The limit on a node's distinct channels and patterns. A disconnect removes all of its subscriptions in one step."""
 PATTERN_BYTES: Final = 32
 PATTERNS_BYTES_MAX: Final = 256 * 1024
 """The limit on a node's distinct patterns, each counted with PATTERN_BYTES. New channels are matched against all."""
@@ -50,15 +52,24 @@ class Subscriptions:
         self._sessions = sessions
         self._turn = sessions.turn
         self._backlog_bytes = self._patterns_bytes = 0
+        self._patterns_left: list[bytes] = []  # the patterns that have yet to get the backlog's first message
         self._outboxes: dict[Session, list[bytes]] = {}
         self._delivered_turn = self._delivered_bytes = 0
 
     # Subscribing
 
-    def check_room(self, patterns: list[bytes]) -> None:
-        """Raise CommandError if these patterns would exceed this node's limit."""
-        new = set(patterns).difference(self.by_name[PATTERN])
-        if self._patterns_bytes + sum([len(pattern) + PATTERN_BYTES for pattern in new]) > PATTERNS_BYTES_MAX:
+    def check_room(self, kind: int, names: list[bytes]) -> None:
+        """Raise CommandError if new subscriptions would exceed this node's limits."""
+        count = sum(map(len, self.by_name))
+        if kind != PATTERN and count + len(names) <= NAMES_MAX:
+            return
+        new = {name for name in names if name not in self.by_name[kind]}
+        if count + len(new) > NAMES_MAX:
+            raise CommandError(f"ERR this node has too many subscribed channels ({count}, the limit is {NAMES_MAX})")
+        if (
+            kind == PATTERN
+            and self._patterns_bytes + sum([len(pattern) + PATTERN_BYTES for pattern in new]) > PATTERNS_BYTES_MAX
+        ):
             size = f"each counts {PATTERN_BYTES} bytes plus its length, the limit is {PATTERNS_BYTES_MAX}"
             raise CommandError(f"ERR this node has too many subscribed patterns ({size})")
 
@@ -120,15 +131,19 @@ class Subscriptions:
         if self._delivered_turn != turn.number:
             self._delivered_turn, self._delivered_bytes = turn.number, 0
         while self.backlog and self._delivered_bytes < DELIVERY_BYTES_PER_TURN and turn.has_time():
-            verb, channel, message = self.backlog.popleft()
-            self._backlog_bytes -= MESSAGE_BYTES + len(message)
-            if verb == "SPUBLISH":
+            verb, channel, message = self.backlog[0]
+            if self._patterns_left:
+                pattern = self._patterns_left.pop()
+                self._send(self.by_name[PATTERN].get(pattern), [b"pmessage", pattern, channel, message])
+            elif verb == "SPUBLISH":
                 self._send(self.by_name[SHARD_CHANNEL].get(channel), [b"smessage", channel, message])
-                continue
-            self._send(self.by_name[CHANNEL].get(channel), [b"message", channel, message])
-            if self.by_name[PATTERN]:
-                for pattern in self.counts.patterns.matching(channel):
-                    self._send(self.by_name[PATTERN].get(pattern), [b"pmessage", pattern, channel, message])
+            else:
+                self._send(self.by_name[CHANNEL].get(channel), [b"message", channel, message])
+                if self.by_name[PATTERN]:
+                    self._patterns_left = self.counts.patterns.matching(channel)[::-1]
+            if not self._patterns_left:
+                self.backlog.popleft()
+                self._backlog_bytes -= MESSAGE_BYTES + len(message)
         self._flush()
         if self.backlog:
             turn.outputs.wants_turn = True
@@ -175,10 +190,11 @@ class Subscriptions:
         """Close all subscriptions if this node is cut off, so that their clients can go elsewhere."""
         if self._sessions.is_cut_off:
             self.is_current = False
-            self.close_all("this node has no leader")
+            self.close_all("this node has no leader or cannot write to its disk")
 
     def close_all(self, reason: str) -> None:
         self.backlog.clear()
+        self._patterns_left = []
         self._backlog_bytes = 0
         if not self.count:
             return

@@ -21,10 +21,11 @@ from kvnode.node.sessions.session import (
 )
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.running import check_collection_changes
 from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, is_scalar
 from kvnode.store.commands.strings import set_
 from kvnode.store.commands.table import GET, SET, resolve
-from kvnode.store.evaluation import NotYet, TakesLong
+from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
 from kvnode.store.journal import OPEN
 
 NEVER: Final = 1 << 60
@@ -167,19 +168,31 @@ class Executor:
         if self._memory_limit.bytes_max:
             self._memory_limit.admit(spec.grows)
         first = len(evaluation.effects)
+        savepoint = None if spec is SET else evaluation.savepoint()
         try:
             reply: Any = set_(evaluation, command) if spec is SET else spec.evaluate(evaluation, command)  # type: ignore
         except CommandError:
             invariant(len(evaluation.effects) == first, "a command was refused after it had taken effect")
             raise
-        if spec is not SET and evaluation.nested.calls:
-            self._stats.take_nested(evaluation.nested)
-        if spec is not SET and not is_scalar(reply) and isinstance(reply, Generator):
-            raise TakesLong("ERR the write needs more than one time slice")
+        if savepoint is not None:
+            self._check_write(spec, reply, savepoint)
         if evaluation.finish(first):
             self.wrote = self._has_written = True
             self.is_full = evaluation.bytes > self._batch_bytes_max
         return reply  # type: ignore[no-any-return]
+
+    def _check_write(self, spec: CommandSpec, reply: Any, savepoint: Savepoint) -> None:
+        """Finish a write other than SET, which may turn out to be long or too large."""
+        evaluation = self._evaluation
+        if evaluation.nested.calls:
+            self._stats.take_nested(evaluation.nested)
+        if not is_scalar(reply) and isinstance(reply, Generator):
+            raise TakesLong("ERR the write needs more than one time slice")
+        try:
+            check_collection_changes(evaluation, spec)
+        except CommandError:
+            evaluation.roll_back_to(savepoint)
+            raise
 
     def _runs_later(self, error: CommandError, batch: RequestBatch) -> bool:
         """Whether the command that raised `error` is tried again instead of failing."""

@@ -26,6 +26,7 @@ from kvnode.node.sessions.session import (
     COPY_COST_SHIFT,
     REPLY_BYTES_MAX,
     SLICE_COST,
+    Attempt,
     PendingReply,
     RemoteSession,
     RequestBatch,
@@ -114,7 +115,10 @@ class LeaderService:
             return True
         if not self._can_evaluate() or not self._run_data_commands(session, batch, 1):
             return False
-        self._has_freed = True
+        if self._executor.takes_long:  # Its record could exceed the reserved space.
+            self._sessions.answer(self._sessions.start(session, batch), CommandError(self._sessions.disk.refusal or ""))
+        else:
+            self._has_freed = True
         return True
 
     def take_freed(self) -> bool:
@@ -275,6 +279,9 @@ class LeaderService:
             pending = self.wide[0]
             if self.large_write is None and pending.session.id < 0 and pending.session.is_gone:
                 del self.wide[0]  # Safety: A dropped request must not start, because it may have been fenced.
+                continue
+            if self.large_write is None and isinstance(pending.session, Attempt) and pending.session.is_canceled:
+                self._sessions.run_again(self.wide.pop(0))  # The scheduler drops it.
                 continue
             if self.large_write is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
                 return

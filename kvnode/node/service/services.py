@@ -112,21 +112,29 @@ class Services:
 
     def sweep(self) -> None:
         """Check all timeouts."""
-        sessions, raft = self._sessions, self._raft
         self.batches.expire()
         self.leader.expire()
         self.sender.sweep()
         self.reads.expire()
         self.transfer.sweep()
-        is_linked = raft.leader is not None and raft.divergence is None and self._peers.can_forward_to(raft.leader)
-        if is_linked or raft.leading is not None:
-            sessions.had_leader_ms = sessions.turn.now_ms
+        if self._gets_records():
+            self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()
         self.subscriptions.sweep()
         self.counts.sweep()
         self._commands.announce_leader()
 
+    def _gets_records(self) -> bool:
+        """Whether this node leads, or reaches the leader and can write its records."""
+        raft = self._raft
+        if raft.leading is not None:
+            return True
+        can_write = raft.has_disk_space and not raft.is_disk_stalled and raft.divergence is None
+        return can_write and raft.leader is not None and self._peers.can_forward_to(raft.leader)
+
     def _check_current(self) -> None:
+        if not self._gets_records():
+            return
         replication = self._status.replication_info()
         if replication.is_master or (replication.is_linked and not replication.is_syncing):
             self.subscriptions.is_current = True

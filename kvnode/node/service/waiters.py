@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from heapq import heapify, heappop, heappush
-from itertools import islice
 from math import inf
 from typing import Final
 
@@ -49,7 +48,7 @@ class Waiter:
         self.wait = wait
         self.end_ms = end_ms
         self.attempt: Attempt | None = None
-        self.is_woken = self.is_blocked = self.is_over = False
+        self.is_woken = self.is_blocked = self.is_over = self.was_refused = False
         self.seq_prefix = b""
         self.last_reply: bytes | None = None
 
@@ -162,8 +161,11 @@ class Waiters:
     def _wake_oldest(self, key: bytes) -> None:
         for queue in self._queues.get(key, {}).values():
             supply = queue.demand.supply(self._applier.keyspace.lookup_in(queue.database, key))
-            for waiter in islice(queue.waiters, min(supply, len(queue.waiters))):
+            for waiter in queue.waiters:
+                if supply <= 0:
+                    break
                 self._wake(waiter)
+                supply -= not waiter.was_refused  # It may be refused again, while the next waiter's command is not.
 
     def _wake(self, waiter: Waiter) -> None:
         if not waiter.is_woken:
@@ -204,9 +206,10 @@ class Waiters:
         session.last_write_seq, session.reported_seq = attempt.last_write_seq, attempt.reported_seq
         start = attempt.reply.find(b"\n", len(b"*2\r\n")) + 1 if attempt.tells_seq else 0
         reply = attempt.reply[start:]
+        waiter.was_refused = reply.startswith(REFUSALS)
         if reply.startswith(b"-UNKNOWN "):
             self._end(waiter, CLOSE)  # Workers reconnect after a lost connection, but most exit on an unknown error.
-        elif not reply or reply.startswith(REFUSALS):
+        elif not reply or waiter.was_refused:
             if not self._end_if_due(waiter, self._null(waiter) if waiter.is_blocked else attempt.reply):
                 waiter.is_woken = True
                 self._refused.append(waiter)

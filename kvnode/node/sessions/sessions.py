@@ -66,7 +66,7 @@ class Sessions:
         self.queue_bytes_max = SESSION_QUEUE_BYTES_MAX
         self.drains_since_ms = inf
         self.lost_leadership_ms = -inf
-        self.had_leader_ms = turn.now_ms  # when this node last led or could reach the leader
+        self.had_leader_ms = turn.now_ms  # when this node last led, or could get records from the leader
         self.blocked = 0  # clients whose blocking command has found nothing yet
         self.on_input_end: Callable[[Session], None] = lambda session: None
         self.on_attempt_done: Callable[[Attempt], None] = lambda attempt: None

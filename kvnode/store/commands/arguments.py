@@ -12,12 +12,18 @@ INT64_MAX: Final = 2**63 - 1
 INT64_DIGITS_MAX: Final = 20  # including the sign
 OPTIONS_MAX: Final = 16  # arguments; enough to give every option twice
 KEYWORD_BYTES_MAX: Final = 32
+KEYS_MAX: Final = 10_000  # for pops and for the algebra of sorted sets
 
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
 
 def syntax_error() -> CommandError:
     return CommandError("ERR syntax error")
+
+
+def check_key_count(count: int) -> None:
+    if count > KEYS_MAX:
+        raise CommandError(f"ERR too many keys ({count}, the limit is {KEYS_MAX})")
 
 
 def keyword(arg: bytes) -> bytes:

@@ -10,7 +10,7 @@ from math import ceil
 from typing import Any, Final
 
 from kvnode.reply import CommandError
-from kvnode.store.commands.arguments import INT64_MAX
+from kvnode.store.commands.arguments import INT64_MAX, check_key_count
 from kvnode.store.commands.floats import parse_float
 from kvnode.store.table import Collection
 
@@ -57,6 +57,7 @@ class Wait:
 
 def for_element(args: list[bytes], keys: list[bytes], class_: type[Collection], timeout: bytes) -> Wait:
     """Return the wait of a blocking pop, whose timeout is in seconds."""
+    check_key_count(len(keys))
     return Wait(args, [AnyElement(key, class_) for key in keys], parse_timeout(timeout))
 
 

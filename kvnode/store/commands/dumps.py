@@ -26,7 +26,7 @@ from kvnode.store.view import View
 HEAD: Final = b"KVN\x01"
 CRC_BYTES: Final = 4
 ELEMENTS_MAX: Final = 100_000
-"""The limit for commands that copy a whole value. They block the node for about a microsecond per element."""
+"""The limit for commands that copy a whole value. They block the node for 1 to 5 microseconds per element."""
 
 
 def check_size(limits: Limits, value: Any) -> None:
@@ -46,6 +46,7 @@ def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int
         store.do("DEL", key)
     for effect in effects:
         store.take(effect)
+        store.pulse()
     if expires_ms:
         store.do("EXPIREAT", key, expires_ms)
 

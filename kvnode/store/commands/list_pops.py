@@ -6,7 +6,7 @@ from collections.abc import Generator
 from typing import Any, Final
 
 from kvnode.reply import CommandError, NullArray, Reply
-from kvnode.store.commands.arguments import keyword, syntax_error
+from kvnode.store.commands.arguments import check_key_count, keyword, syntax_error
 from kvnode.store.commands.blocking import Wait, for_element, parse_timeout
 from kvnode.store.commands.elements import NOT_POSITIVE, parse_at_least
 from kvnode.store.commands.spec import WORDS_AT_ONCE, WRITE, Reading, command
@@ -112,6 +112,7 @@ def _pop_first(store: Evaluation, args: list[bytes], verb: str) -> Reply:
 
 
 def _pop_first_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+    check_key_count(len(args) - 2)
     parse_timeout(args[-1])
     key = yield from _first_list_in_slices(store, args[1:-1])
     verb = "LPOP" if keyword(args[0]) == b"BLPOP" else "RPOP"
@@ -155,6 +156,7 @@ def _parse_mpop(args: list[bytes]) -> tuple[list[bytes], str, int]:
     end = first + parse_at_least(args[first - 1], 1, "ERR numkeys should be greater than 0")
     if end >= len(args):
         raise syntax_error()
+    check_key_count(end - first)
     verb, count, options = _verb_at(args[end], POP_AT), 1, args[end + 1 :]
     if len(options) >= 2 and keyword(options[0]) == b"COUNT":
         count = parse_at_least(options[1], 1, "ERR count should be greater than 0")

@@ -123,6 +123,12 @@ def _check_changes(store: Evaluation) -> None:
         raise CommandAborted(f"ERR {what} writes too much data (the limit is {CHANGED_BYTES_MAX} bytes)")
 
 
+def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
+    """Safety: A request on a collection can have many effects that repeat the key. They must fit in one record."""
+    if store.bytes > CHANGED_BYTES_MAX and spec.group in ("list", "set", "sorted-set", "stream"):
+        _check_changes(store)
+
+
 def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
     """Run a command over several turns.
 
@@ -152,6 +158,7 @@ def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
     with Slices(spec.in_slices(store, command) if is_split else _long_write(store, spec, command)) as slices:
         while slices.run_next():
             _check_overshoot(store, spec)
+            check_collection_changes(store, spec)
             yield
     _check_overshoot(store, spec)
     return slices.reply

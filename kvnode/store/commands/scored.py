@@ -6,7 +6,7 @@ from collections.abc import Generator, Iterable
 from typing import Any, Final
 
 from kvnode import versions
-from kvnode.reply import CommandError, Pairs, Reply
+from kvnode.reply import Pairs, Reply
 from kvnode.store.commands.long_list import LongList
 from kvnode.store.commands.scores import score_reply
 from kvnode.store.commands.spec import Reading
@@ -18,16 +18,10 @@ from kvnode.store.view import DETACHED, View
 QUICK_MEMBERS_MAX: Final = 1_000
 QUICK_BYTES_MAX: Final = 1024 * 1024
 """A command that handles more members, or writes more bytes, runs in slices."""
-KEYS_MAX: Final = 10_000
 
 
 def sorted_set(view: View, key: bytes) -> SortedSet:
     return SORTED_SET.read(view.lookup(key))
-
-
-def check_key_count(count: int) -> None:
-    if count > KEYS_MAX:
-        raise CommandError(f"ERR too many keys ({count}, the limit is {KEYS_MAX})")
 
 
 def is_quick_write(zset: SortedSet, start: int, stop: int) -> bool:

@@ -7,11 +7,10 @@ from itertools import islice
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
+from kvnode.store.commands.arguments import OPTIONS_MAX, check_key_count, keyword, parse_int64, syntax_error
 from kvnode.store.commands.scored import (
     QUICK_BYTES_MAX,
     QUICK_MEMBERS_MAX,
-    check_key_count,
     list_in_slices,
     store_members,
 )

@@ -5,13 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import NullArray, Pairs, Reply
-from kvnode.store.commands.arguments import keyword, syntax_error
+from kvnode.store.commands.arguments import check_key_count, keyword, syntax_error
 from kvnode.store.commands.blocking import Wait, for_element, parse_timeout
 from kvnode.store.commands.elements import NOT_POSITIVE, parse_at_least
 from kvnode.store.commands.long_list import LongList
 from kvnode.store.commands.scored import (
     Listing,
-    check_key_count,
     is_quick_write,
     remove_members,
     remove_ranks,

@@ -10,7 +10,7 @@ from kvnode.reply import CommandError, NullArray, Pairs, Reply, Rows
 from kvnode.store.commands.arguments import INT64_MAX, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.commands.blocking import EVERYONE, Demand, Wait
 from kvnode.store.commands.spec import READ, WRITE, Reading, command
-from kvnode.store.commands.stream_arguments import parse_id, stream_of, stream_with_group
+from kvnode.store.commands.stream_arguments import check_name, parse_id, stream_of, stream_with_group
 from kvnode.store.commands.stream_groups import SEEN_STEP_MS, put_group, see_consumer
 from kvnode.store.commands.stream_slices import Lookup, Work, entry_reply, run_read, run_write
 from kvnode.store.evaluation import Evaluation
@@ -222,6 +222,7 @@ def _read_group(store: Evaluation, args: list[bytes]) -> Reading:
         if text == b"$":
             raise CommandError(DOLLAR_IN_GROUP)
         sources.append((key, stream, MAX_ID if text == b">" else parse_id(text)))
+    check_name("consumer", request.consumer)  # Each pending entry repeats it.
     found: list[Reply] = []
     work = Work(store)
     for key, stream, id_ in sources:

@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.node.forwarding.messages import Forward
 from kvnode.node.service import waiters
-from tests.unit.node.small_cluster import led_by
+from tests.unit.node.small_cluster import _encode, led_by
 from tests.unit.node.test_node_exactly_once import any_fault
 
 any_node = pytest.mark.parametrize("node", "AB")
@@ -345,3 +345,61 @@ def test_reply_modes_apply_to_the_waiter(node):
     (_, ok), (pop_seq, popped), (null_seq, null) = client.take()
     assert (ok, popped, null) == (b"OK", [b"k", b"b"], None)
     assert pop_seq == null_seq == cluster["A"].raft.commit_seq
+
+
+def fill_disks(cluster):
+    cluster.fill_disk("A", "B", "C", reserve=10)
+    for node in "CBA":
+        cluster.hosts[node].post("on_disk_full", "No space left on device")
+    cluster.run(300)
+
+
+def test_a_refused_waiter_does_not_hold_up_the_next():
+    cluster = led_by("A")
+    mover, popper = blocked(cluster, "B", "BLMOVE k done LEFT LEFT 0"), blocked(cluster, "B", "BLPOP k 0")
+    cluster.hold_link(cluster.links["B", "A", "data"])
+    write(cluster, "RPUSH k a")
+    fill_disks(cluster)
+    cluster.heal()
+    cluster.run(1_000)
+    assert (mover.take(), popper.take()) == ([], [[b"k", b"a"]])
+
+
+def test_a_follower_with_a_full_disk_closes_its_waiters_and_subscribers():
+    cluster = led_by("A")
+    waiter, subscriber = blocked(cluster, "B", "BLPOP k 0"), cluster.client("B").send("SUBSCRIBE c")
+    cluster.fill_disk("B")
+    write(cluster, "RPUSH k a")
+    cluster.run(TIMEOUT_MS + 200)
+    assert (waiter.is_closed, subscriber.is_closed) == (True, True)
+    assert write(cluster, "LLEN k") == 1
+
+
+def test_a_long_pop_is_refused_at_once_on_a_full_disk():
+    cluster = led_by("A")
+    write(cluster, [b"RPUSH", b"k", *[b"x"] * 5_000])
+    fill_disks(cluster)
+    (leader,) = cluster.leaders
+    assert cluster.client(leader).ask("LPOP k 3000").startswith("-MISCONF")
+    assert cluster.client(leader).ask("LPOP k 2") == [b"x", b"x"]
+
+
+def test_a_queued_long_pop_is_dropped_with_its_client():
+    cluster = led_by("A")
+    write(cluster, [b"RPUSH", b"k", *[b"x"] * 3_000])
+    cluster.hosts["A"].post("on_client_bytes", cluster.client("A").id, _encode([b"RPUSH", b"big", *[b"x"] * 3_000]))
+    client = cluster.client("A").send("BLMPOP 0 1 k LEFT COUNT 3000")
+    leader = cluster["A"].leader_service
+    while not any(pending.session.id == 0 for pending in leader.wide):
+        cluster.hosts["A"].turn()
+    client.close()
+    cluster.run(100)
+    assert write(cluster, "LLEN k") == 3_000
+    assert is_empty(cluster, "A")
+
+
+@pytest.mark.parametrize("words", [("BLPOP", "", "0"), ("BLMPOP", "0 10001", "LEFT"), ("BZPOPMIN", "", "0")])
+def test_too_many_keys_are_refused(words):
+    name, before, after = words
+    reply = led_by("A").client("A").ask(f"{name} {before} {'k ' * 10_001} {after}")
+    assert reply == "-ERR too many keys (10001, the limit is 10000)"

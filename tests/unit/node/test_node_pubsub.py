@@ -243,3 +243,24 @@ def test_sentinel_clients_hear_of_a_new_leader():
     switch, demotion = b" ".join([b"mymaster", *old, *new]), b"slave %b:%b %b %b @ mymaster %b %b" % (*old, *old, *new)
     assert (payloads(exact), payloads(pattern)) == ([switch], [switch, demotion])
     assert payloads(everything) == []
+
+
+def test_a_message_for_many_patterns_is_spread_over_turns(monkeypatch):
+    monkeypatch.setattr(subscriptions, "DELIVERY_BYTES_PER_TURN", 1)
+    cluster = led_by("A")
+    patterns = [b"c" + b"*" * count for count in range(1, 50)]
+    client = cluster.client("A").send([b"PSUBSCRIBE", *patterns])
+    cluster.settle()
+    client.take()
+    turns = cluster["A"].present.number
+    cluster.client("A").send("PUBLISH c 1", "PUBLISH c 2")
+    cluster.settle()
+    assert client.take() == [[b"pmessage", pattern, b"c", number] for number in (b"1", b"2") for pattern in patterns]
+    assert cluster["A"].present.number >= turns + 2 * len(patterns)
+
+
+def test_a_node_limits_its_distinct_channels(monkeypatch):
+    monkeypatch.setattr(subscriptions, "NAMES_MAX", 1)
+    cluster = led_by("A")
+    subscriber(cluster, "A"), subscriber(cluster, "A")
+    assert "the limit is 1" in cluster.client("A").ask("SUBSCRIBE c other")
