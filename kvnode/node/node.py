@@ -361,6 +361,7 @@ class Node:
     def _check_disk(self) -> None:
         if self.disk.check():
             self.leader_service.roll_back()
+            self.services.waiters.check_all_keys()
         self.leader_service.rewind()
 
     # Peer events

@@ -1,11 +1,12 @@
 """Counts the subscribers of the whole cluster. Each member reports its own to all others, so any node can answer.
 
-The counts lag by a network delay. They only affect the replies to PUBLISH and PUBSUB, never the delivery of messages.
+The leader gets changes at once, and the others periodically, which saves a message for short-lived subscriptions. The
+counts only affect the replies to PUBLISH and PUBSUB, never the delivery of messages.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from kvnode import versions
 from kvnode.node.peers import Peers
@@ -33,7 +34,7 @@ class ClusterCounts:
         self._changes = 0
         self._id = peers.raft.id
         self._by_member: dict[str, Counts] = {member: {} for member in peers.raft.members}
-        self._unsent: dict[tuple[int, bytes], None] = {}
+        self._unsent: dict[str, dict[tuple[int, bytes], None]] = {peer: {} for peer in peers.raft.peers}
         self._informed: dict[str, int] = {}  # for each peer, the id of the link that has carried all earlier counts
         evaluation.count_subscribers = self._receivers
 
@@ -49,7 +50,8 @@ class ClusterCounts:
 
     def set_local(self, kind: int, name: bytes, count: int) -> None:
         self._set(self._id, kind, name, count)
-        self._unsent[kind, name] = None
+        for unsent in self._unsent.values():
+            unsent[kind, name] = None
         self.has_changes = True
 
     def on_counts(self, peer: str, message: SubscriberCounts) -> None:
@@ -80,23 +82,26 @@ class ClusterCounts:
             self.patterns.remove(name)
 
     def flush(self) -> None:
-        """Send the changed counts to the peers, or all counts over a new link."""
-        links, local = self._peers.links, self._by_member[self._id]
-        for peer in self._peers.raft.peers:
-            link = links.dialed.get((peer, DATA))
-            if link is None or links.levels.get(peer, 0) < versions.MESSAGES:
-                continue
-            names = list(self._unsent if self._informed.get(peer) == link.id else local)
-            self._informed[peer] = link.id
-            for start in range(0, len(names), ROWS_PER_MESSAGE):
-                rows: list[list[Any]] = [
-                    [*name, local.get(name, 0)] for name in names[start : start + ROWS_PER_MESSAGE]
-                ]
-                self._peers.send(peer, SubscriberCounts(rows))
-        self._unsent.clear()
+        """Send the changed counts to the leader."""
         self.has_changes = False
+        leader = self._peers.raft.leader
+        if leader is not None and leader != self._id:
+            self._send(leader)
 
     def sweep(self) -> None:
-        """Inform peers that have connected since the last change."""
-        if self._by_member[self._id]:
-            self.flush()
+        """Send the changed counts to all peers."""
+        for peer, unsent in self._unsent.items():
+            if unsent or self._by_member[self._id]:
+                self._send(peer)
+
+    def _send(self, peer: str) -> None:
+        """Send the changed counts, or all counts over a new link."""
+        links, local, unsent = self._peers.links, self._by_member[self._id], self._unsent[peer]
+        link = links.dialed.get((peer, DATA))
+        if link is not None and links.levels.get(peer, 0) >= versions.MESSAGES:
+            names = list(unsent if self._informed.get(peer) == link.id else local)
+            self._informed[peer] = link.id
+            for start in range(0, len(names), ROWS_PER_MESSAGE):
+                some = names[start : start + ROWS_PER_MESSAGE]
+                self._peers.send(peer, SubscriberCounts([[*name, local.get(name, 0)] for name in some]))
+        unsent.clear()

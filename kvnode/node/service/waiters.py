@@ -299,7 +299,7 @@ class Waiters:
         self._woken += self._refused
         self._refused.clear()
         if sessions.disk.refusal is not None:
-            self.check_all_keys()  # A pop may have been rolled back.
+            self.check_all_keys()  # A refused waiter lets the next one try, and a pop may have been rolled back.
 
     def close_all(self) -> None:
         """Close all waiters without waiting for their attempts, whose outcomes this node will never learn."""

@@ -70,7 +70,6 @@ class Clients:
             turn.log_event("info", "client dropped", {"address": session.address, "reason": fault})
             commands = [*commands, Refused(fault)]
             session.is_ending = True
-            self._sessions.on_input_end(session)
         if not commands:
             self.bytes_received += len(data)
             self._partial_bytes += len(data)
@@ -87,6 +86,8 @@ class Clients:
             self._sessions.enqueue(session)
             if session.queued_bytes > self._sessions.queue_bytes_max and not session.is_paused:
                 self._sessions.pause(session)
+            if fault is not None:
+                self._sessions.on_input_end(session)  # A waiter drops all commands behind it, including these.
 
     def on_taken(self, session_id: int) -> None:
         """Resume reading after a large chunk of input has been parsed. The runtime pauses the connection until then."""

@@ -155,6 +155,15 @@ def test_a_disconnected_client_takes_nothing(node, disconnect):
     assert is_empty(cluster, node)
 
 
+def test_a_protocol_error_behind_a_waiter_drops_all_queued_commands():
+    cluster = led_by("A")
+    client = blocked(cluster, "A", "BLPOP k 0", "SET a 1")
+    client.send_bytes(b"PING\r\nINCR b\r\n*x\r\n")
+    cluster.settle()
+    assert (client.take(), client.is_closed) == ([], True)
+    assert write(cluster, "DBSIZE") == 0
+
+
 def test_no_pop_starts_after_the_end_of_input():
     cluster = led_by("A")
     write(cluster, "RPUSH k a")
@@ -369,6 +378,7 @@ def test_a_follower_with_a_full_disk_closes_its_waiters_and_subscribers():
     cluster = led_by("A")
     waiter, subscriber = blocked(cluster, "B", "BLPOP k 0"), cluster.client("B").send("SUBSCRIBE c")
     cluster.fill_disk("B")
+    write(cluster, "SET other 1")
     write(cluster, "RPUSH k a")
     cluster.run(TIMEOUT_MS + 200)
     assert (waiter.is_closed, subscriber.is_closed) == (True, True)

@@ -151,7 +151,7 @@ def test_every_node_counts_the_subscribers_of_the_cluster():
     cluster.start("C")
     cluster.run(1_000)
     clients[1].close()
-    cluster.settle()
+    cluster.run(60)
     questions = ["CHANNELS", "CHANNELS x*", "NUMSUB c d", "NUMPAT", "SHARDCHANNELS", "SHARDNUMSUB s"]
     for node in "ABC":
         replies = [cluster.client(node).ask(f"PUBSUB {question}") for question in questions]
