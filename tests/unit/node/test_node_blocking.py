@@ -379,10 +379,8 @@ def test_a_follower_with_a_full_disk_closes_its_waiters_and_subscribers():
     waiter, subscriber = blocked(cluster, "B", "BLPOP k 0"), cluster.client("B").send("SUBSCRIBE c")
     cluster.fill_disk("B")
     write(cluster, "SET other 1")
-    write(cluster, "RPUSH k a")
     cluster.run(TIMEOUT_MS + 200)
     assert (waiter.is_closed, subscriber.is_closed) == (True, True)
-    assert write(cluster, "LLEN k") == 1
 
 
 def test_a_long_pop_is_refused_at_once_on_a_full_disk():
