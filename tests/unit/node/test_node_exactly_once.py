@@ -211,7 +211,7 @@ def test_the_outcome_is_kept_while_later_requests_come_and_go():
         cluster.run(100)
     assert after(crash, cluster, client) == [1]
     cluster.run(100)
-    assert not cluster["B"].sender._applied
+    assert not cluster["B"].services.sender._applied
 
 
 def test_a_deposed_leader_answers_its_own_clients_once_it_rejoins():
@@ -330,7 +330,7 @@ def test_a_fence_waits_for_a_large_write_in_progress():
     cluster.hosts["A"].work_ms = 11
     client = cluster.client("B").send(*LARGE_INCR)
     step_until(cluster, lambda: cluster["A"].leader_service.large_write)
-    (request_id,) = cluster["B"].sender._requests
+    (request_id,) = cluster["B"].services.sender._requests
     cluster["A"].on_peer_message("B", Fence(1, request_id))
     cluster.settle()
     assert [row[2] for row in rows(cluster)] == [1, 0]
@@ -370,7 +370,7 @@ def test_an_earlier_fence_settles_its_requests_although_the_link_broke_again():
     cluster.settle()
     cluster.let_go("A>B")
     cluster.run(60)
-    assert (second.take(), cluster["B"].sender._requests) == ([1], {})
+    assert (second.take(), cluster["B"].services.sender._requests) == ([1], {})
     cluster.lose("A>B")
     cluster.heal()
     cluster.run(100)
@@ -386,7 +386,7 @@ def test_only_its_own_fence_settles_a_request(member, offset):
     cluster.settle()
     cluster.lose("A>B")
     cluster.run(10)
-    (request_id,) = cluster["B"].sender._requests
+    (request_id,) = cluster["B"].services.sender._requests
     cluster["A"].batches.propose_fence(member, request_id + offset)
     cluster.hosts["A"].turn()
     cluster.run(200)

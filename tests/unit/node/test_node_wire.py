@@ -38,6 +38,7 @@ LISTS = {
     wire.LoggedForward: st.lists(REQUESTS, max_size=3),
     wire.ForwardReplies: st.lists(OUTCOMES, max_size=3),
     wire.ForwardScripts: st.lists(st.binary(max_size=8), max_size=3),
+    wire.SubscriberCounts: st.lists(st.tuples(st.integers(0, 2), VALUES[bytes], CHECKSUMS).map(list), max_size=3),
     wire.CompareQuestion: st.lists(NUMBERS, min_size=1, max_size=64),
     wire.CompareAnswer: st.lists(st.none() | CHECKSUMS, min_size=1, max_size=64),
 }
@@ -262,7 +263,7 @@ def test_a_malformed_append_is_refused(position: int, junk: Any) -> None:
 
 def test_every_message_has_its_lane() -> None:
     forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
-    channels = dict.fromkeys((m.Append, *forwarding), "data")
+    channels = dict.fromkeys((m.Append, *forwarding, wire.SubscriberCounts), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
         assert wire.channel_of(object.__new__(kind)) == channels.get(kind, "control")
