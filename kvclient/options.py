@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
@@ -105,6 +106,7 @@ COMMON_OPTIONS = (
 )
 
 
+_NEGATIVE = re.compile(r"-([0-9]|inf$)", re.IGNORECASE)
 _NUMBER = "\0"
 """Prefix that stops click from parsing a negative number as an option. A real argument cannot contain NUL."""
 
@@ -126,7 +128,7 @@ class Command(click.Command):
         options = [option for option in self.get_params(ctx) if isinstance(option, click.Option) and not option.is_flag]
         with_value = {name for option in options for name in option.opts}
         marked = [
-            _NUMBER + arg if arg[:1] == "-" and arg[1:2].isdigit() and before not in with_value else arg
+            _NUMBER + arg if _NEGATIVE.match(arg) and before not in with_value else arg
             for before, arg in zip(["", *args], args, strict=False)
         ]
         return super().parse_args(ctx, marked)

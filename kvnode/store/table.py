@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from random import Random
+from sys import getrefcount
 from typing import TYPE_CHECKING, Any, Final
 
 from kvnode.store.scan_order import ScanOrder
@@ -242,9 +243,23 @@ def memory_of(value: Any) -> int:
     return len(value) if isinstance(value, bytearray) else 0
 
 
+def _is_last_in_use(garbage: Garbage) -> bool:
+    """Safety: A container is emptied only if nothing else refers to it.
+
+    A long read may still iterate over the parts of a value that is gone. Compiled code even drops a local variable
+    after its last use. A new list gives the reference count of an unused container, which depends on the build."""
+    garbage.append([])
+    unused = getrefcount(garbage[-1])
+    del garbage[-1]
+    return getrefcount(garbage[-1]) > unused
+
+
 def free_some(garbage: Garbage, budget: int = FREE_SLICE) -> bool:
     """Free about `budget` elements, and return whether any are left."""
     while garbage and budget > 0:
+        if _is_last_in_use(garbage):
+            del garbage[-1]
+            continue
         container = garbage.pop()
         while container and budget > 0:
             freed = container.popitem()[1] if type(container) is dict else container.pop()

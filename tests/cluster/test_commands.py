@@ -19,6 +19,7 @@ from redis.backoff import NoBackoff
 from tests.cluster.harness import Cluster
 from tests.cluster.newer_conversations import NEWER
 from tests.cluster.steps import NO_INTEGER, NO_SYNTAX, Error, arity, raw, step
+from tests.differential.differences import rows_to_compare
 
 
 def is_cursor_and_all(expected: set[bytes]) -> Callable[[Any], bool]:
@@ -259,6 +260,9 @@ def test_no_command_is_left_out(shared: Cluster) -> None:
     """Each command of the table is part of a conversation above or named here, with the test that has it."""
     elsewhere = {"QUIT": "test_quit", "RESET": "test_reset", "SENTINEL": "test_sentinel.py"}
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions")
+    compared = [row.name for row in rows_to_compare() if row.group in ("list", "set", "sorted-set", "stream", "pubsub")]
+    elsewhere |= {name.partition("|")[0]: "test_against_redis.py" for name in (*compared, "SORT", "SORT_RO")}
+    elsewhere |= {f"{kind}{verb}SUBSCRIBE": "test_pubsub.py" for kind in ("", "P", "S") for verb in ("", "UN")}
     names = {name.decode().upper() for name in shared.client("A").command_list()}
     said = set(elsewhere)
     for each in (each for steps in CONVERSATIONS.values() for each in steps):

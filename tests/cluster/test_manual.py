@@ -93,8 +93,11 @@ def test_the_tour_repairs_a_corrupt_log(tmp_path):
 
 def test_the_python_examples_work(make_cluster):
     cluster = started(make_cluster())
+    names = {}  # Later examples continue the earlier ones.
     for example in blocks("docs/CLIENTS.md", "python"):
-        exec(with_ports_of(cluster, example), {})
+        exec(with_ports_of(cluster, example), names)
+    names["client"].close()
+    assert (names["job"], names["message"].data) == (b"resize:17", b"4711")
     assert cluster.client("A").mget("session:4711", "greeting") == [b"Ada", b"hello"]
 
 

@@ -56,6 +56,16 @@ def _is_same_without_times(command: list[bytes], ours: Typed, theirs: Typed) -> 
     return masked(ours) == masked(theirs)
 
 
+def _has_equal_scores(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
+    if ours[0] != "*" or theirs[0] != "*":
+        return False
+    items = (reply[1][1][1] for reply in (ours, theirs))
+    mine, other = (
+        [(name, float(score[1])) for name, score in zip(each[::2], each[1::2], strict=True)] for each in items
+    )
+    return sorted(mine) == sorted(other)
+
+
 def _is_reordered(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
     has_by = b"BY" in map(bytes.upper, command)
     return has_by and ours[0] == theirs[0] == "*" and sorted(ours[1], key=repr) == sorted(theirs[1], key=repr)
@@ -139,12 +149,13 @@ DIFFERENCES = (
         "`ALPHA` compares bytes, whatever the locale. A set is sorted even with `BY nosort`.",
         _is_reordered,
     ),
+    Difference("ZSCAN", "Scores from 1e17 on always have an exponent.", _has_equal_scores),
     Difference("ZADD ZINCRBY", "A score of -0 is stored as 0.", is_same=True),
     Difference("XADD XTRIM", "`~` trims in batches of up to 100 entries, so the counts can differ.", is_same=True),
     Difference(
         "XREADGROUP",
         "Creates the consumer even if it finds nothing. Such a read updates the consumer's idle time at most every "
-        "10 s, and a blocked consumer counts as idle.",
+        "10 s, and a blocked consumer counts as idle. If its stream is deleted, it gets `-NOGROUP`, not `-UNBLOCKED`.",
         is_same=True,
     ),
     Difference("XINFO|STREAM", "`radix-tree-keys` and `radix-tree-nodes` are estimates.", _is_same_without_times),
@@ -171,7 +182,7 @@ DIFFERENCES = (
         "A [logged write](QUEUES.md#publish-and-subscribe). The reply counts the subscribers of all nodes.",
         is_same=True,
     ),
-    Difference("PUBSUB", "Covers the subscribers of all nodes.", is_same=True),
+    Difference("PUBSUB", "Covers the subscribers of all nodes. Not allowed in a script.", is_same=True),
     Difference("DUMP RESTORE", "The format is incompatible with Redis's."),
     Difference(
         "OBJECT|ENCODING",
@@ -190,7 +201,7 @@ DIFFERENCES = (
     Difference("LASTSAVE", "Returns the time of this node's latest checkpoint."),
     Difference("CLIENT|NO-EVICT", "Has no effect."),
     Difference("CONFIG|SET", "Changes [some settings](CONFIGURATION.md) on this node until it restarts."),
-    Difference("DEBUG|DIGEST", "Digests can be compared between kvnode nodes, but not with Redis."),
+    Difference("DEBUG|DIGEST", "Covers this node's data, which may lag. Digests cannot be compared with Redis's."),
     Difference("INFO", "The [fields](MONITORING.md) differ."),
     Difference("LATENCY|HISTOGRAM", "Always empty."),
     # These replies describe the server or the connection, so they cannot be compared.

@@ -39,13 +39,13 @@ def _connected(process: subprocess.Popen[bytes], port: int) -> Wire | None:
 
 
 @contextmanager
-def kvnode_server(directory: Path) -> Iterator[Wire]:
-    """Start a single-node cluster and yield a connection."""
-    cluster = Cluster(directory / "cluster", "A")
+def kvnode_server(directory: Path, members: str = "A") -> Iterator[Wire]:
+    """Start a cluster and yield a connection to a follower, or to its only node."""
+    cluster = Cluster(directory / "cluster", members)
     try:
         cluster.start()
         cluster.wait_for_leader()
-        with cluster.connect("A") as wire:
+        with cluster.connect((cluster.followers() or ["A"])[0]) as wire:
             yield wire
     except AssertionError as error:
         error.add_note(f"Server log:\n{cluster.log_text('A')[-LOG_CHARACTERS_SHOWN:]}")

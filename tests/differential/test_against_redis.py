@@ -41,6 +41,16 @@ def test_kvnode_answers_as_redis(tmp_path: Path) -> None:
 
 
 @needs_redis
+def test_a_follower_answers_as_redis_for_collections(tmp_path: Path) -> None:
+    groups = ("list", "set", "sorted-set", "stream")
+    every = rows_to_compare()
+    rows = [row for row in every if row.group in groups or row.name in ("SORT", "SORT_RO", "SELECT")]
+    with redis_server(tmp_path) as theirs, kvnode_server(tmp_path, "ABC") as ours:
+        found = list(findings(Pair(ours, theirs, {row.name for row in every}, is_on_purpose), rows, range(100)))
+    assert not found, "\n\n".join(map(str, found))
+
+
+@needs_redis
 def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None:
     """One server lacks APPEND. The differing reply is accepted, but the differing data must be found."""
     rows = [row for row in rows_to_compare() if row.name in ("SET", "APPEND", "STRLEN", "DEL")]

@@ -690,13 +690,14 @@ TABLE = {
         _in("unit/store/test_store_sorted_sets", "test_an_invalid_dump_or_entry_is_refused"), unseen=TESTS_ONLY
     ),
     "M281": Row(
-        _in("unit/store/test_store_sorted_sets", "test_copies_change_and_are_freed_independently"), unseen=TESTS_ONLY
+        _in("unit/store/test_store_mapping", "test_the_parts_of_a_deleted_table_are_not_freed_while_a_read_uses_them"),
+        unseen=TESTS_ONLY,
     ),
     "M282": Row(
         _in("unit/store/test_store_sorted_sets", "test_copies_change_and_are_freed_independently"), unseen=TESTS_ONLY
     ),
     "M283": Row(
-        _in("unit/store/test_store_sorted_sets", "test_a_scan_misses_nothing_when_a_copy_is_freed_meanwhile"),
+        _in("unit/node/test_node_large_collections", "test_a_write_whose_effects_exceed_a_record_is_rolled_back"),
         unseen=TESTS_ONLY,
     ),
     "M284": Row(

@@ -51,9 +51,11 @@ def flushall(store: Evaluation, args: list[bytes]) -> Reply:
 
 @command("FLUSHDB [ASYNC|SYNC]", WRITE, "Delete every key in the selected database", frees=True, group="server")
 def flushdb(store: Evaluation, args: list[bytes]) -> Reply:
-    """Safety: FLUSHALL stands in only for database 0, and only while the cluster version allows no other one."""
+    """Earlier releases log FLUSHALL, and scripts search the log for it.
+
+    Safety: FLUSHALL stands in only for database 0, and only while no other database has keys."""
     _check_flush(args)
-    is_only_database = store.keyspace.level < versions.DATABASES and store.keyspace.number == 0
+    is_only_database = store.keyspace.number == 0 and len(store.keyspace) == store.keyspace.db.count
     store.do("FLUSHALL" if is_only_database else "FLUSHDB")
     return OK
 

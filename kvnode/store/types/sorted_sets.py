@@ -35,7 +35,7 @@ class SortedSet(Table):
     Copying a million references would stall the node, so copies share their parts: the table's dicts and the lists
     inside the SortedList. `_sharers` maps the id of each shared part to the number of its owners less one.
 
-    Safety: an owner copies a shared part before it changes it, and only the last owner frees a part."""
+    Safety: an owner copies a shared part before it changes it."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
@@ -115,8 +115,6 @@ class SortedSet(Table):
             return
         own = shared.copy()
         self.dicts = [own if dict_ is shared else dict_ for dict_ in self.dicts]
-        if self._order is not None:  # Safety: a scan must not list the old dict later, when it may have been emptied.
-            self._order._unlisted = [own if dict_ is shared else dict_ for dict_ in self._order._unlisted]
 
     def _own_lists(self, score: Any, name: bytes) -> None:
         """Prepare to add or remove a member. That changes its list, which may also be merged with a neighbor."""

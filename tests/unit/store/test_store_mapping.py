@@ -115,3 +115,15 @@ def test_freeing_a_table_leaves_its_copy_intact() -> None:
     assert garbage
     assert not free_some(garbage)
     assert copy.sorted_items() == table_of(2 * SPREAD_MIN).sorted_items()
+
+
+def test_the_parts_of_a_deleted_table_are_not_freed_while_a_read_uses_them():
+    garbage = []
+    table = Table(garbage)
+    for number in range(2 * SPREAD_MIN):
+        table.put(b"%d" % number, b"")
+    dicts = table.dicts
+    del table
+    assert garbage
+    assert not free_some(garbage)
+    assert sum(map(len, dicts)) == 2 * SPREAD_MIN
