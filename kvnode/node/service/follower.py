@@ -64,6 +64,8 @@ class FollowerService:
 
     def run(self, session: Session) -> None:
         """Run the session's queued commands until one has to wait."""
+        if len(session.batches) > 1 and not session.pending_replies:
+            session.merge_batches()  # Otherwise a client that sends many small writes would wait a commit for each.
         while (batch := session.batch) is not None and not session.pending_replies and not session.is_backed_up:
             if self._sessions.should_yield(session):
                 self._sessions.run_next_turn(session)

@@ -39,6 +39,9 @@ from kvnode.store.journal import OPEN
 from kvnode.store.view import DETACHED, Snapshot, View
 
 EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
+TOO_SLOW: Final = (
+    "CLUSTERDOWN the read did not finish within request_timeout_ms, so read less at a time; the command was not applied"
+)
 EXPIRES_SOON_MS: Final = 500
 """This exceeds the difference between the members' cluster times."""
 BLOCKED: Final = "blocked"
@@ -344,10 +347,10 @@ class Reads:
         """Refuse the reads that have timed out. A read has no effect, so its outcome is never unknown."""
         waiting = [pending for ticket in self._tickets for pending in ticket.pending_replies]
         waiting += [pending for _, _, pending in self._applying]
-        waiting += self._long
-        for pending in waiting:
-            if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
-                self._sessions.answer_refused(pending, pending.timeout_error or NO_LEADER)
+        for error, replies in ((NO_LEADER, waiting), (TOO_SLOW, list(self._long))):
+            for pending in replies:
+                if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
+                    self._sessions.answer_refused(pending, pending.timeout_error or error)
 
 
 def _read_wide(view: View, spec: CommandSpec, command: Command) -> Reading:

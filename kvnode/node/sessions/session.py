@@ -28,6 +28,9 @@ OUTCOMES_BYTES_MAX = 4 * 1024 * 1024
 UNLOGGED_BYTES_MAX = 256 * 1024
 """A forwarded request ends once the replies since its last write exceed this size, because its next write would have to
 log them. Continuing in a new request costs a commit, so a much lower limit would make mixed pipelines time out."""
+MERGE_WINDOW_MS: Final = 50.0
+MERGE_BYTES_MAX: Final = 64 * 1024
+"""Limits on merging batches. The window is the time by which a merged command's deadline may come early."""
 
 # The unit of a turn's budget is one single-key command, about 4 microseconds. Other work is charged as follows.
 SLICE_COST: Final = 1_000
@@ -199,6 +202,19 @@ class Session:
             return b""
         data = encode(reply, self.protocol)
         return b"*2\r\n:%d\r\n%b" % (seq, data) if self.tells_seq else data
+
+    def merge_batches(self) -> None:
+        """Join the first batches if they are new and arrived close together. They keep the earliest deadline."""
+        first, size, count = self.batches[0], 0, 0
+        for batch in self.batches:
+            is_close = 0 <= batch.deadline_ms - first.deadline_ms <= MERGE_WINDOW_MS
+            if batch.position or not batch.size or not is_close or size + batch.size > MERGE_BYTES_MAX:
+                break
+            size += batch.size
+            count += 1
+        if count > 1:
+            commands = [command for batch in self.batches[:count] for command in batch.commands]
+            self.batches[:count] = [RequestBatch(commands, first.deadline_ms, size)]
 
     def put_back(self, pending: PendingReply) -> None:
         """Requeue the commands of the newest pending reply, which must be known to have had no effect."""

@@ -267,3 +267,18 @@ def test_a_forward_is_given_up_with_its_lane_and_not_before() -> None:
     cluster.links["B", "A", "data"].close()
     cluster.hosts["B"].turn()
     assert client.take()[0].startswith("-UNKNOWN")
+
+
+def test_commands_that_arrive_during_a_forward_share_the_next_one():
+    cluster = led_by("A")
+    client = cluster.client("B")
+    cluster.hold("A>B")
+    for _ in range(10):
+        client.send("INCR n")
+        cluster.settle()
+    records = len(cluster.hosts["A"].records)
+    cluster.let_go("A>B")
+    cluster.settle()
+    assert client.take() == list(range(1, 11))
+    assert len(cluster.hosts["A"].records) == records + 1
+    assert cluster["B"].sessions.clients[client.id].queued_bytes == 0
