@@ -16,7 +16,6 @@ from benchmarks.plots import PLOTS
 from benchmarks.results import Part, Sample, percentile
 
 ROUNDS = {"kvnode": [10.0, 30.0, 20.0], "redis": [10.0, 10.0, 40.0], "etcd": [5.0]}
-NOT_MEASURED_YET = {"collections", "queues", "waiters", "collection_growth"}
 
 
 def part(work: str = "set/50", figure: str = "per_second") -> Part:
@@ -134,11 +133,10 @@ def test_failover_shows_the_times_of_a_trial_and_the_counts_of_all_trials() -> N
 
 def test_the_committed_page_and_charts_match_the_stored_results(tmp_path: Path) -> None:
     parts = results.load(page.RESULTS)
-    assert CASES.keys() - NOT_MEASURED_YET <= parts.keys() <= CASES.keys()
+    assert sorted(parts) == sorted(CASES)
     written = page.write(parts, tmp_path).read_text(encoding="utf-8")
     assert written == (page.DOCS / page.PAGE).read_text(encoding="utf-8")
-    empty = {found["name"] for found in page.BLOCK.finditer(written) if page.NOT_MEASURED in found[0]}
-    assert empty == {block for block, names in page.SOURCES.items() if parts.keys().isdisjoint(names)}
+    assert page.NOT_MEASURED not in written
     assert [label for label, _, _ in page.WORKLOADS if f"| {label} |" not in written] == []
     assert [label for label in page.VALKEY_WORKLOADS if f"| {label} |" not in written] == []
     for name in PLOTS:
