@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Asked, Conversation, Unexpected
 from tests.simulation.checks import Checks
-from tests.simulation.clients import answer_ms, some_node
+from tests.simulation.clients import ANSWER_MS_MAX, answer_ms, some_node
 from tests.simulation.host import KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX, Host
 from tests.simulation.network import Connection, Network
 from tests.simulation.world import Violation, World
@@ -111,7 +111,9 @@ class Fuzzer:
         self.world.after(self._answer_ms(), self._check_answered, connection, self._talk.count)
 
     def _answer_ms(self) -> float:
-        return answer_ms(asked.command for asked in self._talk.asked)
+        """The commands behind a blocking one get a new deadline when it ends."""
+        waits_ms = ANSWER_MS_MAX * sum(asked.blocks for asked in self._talk.asked)
+        return answer_ms(asked.command for asked in self._talk.asked) + waits_ms
 
     def _leave(self, connection: Connection) -> None:
         self.network.close(connection, 0)
