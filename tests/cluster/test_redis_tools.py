@@ -100,8 +100,8 @@ def test_interactive(shared: Cluster, node: str) -> None:
     if pid == 0:
         os.environ["TERM"] = "xterm"
         os.environ["HOME"] = str(shared.directory)
+        fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("4H", 50, 200, 0, 0))  # redis-cli reads the size at its start.
         os.execvp("redis-cli", ["redis-cli", "-h", host, "-p", str(port)])
-    fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("4H", 50, 200, 0, 0))
     prompt = f"\n{host}:{port}> "
     shown = ""
     try:
