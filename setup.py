@@ -17,6 +17,7 @@ from setuptools import Extension, setup
 
 COMPILED = {
     "kvnode": "invariant packing record_head reply versions",
+    "kvnode/access": "permissions",
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
@@ -26,7 +27,7 @@ COMPILED = {
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
     "kvnode/node/pubsub": "counts subscriptions",
     "kvnode/node/service": "batches executor follower leader reads scheduler services transactions waiters waits",
-    "kvnode/node/sessions": "clients session sessions",
+    "kvnode/node/sessions": "clients gate session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop",
     "kvnode/scripting": "clock machine memory scripts source values",

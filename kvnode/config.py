@@ -16,16 +16,17 @@ name in all three: `--heartbeat-ms 100`, `KVNODE_HEARTBEAT_MS=100`, `heartbeat_m
 from __future__ import annotations
 
 import difflib
+import os
 import re
 import shlex
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import Field, dataclass, field, fields, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode import parsing, versions
+from kvnode import parsing
 from kvnode.members import (
     DEFAULT_CLUSTER,
     PEER_PORT_OFFSET,
@@ -39,138 +40,37 @@ from kvnode.members import (
     split_members,
 )
 from kvnode.parsing import KIB, MIB, REDIS_SETTING_HINTS, clean, decode_file, parse_number, paste_hints, units_of
+from kvnode.settings import (
+    ACCESS_FILES,
+    LOG_FORMATS,
+    LOG_LEVELS,
+    RECORD_BYTES_MAX,
+    SETTINGS,
+    TLS_CLIENT_MODES,
+    TLS_PEER_MODES,
+    WITHOUT_EFFECT,
+    Config,
+)
 
 __all__ = ["DEFAULT_CLUSTER", "KIB", "MIB", "PEER_PORT_OFFSET", "SETTINGS", "Config", "ConfigError", "Member", "load"]
-__all__ += ["load_members", "parse_address", "parse_members", "without_ignored"]
+__all__ += [
+    "LOG_LEVELS",
+    "RECORD_BYTES_MAX",
+    "WITHOUT_EFFECT",
+    "load_members",
+    "parse_address",
+    "parse_members",
+    "without_ignored",
+]
 
 ENVIRONMENT_PREFIX = "KVNODE_"
-LOG_FORMATS = ("auto", "text", "logfmt")
-LOG_LEVELS = ("debug", "info", "warning", "error")
+PASSWORD_VARIABLE = "KVNODE_PASSWORD"
+"""Not a setting, because CONFIG GET shows every setting."""
 
-# This limit is part of the log format, not a setting: lowering it would make existing records look corrupt, and members
-# with different limits could not replicate. A record can hold the largest request (64 MiB, up to 7/6 of that as
-# effects) together with the largest batch (16 MiB).
-RECORD_BYTES_MAX = 128 * MIB
-
-# Environment variables that are not settings: the config file's path, and switches for setup.py and the tests.
-_OTHER_VARIABLES = ("KVNODE_CONFIG", "KVNODE_PURE", "KVNODE_TEST_FSYNCS", "KVNODE_TEST_MATRIX")
+# Environment variables that are not settings. The last three are switches for setup.py and the tests.
+_OTHER_VARIABLES = ("KVNODE_CONFIG", PASSWORD_VARIABLE, "KVNODE_PURE", "KVNODE_TEST_FSYNCS", "KVNODE_TEST_MATRIX")
 # Kubernetes sets these in every container if a service is named kvnode or kvnode-*.
 _FOREIGN_VARIABLE = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT)(_.*)?|PORT(_\d+_(TCP|UDP)(_.*)?)?)")
-
-WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
-
-
-def _setting(default: Any, summary: str, minimum: int | None = None, maximum: int | None = None) -> Any:
-    """Declare a setting as a dataclass field with a description and inclusive bounds."""
-    return field(default=default, metadata={"summary": summary, "minimum": minimum, "maximum": maximum})
-
-
-@dataclass(frozen=True, slots=True)
-class Config:
-    """The settings of one node. `load` validates them; the constructor does not.
-
-    `members` is sorted by id. Times are in milliseconds and sizes in bytes.
-    """
-
-    id: str
-    data: Path
-    members: tuple[Member, ...]
-    encoding_thresholds: dict[str, int] = field(default_factory=dict, compare=False, kw_only=True)  # from CONFIG SET
-
-    cluster_name: str = _setting(
-        "", "name that distinguishes clusters with the same member ids; part of the cluster id"
-    )
-    cluster_version_max: int = _setting(
-        versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
-    )
-    listen: str = _setting("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
-    sentinel_service_name: str = _setting("mymaster", "name under which Sentinel clients look up the leader")
-    log_level: str = _setting("info", "server log level: " + ", ".join(LOG_LEVELS))
-    log_format: str = _setting(
-        "auto", "server log format: text, logfmt, or auto (text on a terminal, otherwise logfmt)"
-    )
-    heartbeat_ms: int = _setting(100, "interval between the leader's heartbeats", 5, 60_000)
-    election_timeout_ms: int = _setting(500, "minimum time without a leader before an election starts", 10, 600_000)
-    election_timeout_max_ms: int = _setting(1_000, "upper bound of the randomized election timeout", 11, 600_000)
-    trail_ms: int = _setting(20, WITHOUT_EFFECT, 0, 1_000)
-    request_timeout_ms: int = _setting(4_000, "time after which a pending command gets an error reply", 50, 600_000)
-    cpu_stay_ms: int = _setting(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
-    huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
-    fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
-    maxmemory: int = _setting(0, "data size above which the leader refuses to add data; 0 disables it", 0, 2**30 * MIB)
-    maxmemory_policy: str = _setting("noeviction", "action at maxmemory; only noeviction is supported")
-    key_bytes_max: int = _setting(64 * KIB, "maximum size of a key", 1, 16 * MIB)
-    value_bytes_max: int = _setting(16 * MIB, "maximum size of a value", 1, 64 * MIB)
-    request_bytes_max: int = _setting(32 * MIB, "maximum size of a request", KIB, 64 * MIB)
-    batch_bytes_max: int = _setting(1 * MIB, "size up to which writes are batched into one WAL record", KIB, 16 * MIB)
-    segment_bytes: int = _setting(64 * MIB, "size at which a new WAL segment file is started", 4 * KIB, 4096 * MIB)
-    checkpoint_min_bytes: int = _setting(
-        64 * MIB, "minimum WAL growth between automatic checkpoints", 4 * KIB, 4096 * MIB
-    )
-    retain_bytes: int = _setting(
-        256 * MIB, "minimum restorable WAL kept before the newest checkpoint", 0, 1024 * 1024 * MIB
-    )
-    scrub_bytes_per_second: int = _setting(
-        4 * MIB, "read rate of the background check for corruption (scrub); 0 disables it", 0, 4096 * MIB
-    )
-    scrub_pause_ms: int = _setting(3_600_000, "pause between two scrub passes", 0, 30 * 86_400_000)
-    uncommitted_bytes_max: int = _setting(
-        64 * MIB, "limit on uncommitted WAL data; further writes wait", KIB, 4096 * MIB
-    )
-    catch_up_window_bytes: int = _setting(
-        4 * MIB, "maximum unacknowledged data in flight to a follower", KIB, 1024 * MIB
-    )
-    script_time_max_ms: int = _setting(800, "CPU time after which a Lua script is aborted and rolled back", 1, 10_000)
-    script_memory_bytes_max: int = _setting(
-        64 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB
-    )
-    clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
-    output_bytes_max: int = _setting(64 * MIB, "output buffer size at which a client is disconnected", KIB, 4096 * MIB)
-    unread_replies_bytes_max: int = _setting(
-        512 * MIB,
-        "limit on all output buffers together; above it, the client with the largest is disconnected",
-        MIB,
-        1024 * 1024 * MIB,
-    )
-    arguments_max: int = _setting(256 * 1024, "maximum number of arguments in a request", 16, 1024 * 1024)
-    pattern_bytes_max: int = _setting(KIB, "maximum size of a pattern or channel name", 1, 4 * KIB)
-    partial_requests_bytes_max: int = _setting(
-        256 * MIB,
-        "limit on all partly received requests together; above it, the client with the largest is disconnected",
-        MIB,
-        1024 * 1024 * MIB,
-    )
-    partial_request_ms: int = _setting(
-        300_000, "time a client has to finish sending a request before it is disconnected", 100, 86_400_000
-    )
-    handshakes_max: int = _setting(64, "maximum number of peer connections with an unfinished handshake", 8, 10_000)
-
-    cluster_name_as_given: str | None = field(default=None, compare=False)
-    """The name with its surrounding quotes and whitespace, which earlier versions treated as part of it."""
-
-    @property
-    def me(self) -> Member:
-        """This node's entry in `members`."""
-        return next(member for member in self.members if member.id == self.id)
-
-    @property
-    def peers(self) -> tuple[Member, ...]:
-        """The other members, sorted by id."""
-        return tuple(member for member in self.members if member.id != self.id)
-
-    @property
-    def member_ids(self) -> tuple[str, ...]:
-        """The ids of all members, sorted."""
-        return tuple(member.id for member in self.members)
-
-    @property
-    def record_bytes_max(self) -> int:
-        """The maximum size of a log record, and therefore of a peer frame without its envelope."""
-        return RECORD_BYTES_MAX
-
-
-SETTINGS: dict[str, Field[Any]] = {item.name: item for item in fields(Config) if item.metadata}
-"""The settings that have a default, in the order of the manual. `metadata` holds summary, minimum and maximum."""
 
 _NAMES = ("id", "data", "cluster", *SETTINGS)
 
@@ -203,6 +103,7 @@ def load(
     config = Config(node_id, data, members, **values, cluster_name_as_given=name_as_given)  # type: ignore[arg-type]
     if not sources.faults:  # An invalid value could otherwise be reported twice.
         sources.faults.extend(_contradictions(config))
+        sources.faults.extend(_incomplete_tls(config, sources))
     if sources.faults:
         raise ConfigError(sources.faults)
     return config
@@ -251,6 +152,21 @@ def load_members(
     return members
 
 
+def load_access_files(environment: Mapping[str, str], file: Path | None = None) -> dict[str, str]:
+    """Load only the settings in ACCESS_FILES, for tools. A path that is not set is "". Raises ConfigError."""
+    sources = _Sources({}, environment, file)
+    paths = {name: sources.value(name) for name in ACCESS_FILES}
+    if sources.faults:
+        raise ConfigError(sources.faults)
+    return paths
+
+
+def config_file(environment: Mapping[str, str], file: Path | None) -> Path | None:
+    """Return `file`, or else the file that KVNODE_CONFIG names."""
+    name = clean(environment.get("KVNODE_CONFIG", ""))
+    return Path(name).expanduser() if file is None and name else file
+
+
 def without_ignored(environment: Mapping[str, str]) -> dict[str, str]:
     """Remove unknown KVNODE_* variables, so that a child process does not warn about them again."""
     return {
@@ -276,15 +192,16 @@ class _Sources:
         self.is_complete = True
         self.listed_ids: set[str] = set()  # includes members whose address is invalid
         self.warn = warn
-        if file is None and (name := clean(environment.get("KVNODE_CONFIG", ""))):
-            file = Path(name).expanduser()
+        self.file = file = config_file(environment, file)
         self.given: dict[str, tuple[object, str]] = {}  # setting -> (value, source)
         if file is not None:
             for name, value in self._read(file).items():
                 self._add(name, value, f"{name} in {file}")
         for variable, text in sorted(environment.items()):
-            if variable.startswith(ENVIRONMENT_PREFIX) and variable not in _OTHER_VARIABLES and clean(text):
-                self._add(variable.removeprefix(ENVIRONMENT_PREFIX).lower(), text, variable)
+            name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
+            is_set = bool(clean(text)) or name in ACCESS_FILES
+            if variable.startswith(ENVIRONMENT_PREFIX) and variable not in _OTHER_VARIABLES and is_set:
+                self._add(name, text, variable)
         for name, value in options.items():
             if value is not None:
                 self._add(name, value, "--" + name.replace("_", "-"))
@@ -312,7 +229,7 @@ class _Sources:
         if source.startswith(ENVIRONMENT_PREFIX):
             if _FOREIGN_VARIABLE.fullmatch(source):
                 return
-            if not near or near[0] != name[0]:
+            if name not in parsing.PASSWORD_SETTINGS and (not near or near[0] != name[0]):
                 self.warn(f"{source} is not a kvnode setting and is ignored")
                 return
             near = ENVIRONMENT_PREFIX + near.upper()
@@ -353,6 +270,17 @@ class _Sources:
         )
         return as_given
 
+    def _path(self, name: str) -> str:
+        text, source = self.text(name)
+        if "\0" in text:
+            self.faults.append(f"{source}: a path cannot contain a NUL character")
+        elif text:
+            base = self.file.parent if self.file is not None and source == f"{name} in {self.file}" else Path()
+            return str(base / os.path.expanduser(text))  # noqa: PTH111 - Path raises for an unknown user
+        elif name in self.given:  # Safety: An unset shell variable must not turn off a password or TLS.
+            self.faults.append(f"{source}: the path is empty")
+        return ""
+
     def members(self) -> tuple[Member, ...]:
         """Return the valid members and record an error for each invalid one."""
         value, source = self.given.get("cluster", (DEFAULT_CLUSTER, "cluster"))
@@ -376,6 +304,8 @@ class _Sources:
     def value(self, name: str) -> Any:
         """Return the value of a setting in `SETTINGS`, or its default if it is missing or invalid."""
         key = SETTINGS[name]
+        if name in ACCESS_FILES:
+            return self._path(name)
         if name not in self.given:
             return key.default
         value, source = self.given[name]
@@ -409,6 +339,9 @@ _TEXTS: dict[str, Callable[[object], str]] = {
     "log_level": partial(parsing.parse_choice, LOG_LEVELS),
     "log_format": partial(parsing.parse_choice, LOG_FORMATS),
     "maxmemory_policy": parsing.parse_policy,
+    "tls_clients": partial(parsing.parse_choice, TLS_CLIENT_MODES),
+    "tls_client_certificates": partial(parsing.parse_choice, TLS_CLIENT_MODES),
+    "tls_peers": partial(parsing.parse_choice, TLS_PEER_MODES),
 }
 
 
@@ -420,6 +353,16 @@ _BOUNDS = (
     ("uncommitted_bytes_max", "at least", "request_bytes_max", "or the largest request could never be written"),
     ("output_bytes_max", "at least", "value_bytes_max", "or the largest value could never be read"),
 )
+
+
+def _incomplete_tls(config: Config, sources: _Sources) -> Iterator[str]:
+    """Safety: A TLS setting that could have no effect is an error. The node would accept plain connections."""
+    missing = [name for name in ("tls_cert_file", "tls_key_file", "tls_ca_file") if not getattr(config, name)]
+    given = [source for name, (_, source) in sources.given.items() if name.startswith("tls_")]
+    if given and missing:
+        yield f"{given[0]}: TLS also needs {' and '.join(missing)}"
+    if config.tls_client_certificates == "required" and config.tls_clients != "required":
+        yield 'tls_client_certificates = "required" needs tls_clients = "required", because a plain client has none'
 
 
 def _contradictions(config: Config) -> Iterator[str]:

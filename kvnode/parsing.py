@@ -19,14 +19,17 @@ SIZES: Final = {"": 1, "b": 1, "k": 1000, "m": 1000**2, "g": 1000**3} | {
 }
 TIMES: Final = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 COUNTS: Final = {"": 1}
+PASSWORD_SETTINGS: Final = ("password", "requirepass")
+PASSWORD_BYTES_MAX: Final = 4 * KIB
 REDIS_SETTING_HINTS: Final = {
+    **dict.fromkeys(PASSWORD_SETTINGS, "settings hold no secrets; use password_file or KVNODE_PASSWORD"),
+    "aclfile": "use acl_file",
     "appendfsync": "kvnode always fsyncs a write before it replies",
     "appendonly": "kvnode always keeps a write-ahead log",
     "bind": "use listen",
     "dir": "use data",
     "maxclients": "use clients_max",
     "port": "ports are part of the cluster setting",
-    "requirepass": "kvnode has no authentication yet",
 }
 """Advice for settings that are carried over from redis.conf."""
 _PASTE_ARTIFACTS: Final[dict[str, Iterable[str]]] = {
@@ -84,6 +87,20 @@ def decode_file(data: bytes) -> str:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"line {line} is not UTF-8 (possibly Latin-1 or Windows-1252); save it as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def parse_password(text: str) -> bytes:
+    """Return a password without the whitespace around it. Quotes are part of it. Raises ValueError.
+
+    Safety: An empty password is an error, so that an unset variable or an empty file cannot open the node."""
+    password = text.strip().strip(_INVISIBLE).strip().encode("utf-8", "surrogateescape")
+    if not password:
+        raise ValueError("it is empty")
+    if b"\n" in password:
+        raise ValueError("it has more than one line")
+    if len(password) > PASSWORD_BYTES_MAX:
+        raise ValueError(f"it is longer than {PASSWORD_BYTES_MAX} bytes")
+    return password
 
 
 def parse_cluster_name(value: object) -> str:

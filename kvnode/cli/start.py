@@ -13,7 +13,7 @@ from typing import NoReturn
 import click
 
 from kvnode.cli.common import cluster_option, config_option, setting_options, warn
-from kvnode.config import Config, load
+from kvnode.config import Config, config_file, load
 
 
 @click.command(short_help="Run one node.")
@@ -43,14 +43,15 @@ def start(file: Path | None, **options: str | None) -> None:
             signal.signal(number, lambda number, frame: os._exit(0))
     config = load(options, os.environ, file, warn)
     sys.stderr = sys.__stderr__ or sys.stderr  # The server log must see write errors to count lost lines.
-    _serve(config)
+    _serve(config, options, file)
 
 
-def _serve(config: Config) -> NoReturn:
+def _serve(config: Config, options: dict[str, str | None], file: Path | None) -> NoReturn:
     # The runtime is imported here so that --help stays fast. Garbage collection would take 10% of the import time.
     gc.disable()
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", module="google_crc32c")  # `serve` logs a more helpful warning.
+        from kvnode.runtime.access_files import Origin
         from kvnode.runtime.exit_codes import resource_limit_advice
         from kvnode.runtime.opening import StartError
         from kvnode.runtime.operator_log import close_log
@@ -58,7 +59,7 @@ def _serve(config: Config) -> NoReturn:
 
     gc.enable()
     try:
-        code = serve(config)
+        code = serve(config, Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file)))
     except StartError as error:
         code = error.exit_code
         click.echo(f"kvnode: {error}", err=True)

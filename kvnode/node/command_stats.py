@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
@@ -72,6 +73,12 @@ class CommandStats:
                 self.of(spec.name).rejected += 1
             return True
         return False
+
+    def denied(self, command: list[bytes]) -> None:
+        """Count a command that the gate refused."""
+        with suppress(CommandError):
+            spec = resolve(command)
+            self.of(spec.name).rejected += not spec.internal_name
 
     def take_nested(self, nested: NestedCalls) -> None:
         """Count the commands of a transaction or script that has ended."""

@@ -13,6 +13,7 @@ from itertools import chain
 from random import Random
 from typing import Final, get_args
 
+from kvnode.access.state import Access
 from kvnode.config import Config
 from kvnode.log.recovery import Recovered
 from kvnode.node import applying, wire
@@ -64,6 +65,7 @@ class Node:
         recovered: Recovered,
         applier: Applier,
         *,
+        access: Access,
         log_counters: Callable[[], Iterable[tuple[str, object]]],
         clock: Callable[[], float],
         stopwatch: Callable[[], float],
@@ -102,7 +104,7 @@ class Node:
         self.tail = Tail(index.last_seq)
         self.catch_up = CatchUp(turn)
         self.disk = DiskHealth(turn, raft)
-        self.sessions = Sessions(config, turn, raft, applier, self.disk, CommandStats(clock))
+        self.sessions = Sessions(config, access, turn, raft, applier, self.disk, CommandStats(clock))
         self.clients = Clients(config, self.sessions)
         clocks = Clocks(turn)
         compatibility = Compatibility(turn, config.id, recovered.identity.origin, lambda: applier.keyspace.level)
@@ -155,6 +157,7 @@ class Node:
         links = self.peers.links
         self._handlers: dict[str, Callable[..., object]] = {
             **self.clients.handlers(),
+            "on_client_users_changed": services.host.on_users_changed,
             "on_dialed": links.on_dialed,
             "on_accepted": links.on_accepted,
             "on_link_bytes": links.on_bytes,

@@ -11,11 +11,12 @@ import fcntl
 import socket
 import termios
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import count
 from typing import Any, Final, cast
 
+from kvnode.access.state import Access
 from kvnode.config import Config, Member
 from kvnode.members import Address
 from kvnode.node.disk_ops import Event
@@ -25,6 +26,7 @@ from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.wire import DATA
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.output_limits import OutputLimits
+from kvnode.runtime.tls import Tls
 
 UNANSWERED_MS_MAX: Final = 5000
 """A peer connection is closed if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT)."""
@@ -50,6 +52,8 @@ class Hub:
         self, config: Config, loop: asyncio.AbstractEventLoop, logger: Any, take_turn: Callable[[], None]
     ) -> None:
         self.config = config
+        self.access = Access()
+        self.tls: Tls | None = None
         self.machine: Node | RepairMode | None = None
         self.node: Node | None = None
         self.clients: dict[int, ClientConnection] = {}
@@ -75,6 +79,21 @@ class Hub:
     def want_turn(self) -> None:
         self.is_turn_due = True
         self._loop.call_soon(self._take_turn)
+
+    def on_users_changed(self) -> None:
+        """Have the connections checked against the new users."""
+        for client in list(self.loading.values()):
+            client.on_users_changed()
+        if self.node is not None:
+            self.post("on_client_users_changed")
+
+    def use_tls(self, tls: Tls | None) -> None:
+        """Put certificates and modes into effect."""
+        self.tls = tls
+
+    def tls_fields(self) -> Iterable[tuple[str, object]]:
+        """Return the INFO fields about TLS."""
+        return ()
 
     def add_pending_handshake(self, link: LinkConnection) -> None:
         """Track a connection that awaits its handshake, and close the oldest one if there are too many.
@@ -138,8 +157,9 @@ class ClientConnection:
         elif len(self.hub.clients) > self.hub.config.clients_max:
             self.transport.abort()
         else:
-            self.loading = LoadingClient(self.hub.config, self.hub.loading, self.transport, self.id, address)
-            self.hub.loading[self.id] = self.loading
+            hub = self.hub
+            self.loading = LoadingClient(hub.config, hub.access, hub.loading, self.transport, self.id, address)
+            hub.loading[self.id] = self.loading
 
     def _post(self, handler: str, *arguments: object) -> None:
         if self.is_known:

@@ -11,6 +11,7 @@ import time
 from collections.abc import Generator, Mapping
 from typing import Final
 
+from kvnode.access.state import Access
 from kvnode.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
@@ -19,6 +20,7 @@ from kvnode.node.commands.connection import NOTHING
 from kvnode.node.commands.host import CommandContext, Host
 from kvnode.node.commands.table import answer
 from kvnode.node.service.transactions import ABORTED, Queue
+from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import keyword
@@ -85,12 +87,30 @@ class LoadingClient(Host):
     """
 
     def __init__(
-        self, config: Config, all: Mapping[int, LoadingClient], transport: asyncio.Transport, id: int, address: str
+        self,
+        config: Config,
+        access: Access,
+        all: Mapping[int, LoadingClient],
+        transport: asyncio.Transport,
+        id: int,
+        address: str,
     ) -> None:
         self.config = config
         self.all = all
         self.transport = transport
+        self._is_answering = False  # The client that sends ACL LOAD gets its reply even if that removes its user.
         self.session = Session(id, address, Requests(config.request_bytes_max, config.arguments_max), _now_ms())
+        self.gate = Gate(config, access)
+        self.gate.log_out(self.session, _now_ms())
+
+    def on_users_changed(self) -> None:
+        self.apply_users(self.session)
+        if self.session.is_ending and not self._is_answering:
+            self.transport.abort()
+
+    def close_if_overdue(self) -> None:
+        if self.session.permissions is None and _now_ms() >= self.session.authenticate_by_ms:
+            self.transport.abort()
 
     def receive(self, data: bytes) -> None:
         """Answer every command that `data` completes.
@@ -101,12 +121,18 @@ class LoadingClient(Host):
         session.heard_ms = _now_ms()
         replies: list[bytes] = []
         left = ANSWER_BYTES_MAX
+        self._is_answering = True
         for command in session.requests.feed(data):
-            reply = self._answer(command, refusal) if left > 0 or _is_select(command) else refusal
+            reply: Reply = refusal
+            if left > 0 or _is_select(command):
+                reply = self._answer(self.gate.check(session, command, session.heard_ms), refusal)
             replies.append(b"" if reply is NOTHING else session.encode(reply, 0))
             left -= COMMAND_BYTES + len(replies[-1])
             if session.is_ending:
                 break
+        self._is_answering = False
+        if session.permissions is None and session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
+            session.requests.fail(TOO_MUCH_INPUT)
         if session.requests.fault is not None and not session.is_ending:
             replies.append(session.encode(CommandError(session.requests.fault), 0))
             session.is_ending = True
@@ -118,6 +144,9 @@ class LoadingClient(Host):
         queue: Queue | None = self.session.queue
         try:
             if isinstance(command, Refused):
+                self.session.is_ending |= command.closes
+                if command.ends_transaction:
+                    self.session.queue = None
                 raise CommandError(command.text)
             spec = resolve(command)
             if is_eval(command):  # The client may send only the SHA1 from now on.

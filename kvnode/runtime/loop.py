@@ -160,9 +160,9 @@ class Runtime:
         else:
             self.fail(error if isinstance(error, BaseException) else RuntimeError(str(context.get("message"))))
 
-    def on_dialing_done(self, dialing: asyncio.Future[list[None]]) -> None:
-        """Treat an exception in a dialing task as fatal. These tasks normally run until they are canceled."""
-        if not dialing.cancelled() and (error := dialing.exception()) is not None:
+    def on_tasks_done(self, tasks: asyncio.Future[list[None]]) -> None:
+        """Treat an exception in a background task, such as dialing, as fatal."""
+        if not tasks.cancelled() and (error := tasks.exception()) is not None:
             self.fail(error)
 
     # Turns
@@ -273,6 +273,8 @@ class Runtime:
         """Run the periodic checks, and schedule the next call."""
         self.watchdog.wind_up()
         self.hub.unread.look()
+        for client in list(self.hub.loading.values()):
+            client.close_if_overdue()
         collect_garbage()
         for link in self.hub.links.values():
             link.update_timeout()  # CONFIG SET may have changed the time limit of scripts.

@@ -15,6 +15,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
+from kvnode.access.state import Access
 from kvnode.config import Config
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.identity import NAME as IDENTITY
@@ -47,7 +48,7 @@ class StartError(Exception):
 
 
 async def open_machine(
-    config: Config, logger: Any, resend: Resend
+    config: Config, access: Access, logger: Any, resend: Resend
 ) -> tuple[Node | RepairMode, WriteAheadLog | DamagedLog]:
     """Open the log, and return a state machine together with the log. Raises StartError or DiskError.
 
@@ -68,7 +69,7 @@ async def open_machine(
     }
     try:
         try:
-            return await _open_node(config, identity, about, logger, resend)
+            return await _open_node(config, access, identity, about, logger, resend)
         except DamageError as damage:
             if not damage.holes or not config.peers:
                 raise
@@ -99,7 +100,7 @@ def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
 
 
 async def _open_node(
-    config: Config, identity: str, about: dict[str, Any], logger: Any, resend: Resend
+    config: Config, access: Access, identity: str, about: dict[str, Any], logger: Any, resend: Resend
 ) -> tuple[Node, WriteAheadLog]:
     began = time.monotonic()
     PROGRESS.begin()
@@ -130,6 +131,7 @@ async def _open_node(
         identity,
         recovered,
         applier,
+        access=access,
         log_counters=lambda: _log_counters(recovered.log),
         clock=time.thread_time,
         stopwatch=time.perf_counter,

@@ -22,6 +22,7 @@ import uvloop
 
 from kvnode.config import Config
 from kvnode.log.errors import DiskError
+from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.address_book import AddressBook
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
@@ -52,17 +53,19 @@ class AddressUnavailableError(StartError):
     exit_code = 5
 
 
-def serve(config: Config) -> int:
+def serve(config: Config, origin: Origin) -> int:
     """Run the node until it stops, and return the exit code. Raises StartError.
 
     The caller must then exit without interpreter cleanup, because a background thread may be blocked in a DNS lookup
     for up to a minute. The event loop is left open for the same reason.
     """
     me = config.me
+    access_files = AccessFiles(config, origin)  # Safety: The users are known before a port opens.
     clients = _listen(config.listen or me.host, me.client_port)
     peers = _listen(config.listen or me.peer_host, me.peer_port)
+    access_files.check_exposure(Exposure(not _are_on_loopback(clients), not _are_on_loopback(peers)))
     _keep_alive(clients)
-    return uvloop.new_event_loop().run_until_complete(_serve(config, clients, peers))
+    return uvloop.new_event_loop().run_until_complete(_serve(config, access_files, clients, peers))
 
 
 def _listen(host: str, port: int) -> list[socket.socket]:
@@ -96,6 +99,10 @@ def _is_loopback(host: str) -> bool:
         return host.lower() == "localhost"
 
 
+def _are_on_loopback(listeners: list[socket.socket]) -> bool:
+    return all(_is_loopback(listener.getsockname()[0]) for listener in listeners)
+
+
 def _keep_alive(listeners: list[socket.socket]) -> None:
     """Enable TCP keepalive on the listeners. Accepted connections inherit the options."""
     for listener in listeners:
@@ -125,12 +132,15 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
     return replace(config, clients_max=clients_max, handshakes_max=handshakes_max)
 
 
-async def _serve(config: Config, clients: list[socket.socket], peers: list[socket.socket]) -> int:
+async def _serve(
+    config: Config, access_files: AccessFiles, clients: list[socket.socket], peers: list[socket.socket]
+) -> int:
     loop = asyncio.get_running_loop()
     logger = make_logger(config.id, config.log_level, config.log_format)
     address_book = AddressBook(_within_file_limit(config, logger), logger)
     config = address_book.config
     runtime = Runtime(config, loop, logger)
+    access_files.attach(runtime.hub, logger)
     loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))
     runtime.every_second()
     runtime.pulse_thread.start()
@@ -142,7 +152,7 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
         if signal.getsignal(number) != signal.SIG_IGN:  # Keep ignoring an ignored signal, as under nohup.
             loop.add_signal_handler(number, runtime.drain)
     others = [member.peer_host for member in config.peers]
-    if all(_is_loopback(peer.getsockname()[0]) for peer in peers) and not all(map(_is_loopback, others)):
+    if _are_on_loopback(peers) and not all(map(_is_loopback, others)):
         logger.warning(
             "this node listens on a loopback address, where other machines do not reach it: see --listen",
             address=config.me.peer_address,
@@ -154,15 +164,16 @@ async def _serve(config: Config, clients: list[socket.socket], peers: list[socke
 
     runtime.client_servers = await serve_at(clients, ClientConnection)
     peer_servers = await serve_at(peers, LinkConnection)
-    dialing = asyncio.gather(*[address_book.dial(runtime.hub, member) for member in config.peers])
-    dialing.add_done_callback(runtime.on_dialing_done)
+    dialing = [address_book.dial(runtime.hub, member) for member in config.peers]
+    tasks = asyncio.gather(access_files.watch(), *dialing)
+    tasks.add_done_callback(runtime.on_tasks_done)
     if config.huge_pages:
         HugePages().start()
     try:
         await _run_incarnations(config, runtime, logger)
         for server in (*runtime.client_servers, *peer_servers):
             server.close()
-        dialing.cancel()
+        tasks.cancel()
         await runtime.close()
     except StartError:
         raise
@@ -176,7 +187,7 @@ async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> No
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
-        opening = asyncio.ensure_future(open_machine(config, logger, runtime.resend))
+        opening = asyncio.ensure_future(open_machine(config, runtime.hub.access, logger, runtime.resend))
         waits: list[asyncio.Future[Any]] = [opening, runtime.stopped]
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         if not opening.done():  # The process is stopping while the log is still being read.

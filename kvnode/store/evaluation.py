@@ -67,6 +67,8 @@ class Evaluation(View):
         """Tells whether such a command may add data (commands/running.py)."""
         self.scripts: Any = None
         """Compiles and runs scripts (scripting/scripts.py)."""
+        self.check_script_call: Callable[[Any, list[bytes]], None] = lambda spec, command: None
+        """Raises CommandError if the user whose script is running may not call the command."""
         self.caller_scripts = RecentScripts()
         """The scripts of the connection whose command is running."""
         self._undoing: list[Batch] = []  # oldest first

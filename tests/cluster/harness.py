@@ -156,6 +156,8 @@ class Cluster:
         """What a node runs instead of `kvnode`, with its arguments."""
         self.prefixes: dict[str, list[str]] = {}
         """A command that becomes the node's process: `prlimit …`, `setpriv …`."""
+        self.credentials: dict[str, Any] = {}
+        """The redis-py options (`password`, `ssl`, …) with which the harness itself queries the nodes."""
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._clients: list[redis.Redis] = []
         self._probes: dict[str, redis.Redis] = {}
@@ -355,7 +357,7 @@ class Cluster:
         if id not in self._probes:
             host, port = self.address(id)
             retry: Any = Retry(NoBackoff(), 0)
-            self._probes[id] = redis.Redis(host=host, port=port, retry=retry, protocol=2, socket_timeout=10)
+            self._probes[id] = redis.Redis(host, port, retry=retry, protocol=2, socket_timeout=10, **self.credentials)
             self._probes[id].response_callbacks.pop("INFO", None)
         return self._probes[id]
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from kvnode.access.state import Access
 from kvnode.config import Config, Member
 from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.errors import DamageError
@@ -45,6 +46,7 @@ class Machine:
         self.disk: Any = disk
         self.directory = directory
         self.life = 0
+        self.access = Access()
         self.machine: Node | RepairMode | None = None
         self.log: Any = None
         self.wall_offset_ms = 0.0
@@ -127,6 +129,7 @@ class Machine:
                 self.cluster_id,
                 recovered,
                 applier,
+                access=self.access,
                 log_counters=tuple,
                 clock=partial(next, count(0.0, 0.001)),
                 stopwatch=self._look_at_stopwatch,

@@ -29,12 +29,14 @@ MANUAL = [ROOT / "README.md", ROOT / "tests" / "README.md", *sorted((ROOT / "doc
 
 # An import must point to a lower rank, or stay within its own package. Equal ranks know nothing of each other.
 RANKS = {
-    "__main__": 7,
-    "cli": 6,
-    "backup": 5,
-    "runtime": 4,
-    "node": 3,
-    "config": 2,
+    "__main__": 8,
+    "cli": 7,
+    "backup": 6,
+    "runtime": 5,
+    "node": 4,
+    "config": 3,
+    "access": 2,
+    "settings": 2,
     "members": 1,
     "net": 1,
     "raft": 1,
@@ -54,6 +56,7 @@ THREADS_AND_CLOCKS = {"threading", "_thread", "concurrent", "multiprocessing", "
 # The disk is the log's affair: its writer is a thread, and an fsync is timed.
 FORBIDDEN = {
     "node": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
+    "access": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
     "net": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
     "raft": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
     "store": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.node.commands.host import CommandContext, Host, NodeHost
-from kvnode.node.sessions.session import Command, Session, Subscriber
+from kvnode.node.sessions.description import describe
+from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
 from kvnode.store.commands.spec import SESSION, Reading, command
-from kvnode.store.commands.table import resolve
 
 SESSIONS_PER_SLICE: Final = 500
 """Connections to process in one slice, which takes 1 to 2 ms."""
@@ -66,6 +66,8 @@ def client_kill(host: Host, session: Session, args: Command) -> Reading:
     wanted |= {keyword(option): value for option, value in zip(options[::2], options[1::2], strict=True)}
     chosen = list(host.clients().values())
     for option, value in wanted.items():
+        if option == b"USER" and value not in host.gate.access.users.by_name:
+            raise CommandError(f"ERR No such user '{printable(value)}'")
         chosen = _chosen(chosen, option, value, session, context)
     for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
         for each in chosen[begin : begin + SESSIONS_PER_SLICE]:
@@ -108,9 +110,7 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, cont
         case b"LADDR":
             return among if value == context.config.me.client_address.encode() else []
         case b"USER":
-            if value != b"default":
-                raise CommandError(f"ERR No such user '{printable(value)}'")
-            return among
+            return [each for each in among if each.username == value]
         case b"MAXAGE":
             age_s = parse_int64(value, "ERR maxage is not an integer or out of range")
             if age_s < 1:
@@ -123,30 +123,7 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, cont
 
 
 def _describe(host: Host, session: Session, context: CommandContext) -> str:
-    """Return one line of CLIENT LIST, with the supported Redis 7.0 fields in Redis's order."""
-    library = session.library
-    age_s, idle_s = (int((context.now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
-    unanswered = session.queued_bytes + session.requests.buffered_bytes
-    channels, patterns, shard_channels = map(len, (session.subscriber or Subscriber()).names)
-    flags = "P" * (session.subscriber is not None) + "b" * host.is_blocked(session) + "r" * session.is_readonly
-    return (
-        f"id={session.id} addr={session.address} laddr={context.config.me.client_address} name={session.name.decode()} "
-        f"age={age_s} idle={idle_s} flags={flags or 'N'} "
-        f"db={session.database} sub={channels} psub={patterns} ssub={shard_channels} multi=-1 "
-        f"qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
-        f"omem=0 tot-mem={unanswered + session.pending_bytes} events={'w' if session.is_backed_up else 'r'} "
-        f"cmd={_command_under_way(session)} user=default redir=-1 resp={session.protocol} "
-        f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}\n"
-    )
-
-
-def _command_under_way(session: Session) -> str:
-    if not session.pending_replies:
-        return "NULL"
-    try:
-        return resolve(session.pending_replies[0].commands[0]).name.lower()
-    except CommandError:
-        return "NULL"
+    return describe(session, context.config, context.now_ms, host.is_blocked(session)) + "\n"
 
 
 def _of_type(among: list[Session], client_type: bytes) -> list[Session]:

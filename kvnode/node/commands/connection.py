@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2
 from kvnode.node import info
 from kvnode.node.commands.host import Host
@@ -17,7 +18,14 @@ PONG: Final = Status("PONG")
 NOTHING: Final = Status("reply suppressed by CLIENT REPLY")
 LATER: Final = Status("the handler has arranged for the reply to be sent")
 NAME_BYTES_MAX: Final = 256
-NO_AUTH: Final = "ERR AUTH is not supported: this server has no users and no passwords"
+NO_PASSWORD_SET: Final = (
+    "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration "
+    "is correct?"
+)
+HELLO_NEEDS_AUTH: Final = (
+    "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> option "
+    "can be used to authenticate the client and select the RESP protocol version at the same time"
+)
 
 
 @command("PING [message]", SESSION, "Return PONG, or the given message")
@@ -35,9 +43,14 @@ def echo(host: Host, session: Session, args: Command) -> Reply:
     return args[1]
 
 
-@command("AUTH [username] password", SESSION, "Always fails, because kvnode has no authentication", loading=True)
+@command("AUTH [username] password", SESSION, "Authenticate this connection", loading=True, sets_mode=True)
 def auth(host: Host, session: Session, args: Command) -> Reply:
-    raise CommandError(NO_AUTH)
+    if len(args) > 3:
+        raise syntax_error()
+    if len(args) == 2 and not host.gate.access.users.by_name[DEFAULT].needs_password:
+        raise CommandError(NO_PASSWORD_SET)
+    host.gate.log_in(session, args[1] if len(args) == 3 else DEFAULT, args[-1], host.context().now_ms)
+    return OK
 
 
 @command(
@@ -53,6 +66,7 @@ def reset(host: Host, session: Session, args: Command) -> Reply:
     host.unsubscribe_all(session)
     session.reset()
     session.name = b""
+    host.gate.log_out(session, host.context().now_ms)
     return Status("RESET")
 
 
@@ -66,9 +80,9 @@ def select(host: Host, session: Session, args: Command) -> Reply:
 
 
 @command(
-    "HELLO [protover:int [SETNAME clientname]]",
+    "HELLO [protover:int [AUTH username password] [SETNAME clientname]]",
     SESSION,
-    "Switch to RESP2 or RESP3 and return information about the server",
+    "Authenticate, switch to RESP2 or RESP3, and return information about the server",
     loading=True,
     sets_mode=True,
 )
@@ -80,16 +94,23 @@ def hello(host: Host, session: Session, args: Command) -> Reply:
                 raise CommandError("ERR Protocol version is not an integer or out of range")
             raise CommandError("NOPROTO unsupported protocol version")
         protocol = int(args[1])
-    name = session.name
+    name, credentials = session.name, None
     while options:
         option = keyword(options[0])
         if option == b"SETNAME" and len(options) >= 2:
             name = _connection_name(options[1])
             options = options[2:]
         elif option == b"AUTH" and len(options) >= 3:
-            raise CommandError(NO_AUTH)
-        else:
-            raise CommandError(f"ERR Syntax error in HELLO option '{printable(options[0])}'")
+            credentials = options[1], options[2]
+            options = options[3:]
+        else:  # A stray word after the credentials may be part of a password with a space.
+            shown = "(hidden)" if credentials else printable(options[0])
+            raise CommandError(f"ERR Syntax error in HELLO option '{shown}'")
+    context = host.context()
+    if credentials is not None:
+        host.gate.log_in(session, *credentials, context.now_ms)
+    elif session.permissions is None:
+        raise CommandError(HELLO_NEEDS_AUTH)
     session.protocol, session.name = protocol, name
     return {
         b"server": b"redis",
@@ -97,7 +118,7 @@ def hello(host: Host, session: Session, args: Command) -> Reply:
         b"proto": protocol,
         b"id": session.id,
         b"mode": b"standalone",
-        b"role": b"master" if host.context().replication_info.is_master else b"replica",
+        b"role": b"master" if context.replication_info.is_master else b"replica",
         b"modules": [],
     }
 

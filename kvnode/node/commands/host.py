@@ -7,11 +7,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import chain
 
+from kvnode.access.users import DEFAULT
 from kvnode.config import Config
 from kvnode.node import info
 from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.pubsub.subscriptions import Subscriptions
 from kvnode.node.service.waiters import Waiters
+from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
@@ -32,6 +34,8 @@ class Host(ABC):
     """What is available in every phase of the process. Commands that are declared with `loading` need no more.
 
     runtime/loading.py implements it for the time in which there is no node."""
+
+    gate: Gate
 
     @abstractmethod
     def context(self) -> CommandContext: ...
@@ -62,6 +66,24 @@ class Host(ABC):
     def apply_settings(self) -> None:
         """Put the settings that CONFIG SET can change into effect."""
 
+    def apply_users(self, session: Session) -> None:
+        """Put reloaded users into effect for one connection."""
+        if not self.gate.update(session):
+            self.unsubscribe_all(session)
+            self.close_when_answered(session)
+
+    def security_fields(self) -> info.Fields:
+        """Yield the Security section of INFO."""
+        access = self.gate.access
+        default = access.users.by_name[DEFAULT]
+        yield "acl_users", len(access.users.by_name)
+        yield "default_user", "off" if not default.is_on else "password" if default.needs_password else "open"
+        sessions = [each for each in self.clients().values() if each.permissions is not None]
+        yield "anonymous_clients", sum(each.username == DEFAULT and not each.password_hash for each in sessions)
+        for reason, count in access.denials.totals.items():
+            yield f"acl_access_denied_{reason.replace('command', 'cmd')}", count
+        yield from access.runtime_fields()
+
 
 class NodeHost(Host):
     """A running node."""
@@ -76,6 +98,7 @@ class NodeHost(Host):
         subscriptions: Subscriptions,
     ) -> None:
         self.sessions = sessions
+        self.gate = sessions.gate
         self.store = sessions.applier.evaluation
         self.slow_log = slow_log
         self.status = status
@@ -109,6 +132,10 @@ class NodeHost(Host):
         self.sessions.close_when_answered(session)
         if session.is_backed_up:
             self.sessions.turn.outputs.client_aborts += (session.id,)
+
+    def on_users_changed(self) -> None:
+        for session in list(self.sessions.clients.values()):
+            self.apply_users(session)
 
     def apply_settings(self) -> None:
         self.store.scripts.set_time_max(self.sessions.config.script_time_max_ms)

@@ -92,7 +92,7 @@ def cluster(host: Host, session: Session, args: Command) -> Reply:
 @command("INFO [section [section ...]]", SESSION, "Report this node's state and statistics as text", loading=True)
 def info_(host: Host, session: Session, args: Command) -> Reply:
     wanted = {printable(name).lower() for name in args[1:]}
-    sections = dict(host.sections(wanted))
+    sections = {**host.sections(wanted), "Security": host.security_fields()}
     if "sentinel" in wanted:  # INFO ALL omits it, or monitoring tools would take the node for a Sentinel.
         sections["Sentinel"] = sentinel.info_fields(host, session)
     return Verbatim(info.text(sections, wanted))

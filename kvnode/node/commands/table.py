@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvnode.node.commands import (
+    acl,
     clients,
     command_docs,
     connection,
@@ -37,11 +38,12 @@ def _transaction(syntax: str, summary: str, **options: Any) -> CommandSpec:
 
 register(
     *declared_in("connection", connection, clients),
-    *declared_in("server", server, diagnostics, command_docs, failover),
+    *declared_in("server", acl, server, diagnostics, command_docs, failover),
     *declared_in("scripting", scripts),
     *declared_in("pubsub", pubsub),
     *declared_in("sentinel", sentinel),
     # The remaining commands have no handler of their own.
+    _container("ACL", "server", "Inspect and reload this node's users"),
     _container("CLIENT", "connection", "Inspect and manage this node's client connections"),
     _container("CONFIG", "server", "Read or change this node's settings"),
     _container("DEBUG", "server", "Inspect this node for testing and debugging"),

@@ -11,8 +11,9 @@ class Forward:
     """Client requests that a follower forwards. Only the leader of `term` may run them.
 
     Each request is [request id, protocol, `tells_seq`, last write seq, milliseconds left, commands]. From cluster
-    version 2 on, the list of its scripts may follow (scripts.py), and then its database, unless that is 0. The follower
-    sends no later request of the same session until this one is resolved."""
+    version 2 on, the list of its scripts may follow (scripts.py), then its database, and then the name and the
+    rules of a restricted user whose commands may run scripts. The follower sends no later request of the same session
+    until this one is resolved."""
 
     term: int
     requests: list[list[Any]]

@@ -3,13 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 
+from kvnode.access.permissions import UNRESTRICTED, Permissions
+from kvnode.access.rules import AclError, parse_permissions
 from kvnode.node.forwarding.messages import Fence, Forward, LoggedForward
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers import Peers
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.session import RemoteSession, RequestBatch
 from kvnode.node.sessions.sessions import Sessions
+
+
+@lru_cache(maxsize=1024)
+def _permissions(rules: bytes) -> Permissions | None:
+    """Safety: Rules that this release cannot read allow nothing."""
+    try:
+        return parse_permissions(rules)
+    except AclError:
+        return None
 
 
 class ForwardReceiver:
@@ -47,6 +59,9 @@ class ForwardReceiver:
             session.logs_outcome = logs_outcome
             session.protocol = protocol
             session.database = more[1] if len(more) > 1 else 0
+            session.permissions = UNRESTRICTED  # The follower has checked the commands, but not the calls of scripts.
+            if len(more) > 2:
+                session.username, session.permissions = more[2], _permissions(more[3])
             session.tells_seq = tells_seq
             session.last_write_seq = last_write_seq
             size = sum(sum(map(len, command)) for command in commands)

@@ -85,6 +85,10 @@ class ForwardSender:
         size = sum(sum(map(len, command)) + WORD_BYTES * len(command) for command in commands)
         for sha, source in listed:
             size += len(sha) + 2 * WORD_BYTES + (len(source) if type(source) is bytes else 0)
+        user: list[bytes] = []
+        if may_run_scripts and session.is_restricted and self._keyspace.level >= versions.SCRIPT_PERMISSIONS:
+            user = [session.username, b"" if session.permissions is None else session.permissions.text]
+            size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
         if size >= FORWARD_BYTES_MAX:
             if size > self._sessions.config.record_bytes_max:
                 self._sessions.answer_refused(pending, TOO_LONG)
@@ -98,8 +102,8 @@ class ForwardSender:
         left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
         mode = [session.protocol, session.tells_seq, session.last_write_seq]
         self._unsent.append([self._request_id, *mode, left_ms, commands])
-        if session.database:
-            self._unsent[-1] += [listed, session.database]
+        if session.database or user:
+            self._unsent[-1] += [listed, session.database, *user]
         elif listed:
             self._unsent[-1].append(listed)
         self._unsent_bytes += size

@@ -65,7 +65,7 @@ class Executor:
         self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
         self._may_block = session.id > 0
         evaluation.seen = 0
-        evaluation.caller_scripts = session.scripts
+        self._sessions.evaluate_for(session)
         if session.database:
             evaluation.keyspace.select(session.database)
         is_plain, reads_locally = session.is_plain, session.reads_locally

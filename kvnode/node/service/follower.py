@@ -30,6 +30,7 @@ from kvnode.reply import CommandError
 from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import CommandSpec, Kind
 from kvnode.store.commands.table import resolve
+from kvnode.store.commands.transactions import commands_in
 
 NOT_APPLIED: Final = "The command was not applied"
 
@@ -114,8 +115,7 @@ class FollowerService:
                 return False
             if may_wait and spec.subscribes and not host.subscriptions.is_current:
                 return False
-            self._session_commands.run(session, batch, spec)
-            return True
+            return self._session_commands.run(session, batch, spec)
         if spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command):
             return self._read(session, batch)
         if self.raft.leading:
@@ -123,8 +123,8 @@ class FollowerService:
         leader = self.raft.leader
         if leader is None or not self._peers.can_forward_to(leader):
             return False
-        if session.database and self._sessions.applier.keyspace.level < versions.DATABASES:
-            return self._refuse_database(session, batch)
+        if needed := self._missing_version(session, command):
+            return self._refuse_below_version(session, batch, needed)
         if spec.waits_for_replicas:
             pending = self._sessions.start(session, batch)
             pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
@@ -133,16 +133,26 @@ class FollowerService:
             self._forward_writes(leader, session, batch)
         return True
 
-    def _refuse_database(self, session: Session, batch: RequestBatch) -> bool:
-        """Safety: Below cluster version 2, nothing is forwarded for a database other than 0. The leader may run an
-        older release, which would use database 0.
+    def _missing_version(self, session: Session, command: Command) -> int:
+        """Return the cluster version that the cluster must reach before the command may be forwarded, or 0.
 
-        Return False if the command should wait, because this node may just not have applied the version yet."""
+        Safety: Below version 2, the leader may run an older release. It would use database 0 instead of the session's,
+        and would run a restricted user's script without checking its calls."""
+        level = self._sessions.applier.keyspace.level
+        if session.database and level < versions.DATABASES:
+            return versions.DATABASES
+        if level < versions.SCRIPT_PERMISSIONS and session.is_restricted:
+            has_script = any(scripts.is_eval(each) or scripts.sha_in(each) for each in commands_in(command))
+            return versions.SCRIPT_PERMISSIONS if has_script else 0
+        return 0
+
+    def _refuse_below_version(self, session: Session, batch: RequestBatch, version: int) -> bool:
+        """Return False if the command should wait, because this node may just not have applied the version yet."""
         sessions = self._sessions
         is_version_known = sessions.applier.applied_seq > 0
         if not is_version_known or batch.deadline_ms > self._turn.now_ms + sessions.config.request_timeout_ms / 2:
             return False
-        reason = sessions.applier.evaluation.why_not_version(versions.DATABASES)
+        reason = sessions.applier.evaluation.why_not_version(version)
         error = CommandError(f"CLUSTERDOWN {reason}; the command was not applied")
         sessions.answer(sessions.start(session, batch), error)
         return True
@@ -202,6 +212,8 @@ class FollowerService:
                 command[:] = replicated(self._session_commands.host.store, session, spec.name, command) or command
                 return command[0] == scripts.LOAD
             if spec.group == "scripting" or spec.name == "EXEC":
+                if self._missing_version(session, command):
+                    return False
                 may_run_scripts = True
                 inlined_bytes += self._sender.scripts.inlined_bytes(session, command)
             return spec.kind is Kind.WRITE or (reads_too and spec.kind is Kind.READ and not spec.whole)

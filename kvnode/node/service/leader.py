@@ -228,8 +228,10 @@ class LeaderService:
         if spec.controls_transaction:
             return self._transactions.run(session, batch)
         if spec.is_local:
-            self._session_commands.run(session, batch, spec)
-            return True
+            if self._session_commands.run(session, batch, spec):
+                return True
+            self._sessions.wait(session)
+            return False
         pending = self._sessions.start(session, batch)
         if spec.waits_for_replicas:
             self._waits.start(pending)
@@ -293,7 +295,7 @@ class LeaderService:
                     self._batches.propose()
                 evaluation.seen = 0
                 evaluation.is_partial = True
-                evaluation.caller_scripts = pending.session.scripts
+                self._sessions.evaluate_for(pending.session)
                 self.large_write = self._slow_log.timed(pending.session, pending.commands[0], self._slices_of(pending))
             if not turn.has_time():
                 return

@@ -15,6 +15,7 @@ from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.sentinel import announce_switch
 from kvnode.node.commands.table import answer
 from kvnode.node.service.reads import Reads
+from kvnode.node.sessions.gate import Throttled
 from kvnode.node.sessions.session import RequestBatch, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts
@@ -61,13 +62,15 @@ class NodeCommands:
             return True
         return False
 
-    def run(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> None:
-        """Evaluate the batch's next command, or replace it with an internal one for the caller to run."""
+    def run(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
+        """Evaluate the batch's next command, or replace it with an internal one for the caller to run.
+
+        Return False if the session must wait, because its address has failed to authenticate too often."""
         command = batch.commands[batch.position]
         internal = replicated(self.host.store, session, spec.name, command)
         if internal is not None:
             batch.commands[batch.position] = internal
-            return
+            return True
         pending = self._sessions.start(session, batch)
         stats, cost = self._sessions.stats, COSTS.get(spec.name, 0)
         self._turn.budget -= cost
@@ -75,6 +78,9 @@ class NodeCommands:
         reply: Reply | Reading
         try:
             reply = answer(self.host, session, spec, command)
+        except Throttled:
+            session.put_back(pending)
+            return False
         except CommandError as error:
             reply = error
             stats.refused(command)
@@ -89,3 +95,4 @@ class NodeCommands:
             self._reads.start_long(pending, reply, sees_keys=spec.name == "DEBUG|DIGEST")
         elif reply is not LATER:
             self._sessions.answer(pending, reply)
+        return True

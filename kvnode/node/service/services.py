@@ -55,7 +55,7 @@ class Services:
         self.counts = ClusterCounts(peers, sessions.applier.evaluation)
         self.subscriptions = Subscriptions(sessions, self.counts)
         self.transfer = LeaderTransfer(sessions, peers, status, nonce)
-        host = NodeHost(sessions, slow_log, status, self.transfer, self.waiters, self.subscriptions)
+        self.host = host = NodeHost(sessions, slow_log, status, self.transfer, self.waiters, self.subscriptions)
         self._commands = NodeCommands(host, self.reads)
         shared = self.reads, self.waits, self.waiters, self._commands, Transactions(sessions, host, nonce)
         self.leader = LeaderService(sessions, batches, time, slow_log, *shared)

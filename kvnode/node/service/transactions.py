@@ -118,6 +118,11 @@ class Transactions:
                 replies.append(OK)
             elif queue is None:
                 break
+            elif spec is None and isinstance(command, Refused) and command.ends_transaction:
+                self._drop_commands(session, queue)
+                session.queue = queue = None
+                session.watch = b""
+                replies.append(CommandError(command.text))
             else:
                 replies.append(queue.add(command, bytes_max))
                 if queue.fault:

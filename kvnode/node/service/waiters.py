@@ -261,8 +261,7 @@ class Waiters:
         self._sessions.blocked -= waiter.is_blocked
         self._leave_queues(waiter)
         if reply == CLOSE or waiter.last_reply == CLOSE:
-            session.is_ending = True
-            session.batches.clear()
+            session.end_input()
         deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
         for batch in session.batches:  # The time that these commands spent behind the waiter does not count.
             batch.deadline_ms = max(batch.deadline_ms, deadline_ms)

@@ -1,19 +1,27 @@
-"""Client input: accept connections, parse requests and enforce the limits on incomplete requests."""
+"""Client input: accept connections, parse requests, pass them through the gate, and limit incomplete requests.
+
+Safety: The input behind AUTH, HELLO or RESET is checked only once that command is answered, because it may change the
+user."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.access.denials import AUTH
 from kvnode.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode_error
 from kvnode.net.requests import Requests
-from kvnode.node.sessions.session import RequestBatch, Session
+from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, changes_user, need_no_check
+from kvnode.node.sessions.session import Command, RequestBatch, Session, take_first
 from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
 
 PARTIAL_SWEEP_MS: Final = 1000.0
 """How often to check for incomplete requests that have timed out and to update `commands_per_second`."""
+DENIALS_AT_ONCE: Final = 1_000
+"""Denying a command is slow, so the rest of a pipeline is held until this many denials are answered."""
+FAILURE_WARNING_INTERVAL_MS: Final = 10_000.0
 TOO_MANY_CLIENTS: Final = "ERR max number of clients reached"
 
 
@@ -27,7 +35,10 @@ class Clients:
         self._turn = sessions.turn
         self._partial_bytes = 0  # upper bound on the bytes buffered for incomplete requests
         self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
-        self._sweep_due_ms = self._turn.now_ms
+        self._sweep_due_ms = self._warning_due_ms = self._turn.now_ms
+        self._gate = sessions.gate
+        self._failures_logged = self._gate.access.denials.totals[AUTH]
+        sessions.on_held_done = self._on_held_done
 
     def handlers(self) -> dict[str, Callable[..., object]]:
         """Return the handlers of the events of client connections."""
@@ -48,6 +59,7 @@ class Clients:
         if session is None:
             requests = Requests(self.config.request_bytes_max, self.config.arguments_max)
             session = Session(session_id, address, requests, self._turn.now_ms)
+            self._gate.log_out(session, self._turn.now_ms)
         if len(sessions.clients) >= self.config.clients_max or sessions.is_draining:
             self.connections_rejected += 1
             reason = SHUTTING_DOWN if sessions.is_draining else TOO_MANY_CLIENTS
@@ -81,13 +93,20 @@ class Clients:
                 session.pipelines = True
             size = len(data)
             self.bytes_received += size
-            session.batches.append(RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms, size))
+            batch = RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms, size)
             session.queued_bytes += size
+            if not session.is_held and need_no_check(session, commands):
+                session.batches.append(batch)
+            else:
+                session.unchecked.append(batch)
+                self._check_input(session)
             self._sessions.enqueue(session)
             if session.queued_bytes > self._sessions.queue_bytes_max and not session.is_paused:
                 self._sessions.pause(session)
             if fault is not None:
                 self._sessions.on_input_end(session)  # A waiter drops all commands behind it, including these.
+        if session.permissions is None:
+            self._limit_unauthenticated(session)
 
     def on_taken(self, session_id: int) -> None:
         """Resume reading after a large chunk of input has been parsed. The runtime pauses the connection until then."""
@@ -118,8 +137,68 @@ class Clients:
         if self._turn.now_ms >= self._sweep_due_ms:
             self._sweep_due_ms = self._turn.now_ms + PARTIAL_SWEEP_MS
             self._end_old_partial_requests()
+            self._sweep_unauthenticated()
             self.commands_per_second = self.commands_received - self._commands_before
             self._commands_before = self.commands_received
+
+    # The gate
+
+    def _check_input(self, session: Session) -> None:
+        """Move the session's unchecked commands to its queue, until one of them requires the rest to be held."""
+        now_ms, denials = self._turn.now_ms, 0
+        while session.unchecked and not session.is_held:
+            batch = session.unchecked[0]
+            checked: list[Command] = []
+            closes = False
+            while batch.position < len(batch.commands) and not session.is_held:
+                command = batch.commands[batch.position]
+                batch.position += 1
+                checked.append(result := self._gate.check(session, command, now_ms))
+                if result is not command:
+                    self._sessions.stats.denied(command)
+                    denials += 1
+                    closes = isinstance(result, Refused) and result.closes
+                session.is_held = closes or denials >= DENIALS_AT_ONCE or changes_user(result[0])
+            if batch.position == len(batch.commands):
+                take_first(session.unchecked)
+                size = batch.size
+            else:
+                size = min(batch.size, sum([sum(map(len, command)) for command in checked]))
+                batch.size -= size
+            # The time that the commands were held does not count toward their timeout.
+            session.batches.append(RequestBatch(checked, now_ms + self.config.request_timeout_ms, size))
+            if closes:
+                session.is_ending = True
+                session.unchecked.clear()
+
+    def _on_held_done(self, session: Session) -> None:
+        session.is_held = False
+        self._check_input(session)
+        if session.permissions is None and not session.is_ending:
+            self._limit_unauthenticated(session)
+
+    def _limit_unauthenticated(self, session: Session) -> None:
+        """A pipeline that starts with AUTH is paused at the limit instead of being cut."""
+        if not session.is_held:
+            if not session.is_ending and session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
+                self._end_partial(session, TOO_MUCH_INPUT)
+        elif session.queued_bytes + session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
+            self._sessions.pause(session)
+
+    def _sweep_unauthenticated(self) -> None:
+        now_ms, sessions = self._turn.now_ms, self._sessions
+        for session in [session for session in sessions.clients.values() if session.permissions is None]:
+            if now_ms >= session.authenticate_by_ms:  # No error is sent, because it would answer no request.
+                sessions.close_when_answered(session)
+                self._turn.outputs.client_aborts += (session.id,)
+        access = self._gate.access
+        failures = access.denials.totals[AUTH]
+        if failures > self._failures_logged and now_ms >= self._warning_due_ms:
+            host, name = access.throttle.last_source
+            user = name.decode(errors="replace") or "(unknown)"  # An unknown name may be a password.
+            fields: dict[str, object] = {"host": host, "user": user, "times": failures - self._failures_logged}
+            self._turn.log_event("warning", "authentication failed", fields)
+            self._failures_logged, self._warning_due_ms = failures, now_ms + FAILURE_WARNING_INTERVAL_MS
 
     # Incomplete requests
 

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any, Final
 
+from kvnode.access.permissions import Permissions
+from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
 from kvnode.reply import Reply
@@ -134,6 +136,13 @@ class Session:
         self.requests = requests
         self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
         self.batches: list[RequestBatch] = []  # commands that have not run yet
+        self.unchecked: list[RequestBatch] = []  # later commands, which have not passed the gate yet
+        self.is_held = False  # input stays unchecked until all checked commands are answered
+        self.username = DEFAULT
+        self.password_hash = ""  # empty if the client gave no password
+        self.permissions: Permissions | None = None  # None until the client has authenticated
+        self.authenticate_by_ms = 0.0
+        self.unauthenticated_bytes = 0
         self.queued_bytes = 0
         self.pending_bytes = 0  # total size of the replies that are being held
         self.answered_turn = self.answered_bytes = 0  # the last turn that sent replies, and their total size
@@ -171,6 +180,11 @@ class Session:
         return self.is_readonly and not self.watch
 
     @property
+    def is_restricted(self) -> bool:
+        """Whether there is any command that the session may not run."""
+        return self.permissions is None or not self.permissions.is_unrestricted
+
+    @property
     def is_plain(self) -> bool:
         """Whether replies are sent as they are, without a seq and without being suppressed."""
         return not (self.tells_seq or self.is_silent or self.skips_reply)
@@ -187,7 +201,13 @@ class Session:
 
     @property
     def is_idle(self) -> bool:
-        return not self.pending_replies and not self.batches
+        return not self.pending_replies and not self.batches and not self.unchecked
+
+    def end_input(self) -> None:
+        """Drop the commands that have not started, and accept no more."""
+        self.is_ending = True
+        self.batches.clear()
+        self.unchecked.clear()
 
     def drops_reply(self) -> bool:
         """Return whether CLIENT REPLY suppresses the next reply. This consumes a pending SKIP."""

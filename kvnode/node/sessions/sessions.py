@@ -10,10 +10,13 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any, Final
 
+from kvnode.access.state import Access
 from kvnode.config import Config
+from kvnode.invariant import InvariantError
 from kvnode.node.applying import Applier
 from kvnode.node.command_stats import CommandStats
 from kvnode.node.disk_health import DiskHealth
+from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
     WORDS_COST_SHIFT,
@@ -50,9 +53,17 @@ class Sessions:
     which are sent at the end of the turn. `script_flushes` lists the forwarded requests that ran SCRIPT FLUSH."""
 
     def __init__(
-        self, config: Config, turn: Turn, raft: Raft, applier: Applier, disk: DiskHealth, stats: CommandStats
+        self,
+        config: Config,
+        access: Access,
+        turn: Turn,
+        raft: Raft,
+        applier: Applier,
+        disk: DiskHealth,
+        stats: CommandStats,
     ) -> None:
         self.config = config
+        self.gate = Gate(config, access)
         self.turn = turn
         self.raft = raft
         self.applier = applier
@@ -69,7 +80,10 @@ class Sessions:
         self.had_leader_ms = turn.now_ms  # when this node last led, or could get records from the leader
         self.blocked = 0  # clients whose blocking command has found nothing yet
         self.on_input_end: Callable[[Session], None] = lambda session: None
+        self.on_held_done: Callable[[Session], None] = lambda session: None
         self.on_attempt_done: Callable[[Attempt], None] = lambda attempt: None
+        self._caller: Session | None = None
+        applier.evaluation.check_script_call = self._check_script_call
         self._attempts: dict[Session, Attempt] = {}
         self._remote: dict[int, RemoteSession] = {}
         self.waiting: dict[int, Session] = {}
@@ -89,6 +103,16 @@ class Sessions:
     def known_seq(self) -> int:
         """The seq to report with replies that this node produces itself. It never decreases."""
         return self.raft.commit_seq if self.raft.leading else self.applier.applied_seq
+
+    def evaluate_for(self, session: Session) -> None:
+        """Name the session whose commands the leader evaluates next, for the sake of their scripts."""
+        self._caller = session
+        self.applier.evaluation.caller_scripts = session.scripts
+
+    def _check_script_call(self, spec: CommandSpec, command: Command) -> None:
+        if self._caller is None:
+            raise InvariantError("a script runs without a session")
+        self.gate.check_script_call(self._caller, spec, command, self.turn.now_ms)
 
     # Scheduling
 
@@ -186,6 +210,8 @@ class Sessions:
                 if session.answered_turn != turn.number:
                     session.answered_turn, session.answered_bytes = turn.number, 0
                 session.answered_bytes += size
+        if session.is_held and not session.batches and not session.pending_replies:
+            self.on_held_done(session)
         if session.batches:
             if not session.is_blocked:
                 self.enqueue(session)
@@ -268,8 +294,7 @@ class Sessions:
     # Closing and pausing sessions
 
     def close_when_answered(self, session: Session) -> None:
-        session.is_ending = True
-        session.batches.clear()
+        session.end_input()
         if session.is_idle:
             self.turn.outputs.client_closes.append(session.id)
         else:
@@ -279,8 +304,8 @@ class Sessions:
         """Remove the session of a closed connection."""
         session = self.clients.pop(session_id, None)
         if session is not None:
-            session.is_ending = session.is_gone = True
-            session.batches.clear()
+            session.is_gone = True
+            session.end_input()
             self.waiting.pop(id(session), None)
             self.on_input_end(session)
 
@@ -299,6 +324,8 @@ class Sessions:
 
     def maybe_resume(self, session: Session) -> None:
         """Resume reading from a paused client once its queue is below the limit."""
+        if session.is_held and session.permissions is None:
+            return
         if session.is_paused and session.queued_bytes < self.queue_bytes_max and not self.is_drain_period_over():
             session.is_paused = False
             self.turn.outputs.client_resumes += (session.id,)

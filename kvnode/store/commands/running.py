@@ -43,7 +43,7 @@ def evaluation_of(keyspace: KeySpace) -> Evaluation:
 def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: bool) -> Reply | Reading:
     """Return a nested command's reply, or a Reading if it takes long. Errors are returned, except CommandAborted."""
     try:
-        spec = _resolve_for_script(command, may_write) if is_script else resolve(command)
+        spec = _resolve_for_script(store, command, may_write) if is_script else resolve(command)
     except CommandError as error:
         return error
     reply: Any = _run(store, spec, command, is_script)
@@ -189,7 +189,7 @@ def _check_overshoot(store: Evaluation, spec: CommandSpec) -> None:
         store.memory_limit.check_overshoot()
 
 
-def _resolve_for_script(command: list[bytes], may_write: bool) -> CommandSpec:
+def _resolve_for_script(store: Evaluation, command: list[bytes], may_write: bool) -> CommandSpec:
     """Look up a script's command, with the error texts of Redis."""
     try:
         spec = resolve(command)
@@ -198,6 +198,7 @@ def _resolve_for_script(command: list[bytes], may_write: bool) -> CommandSpec:
         raise CommandError(f"ERR {known if find(command[0]) else 'Unknown Redis command called from script'}") from None
     if spec.name not in SIMPLE and (spec.evaluate is None or spec.group in ("", "scripting")):
         raise CommandError("ERR This Redis command is not allowed from script")
+    store.check_script_call(spec, command)
     if spec.kind is WRITE and not may_write:
         raise CommandError("ERR Write commands are not allowed from read-only scripts.")
     return spec

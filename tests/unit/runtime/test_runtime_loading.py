@@ -9,6 +9,7 @@ from typing import Any, cast
 import hiredis
 import pytest
 
+from kvnode.access.state import Access
 from kvnode.config import Config, Member
 from kvnode.node.commands.table import COMMANDS
 from kvnode.runtime.loading import ANSWER_BYTES_MAX, PROGRESS, LoadingClient
@@ -37,10 +38,11 @@ class Clients(dict[int, LoadingClient]):
     def __init__(self, data: str = "data/A") -> None:
         super().__init__()
         self.config = Config("A", Path(data), MEMBERS)
+        self.access = Access()
 
     def client(self) -> LoadingClient:
         id = len(self) + 1
-        self[id] = LoadingClient(self.config, self, cast(Any, Transport()), id, f"client:{id}")
+        self[id] = LoadingClient(self.config, self.access, self, cast(Any, Transport()), id, f"client:{id}")
         return self[id]
 
 

@@ -1,0 +1,187 @@
+"""Authenticates connections and checks their commands against the user's permissions.
+
+Safety: Every command of a client passes the gate once, after parsing and at the client's own node. A denied command is
+replaced by a `Refused`, so no later stage (MULTI, local reads, forwarding, loading) needs a check of its own. The only
+exception is the calls of a script, which the leader checks as they happen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvnode.access.denials import AUTH, COMMAND, Denial
+from kvnode.access.state import Access
+from kvnode.access.users import DEFAULT, User, hash_password
+from kvnode.config import Config
+from kvnode.net.refused import Refused
+from kvnode.node.sessions.description import describe
+from kvnode.node.sessions.session import Command, Session
+from kvnode.reply import CommandError
+from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.commands.table import resolve, unknown_command
+from kvnode.store.commands.transactions import commands_in
+
+UNAUTHENTICATED_BYTES_MAX: Final = 16 * 1024
+UNAUTHENTICATED_MS_MAX: Final = 60_000
+ARGUMENT_BYTES: Final = 16
+"""What each argument counts toward UNAUTHENTICATED_BYTES_MAX, in addition to its length."""
+
+NO_AUTH: Final = "NOAUTH Authentication required."
+WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
+TOO_MUCH_INPUT: Final = (
+    f"NOAUTH Authentication required. A connection may send only {UNAUTHENTICATED_BYTES_MAX} bytes before that."
+)
+SUBSCRIBE_COMMANDS: Final = (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE")
+
+
+class Throttled(CommandError):
+    """The password was not looked at. A running node tries the command again instead of sending this error."""
+
+
+def changes_user(name: bytes) -> bool:
+    """Whether a command is AUTH, HELLO or RESET. The tests of single bytes keep this cheap on the hot path."""
+    if not 4 <= len(name) <= 5:
+        return False
+    last = name[len(name) - 1] | 0x20
+    is_likely = last == 0x68 or last == 0x6F or (last == 0x74 and name[0] | 0x20 == 0x72)  # *h, *o or r*t
+    return is_likely and name.upper() in (b"AUTH", b"HELLO", b"RESET")
+
+
+def need_no_check(session: Session, commands: list[Command]) -> bool:
+    """The hot path: return True if all commands are allowed and none can change the user."""
+    permissions = session.permissions
+    if permissions is None:
+        return False
+    for command in commands:
+        if permissions.is_unrestricted:
+            name = command[0]
+            if len(name) >= 4 and (name[0] == 0 or changes_user(name)):
+                return False
+        elif not permissions.allows_quickly(command):
+            return False
+    return True
+
+
+class Gate:
+    def __init__(self, config: Config, access: Access) -> None:
+        self.access = access
+        self._config = config
+
+    # Authentication
+
+    def log_out(self, session: Session, now_ms: float) -> None:
+        """Give a new or reset connection the default user if that is open, and otherwise no permissions at all."""
+        session.username, session.password_hash, session.permissions = DEFAULT, "", None
+        session.authenticate_by_ms = now_ms + UNAUTHENTICATED_MS_MAX
+        user = self.access.users.anonymous
+        if user is not None:
+            _become(session, user, "")
+
+    def log_in(self, session: Session, name: bytes, password: bytes, now_ms: float) -> None:
+        """Raises CommandError. As in Redis, the connection then keeps its current user."""
+        access = self.access
+        source = session.address.rpartition(":")[0], name if name in access.users.by_name else b""
+        if not access.throttle.allows(source, now_ms):
+            raise Throttled("LOADING too many failed attempts to authenticate from this address; try again")
+        password_hash = hash_password(password)
+        user = access.users.find(name, password_hash)
+        if user is None:
+            access.throttle.add_failure(source, now_ms)
+            self._record(session, Denial(AUTH, b"AUTH"), "toplevel", name, now_ms)
+            raise CommandError(WRONG_PASSWORD)
+        _become(session, user, password_hash)
+
+    # Commands
+
+    def check(self, session: Session, command: Command, now_ms: float) -> Command:
+        """Return the command if the session may send it, and otherwise a Refused."""
+        permissions = session.permissions
+        if permissions is None:
+            return _check_unauthenticated(session, command)
+        if command[0].startswith(b"\0"):  # Safety: Internal commands wrap others, which would not be checked.
+            return Refused(unknown_command(command).text)
+        if permissions.is_unrestricted or permissions.allows_quickly(command):
+            return command
+        try:
+            spec = resolve(command)
+        except CommandError:
+            return command  # It fails in the same way when it runs.
+        denial = permissions.check(spec, command)
+        if denial is None:
+            return command
+        self._record(session, denial, "toplevel" if session.queue is None else "multi", session.username, now_ms)
+        if spec.name == "EXEC":
+            return Refused(f"EXECABORT Transaction discarded because of: {denial.error()}", ends_transaction=True)
+        return Refused(denial.error())
+
+    def check_script_call(self, session: Session, spec: CommandSpec, command: Command, now_ms: float) -> None:
+        """Raise CommandError if the session's script may not call the command."""
+        permissions = session.permissions
+        if permissions is None:
+            denial: Denial | None = Denial(COMMAND, spec.name.lower().encode())
+        elif permissions.is_unrestricted or permissions.allows_quickly(command):
+            return
+        else:
+            denial = permissions.check(spec, command)
+        if denial is not None:
+            self._record(session, denial, "lua", session.username, now_ms)
+            raise CommandError(denial.script_error())
+
+    def _record(self, session: Session, denial: Denial, context: str, username: bytes, now_ms: float) -> None:
+        self.access.denials.add(denial, context, username, now_ms, lambda: describe(session, self._config, now_ms))
+
+    # Reloaded users
+
+    def update(self, session: Session) -> bool:
+        """Give the session its user's current permissions. Return False if the connection must be closed.
+
+        Safety: That is so if its credentials are no longer valid, or if it has passed the gate with something that is
+        now denied and not finished, such as a blocking command or a subscription."""
+        before = session.permissions
+        user = self.access.users.find(session.username, session.password_hash)
+        if user is None:
+            return before is None
+        session.permissions = user.permissions
+        if before is not None and before.text == user.permissions.text:
+            return True
+        for command in _unfinished(session):
+            try:
+                spec = resolve(command)
+            except CommandError:
+                continue
+            if not spec.internal_name and user.permissions.check(spec, command) is not None:
+                return False
+        return True
+
+
+def _become(session: Session, user: User, password_hash: str) -> None:
+    session.username, session.password_hash, session.permissions = user.name, password_hash, user.permissions
+    session.unauthenticated_bytes = 0
+
+
+def _check_unauthenticated(session: Session, command: Command) -> Command:
+    """Even an unknown command gets NOAUTH. Its own error would repeat the arguments, which may hold a password."""
+    session.unauthenticated_bytes += sum([len(word) + ARGUMENT_BYTES for word in command])
+    if session.unauthenticated_bytes > UNAUTHENTICATED_BYTES_MAX:
+        return Refused(TOO_MUCH_INPUT, closes=True)
+    name = command[0]
+    if isinstance(command, Refused) or changes_user(name) or (len(name) == 4 and name.upper() == b"QUIT"):
+        return command
+    return Refused(NO_AUTH)
+
+
+def _unfinished(session: Session) -> Iterator[Command]:
+    """Yield the commands that have passed the gate and are not answered yet, and one for each subscription."""
+    for pending in session.pending_replies:
+        for command in pending.commands:
+            yield from commands_in(command)
+    for batch in session.batches:
+        for command in batch.commands[batch.position :]:
+            yield from commands_in(command)
+    if session.queue is not None:
+        yield from session.queue.commands
+    if session.subscriber is not None:
+        for subscribe, names in zip(SUBSCRIBE_COMMANDS, session.subscriber.names, strict=True):
+            if names:
+                yield [subscribe, *names]

@@ -1,0 +1,152 @@
+"""The settings of a node, with their defaults and bounds. config.py loads and validates them."""
+
+from __future__ import annotations
+
+from dataclasses import Field, dataclass, field, fields
+from pathlib import Path
+from typing import Any
+
+from kvnode import versions
+from kvnode.members import Member
+from kvnode.parsing import KIB, MIB
+
+LOG_FORMATS = ("auto", "text", "logfmt")
+LOG_LEVELS = ("debug", "info", "warning", "error")
+TLS_CLIENT_MODES = ("optional", "required")
+TLS_PEER_MODES = ("accept", "dial", "required")
+
+# This limit is part of the log format, not a setting: lowering it would make existing records look corrupt, and members
+# with different limits could not replicate. A record can hold the largest request (64 MiB, up to 7/6 of that as
+# effects) together with the largest batch (16 MiB).
+RECORD_BYTES_MAX = 128 * MIB
+
+WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
+
+
+def _setting(default: Any, summary: str, minimum: int | None = None, maximum: int | None = None) -> Any:
+    """Declare a setting as a dataclass field with a description and inclusive bounds."""
+    return field(default=default, metadata={"summary": summary, "minimum": minimum, "maximum": maximum})
+
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    """The settings of one node. `load` validates them; the constructor does not.
+
+    `members` is sorted by id. Times are in milliseconds and sizes in bytes.
+    """
+
+    id: str
+    data: Path
+    members: tuple[Member, ...]
+    encoding_thresholds: dict[str, int] = field(default_factory=dict, compare=False, kw_only=True)  # from CONFIG SET
+
+    cluster_name: str = _setting(
+        "", "name that distinguishes clusters with the same member ids; part of the cluster id"
+    )
+    cluster_version_max: int = _setting(
+        versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
+    )
+    listen: str = _setting("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
+    protected: int = _setting(0, "refuse to run with an unprotected port that is not on loopback; 1 or 0", 0, 1)
+    password_file: str = _setting("", "file with the password of the default user; or set KVNODE_PASSWORD")
+    acl_file: str = _setting("", "file with users and their permissions, in Redis's ACL syntax")
+    tls_cert_file: str = _setting("", "this node's certificate (PEM), which turns on TLS for both ports")
+    tls_key_file: str = _setting("", "private key (PEM) of tls_cert_file")
+    tls_ca_file: str = _setting("", "certificates (PEM) of the CAs that are trusted to identify members and clients")
+    tls_clients: str = _setting("required", "TLS for clients, if there is a certificate: optional or required")
+    tls_client_certificates: str = _setting("optional", "certificates of TLS clients: optional or required")
+    tls_peers: str = _setting(
+        "required", "mutual TLS between members, if there is a certificate: accept, dial or required"
+    )
+    sentinel_service_name: str = _setting("mymaster", "name under which Sentinel clients look up the leader")
+    log_level: str = _setting("info", "server log level: " + ", ".join(LOG_LEVELS))
+    log_format: str = _setting(
+        "auto", "server log format: text, logfmt, or auto (text on a terminal, otherwise logfmt)"
+    )
+    heartbeat_ms: int = _setting(100, "interval between the leader's heartbeats", 5, 60_000)
+    election_timeout_ms: int = _setting(500, "minimum time without a leader before an election starts", 10, 600_000)
+    election_timeout_max_ms: int = _setting(1_000, "upper bound of the randomized election timeout", 11, 600_000)
+    trail_ms: int = _setting(20, WITHOUT_EFFECT, 0, 1_000)
+    request_timeout_ms: int = _setting(4_000, "time after which a pending command gets an error reply", 50, 600_000)
+    cpu_stay_ms: int = _setting(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
+    huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
+    fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
+    maxmemory: int = _setting(0, "data size above which the leader refuses to add data; 0 disables it", 0, 2**30 * MIB)
+    maxmemory_policy: str = _setting("noeviction", "action at maxmemory; only noeviction is supported")
+    key_bytes_max: int = _setting(64 * KIB, "maximum size of a key", 1, 16 * MIB)
+    value_bytes_max: int = _setting(16 * MIB, "maximum size of a value", 1, 64 * MIB)
+    request_bytes_max: int = _setting(32 * MIB, "maximum size of a request", KIB, 64 * MIB)
+    batch_bytes_max: int = _setting(1 * MIB, "size up to which writes are batched into one WAL record", KIB, 16 * MIB)
+    segment_bytes: int = _setting(64 * MIB, "size at which a new WAL segment file is started", 4 * KIB, 4096 * MIB)
+    checkpoint_min_bytes: int = _setting(
+        64 * MIB, "minimum WAL growth between automatic checkpoints", 4 * KIB, 4096 * MIB
+    )
+    retain_bytes: int = _setting(
+        256 * MIB, "minimum restorable WAL kept before the newest checkpoint", 0, 1024 * 1024 * MIB
+    )
+    scrub_bytes_per_second: int = _setting(
+        4 * MIB, "read rate of the background check for corruption (scrub); 0 disables it", 0, 4096 * MIB
+    )
+    scrub_pause_ms: int = _setting(3_600_000, "pause between two scrub passes", 0, 30 * 86_400_000)
+    uncommitted_bytes_max: int = _setting(
+        64 * MIB, "limit on uncommitted WAL data; further writes wait", KIB, 4096 * MIB
+    )
+    catch_up_window_bytes: int = _setting(
+        4 * MIB, "maximum unacknowledged data in flight to a follower", KIB, 1024 * MIB
+    )
+    script_time_max_ms: int = _setting(800, "CPU time after which a Lua script is aborted and rolled back", 1, 10_000)
+    script_memory_bytes_max: int = _setting(
+        64 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB
+    )
+    clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
+    output_bytes_max: int = _setting(64 * MIB, "output buffer size at which a client is disconnected", KIB, 4096 * MIB)
+    unread_replies_bytes_max: int = _setting(
+        512 * MIB,
+        "limit on all output buffers together; above it, the client with the largest is disconnected",
+        MIB,
+        1024 * 1024 * MIB,
+    )
+    arguments_max: int = _setting(256 * 1024, "maximum number of arguments in a request", 16, 1024 * 1024)
+    pattern_bytes_max: int = _setting(KIB, "maximum size of a pattern or channel name", 1, 4 * KIB)
+    partial_requests_bytes_max: int = _setting(
+        256 * MIB,
+        "limit on all partly received requests together; above it, the client with the largest is disconnected",
+        MIB,
+        1024 * 1024 * MIB,
+    )
+    partial_request_ms: int = _setting(
+        300_000, "time a client has to finish sending a request before it is disconnected", 100, 86_400_000
+    )
+    handshakes_max: int = _setting(64, "maximum number of peer connections with an unfinished handshake", 8, 10_000)
+
+    cluster_name_as_given: str | None = field(default=None, compare=False)
+    """The name with its surrounding quotes and whitespace, which earlier versions treated as part of it."""
+
+    @property
+    def me(self) -> Member:
+        """This node's entry in `members`."""
+        return next(member for member in self.members if member.id == self.id)
+
+    @property
+    def peers(self) -> tuple[Member, ...]:
+        """The other members, sorted by id."""
+        return tuple(member for member in self.members if member.id != self.id)
+
+    @property
+    def member_ids(self) -> tuple[str, ...]:
+        """The ids of all members, sorted."""
+        return tuple(member.id for member in self.members)
+
+    @property
+    def record_bytes_max(self) -> int:
+        """The maximum size of a log record, and therefore of a peer frame without its envelope."""
+        return RECORD_BYTES_MAX
+
+
+SETTINGS: dict[str, Field[Any]] = {item.name: item for item in fields(Config) if item.metadata}
+"""The settings that have a default, in the order of the manual. `metadata` holds summary, minimum and maximum."""
+
+ACCESS_FILES = ("password_file", "acl_file", "tls_cert_file", "tls_key_file", "tls_ca_file")
+"""The settings that name a file. A relative path in the config file is relative to that file's directory."""
+ACCESS_SETTINGS = (*ACCESS_FILES, "tls_clients", "tls_client_certificates", "tls_peers", "protected")
+"""The settings that a running node takes over when its config file changes."""
