@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv6Address
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.parsing import clean
 
@@ -19,6 +19,10 @@ DEFAULT_CLUSTER = "A=127.0.0.1:3000,B=127.0.0.1:3001,C=127.0.0.1:3002"
 PEER_PORT_OFFSET = 10_000
 MEMBER_CHARS_MAX = 600
 """Enough for an id and two addresses with the longest hostnames."""
+MEMBER_URI: Final = "urn:kvnode:member:"
+"""A member's certificate has this URI, followed by the member's id, as a subject alternative name."""
+BACKUP_URI: Final = "urn:kvnode:backup"
+"""A certificate with this URI as a subject alternative name may download a backup from the peer port."""
 
 _MEMBER_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _HOST = re.compile(r"[A-Za-z0-9_.-]+")

@@ -43,6 +43,7 @@ RANKS = {
     "scripting": 1,
     "log": 1,
     "store": 1,
+    "certificates": 2,
     "invariant": 0,
     "packing": 0,
     "record_head": 0,
