@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from functools import cache
+from itertools import repeat
 from typing import Final
 
-from kvnode.store.commands.spec import CommandSpec
+from kvnode.access.key_flags import flagged_keys, widest_flags
+from kvnode.store.commands.sort import reads_other_keys
+from kvnode.store.commands.spec import READ, SESSION, CommandSpec
 
 EITHER: Final = 0
 """The request uses only metadata, as EXISTS does. Any pattern that matches the key allows it."""
@@ -13,22 +17,51 @@ WRITES: Final = 2
 """READS and WRITES are bits. A key that has both needs one pattern that grants both, as in Redis."""
 NO_ACCESS: Final = -1
 
+_SORTS: Final = ("SORT", "SORT_RO")
+
+
+@cache
+def _access_of(flags: str) -> int:
+    words = flags.split()
+    return (READS if "access" in words else 0) | (0 if words[0] == "RO" else WRITES)
+
 
 def sole_key_access(spec: CommandSpec) -> int:
     """If argument 1 is the only target of every such request, return the most that one can need. Else NO_ACCESS."""
-    raise NotImplementedError
+    if spec.keys != (1, 1, 1) or spec.more_keys is not None or spec.name in _SORTS:
+        return NO_ACCESS
+    return _access_of(widest_flags(spec)[0])
 
 
 def keys_used(spec: CommandSpec, args: list[bytes]) -> list[tuple[bytes, int]]:
     """Return each key that the request names, with its access. `args` matches the arity. This never raises."""
-    raise NotImplementedError
+    used: list[tuple[bytes, int]] = []
+    for keys, access in keys_by_access(spec, args):
+        used += zip(keys, repeat(access))
+    return used
+
+
+def keys_by_access(spec: CommandSpec, args: list[bytes]) -> list[tuple[list[bytes], int]]:
+    """Return `keys_used` as at most two runs of keys with the same access, which is much faster for many keys."""
+    return [(keys, _access_of(flags)) for keys, flags in flagged_keys(spec, args)]
 
 
 def all_keys_access(spec: CommandSpec, args: list[bytes]) -> int:
     """Return the access that the request needs to every key, as KEYS and SORT BY do, or NO_ACCESS."""
-    raise NotImplementedError
+    if spec.name in _SORTS:
+        return READS if reads_other_keys(args) else NO_ACCESS
+    if spec.kind is SESSION:
+        return READS if spec.name == "DEBUG|DIGEST" else NO_ACCESS
+    if spec.keys[0] or spec.more_keys is not None or spec.group in ("pubsub", "scripting") or spec.internal_name:
+        return NO_ACCESS
+    # Safety: A data command that declares no keys may use any key.
+    return READS if spec.kind is READ else WRITES
 
 
 def channels_used(spec: CommandSpec, args: list[bytes]) -> tuple[list[bytes], bool]:
     """Return the channels that the request publishes or subscribes to, and whether they are patterns."""
-    raise NotImplementedError
+    if spec.name in ("PUBLISH", "SPUBLISH"):
+        return args[1:2], False
+    if spec.name in ("SUBSCRIBE", "SSUBSCRIBE", "PSUBSCRIBE"):
+        return args[1:], spec.name == "PSUBSCRIBE"
+    return [], False

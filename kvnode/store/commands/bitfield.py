@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import parse_int64, syntax_error
+from kvnode.store.commands.arguments import keyword, parse_int64, syntax_error
 from kvnode.store.commands.bits import OFFSET_MAX, offset_of
 from kvnode.store.commands.ranges import allow, read, size_of, string_at, write
 from kvnode.store.commands.spec import READ, WORDS_AT_ONCE, WRITE, command
@@ -56,6 +56,14 @@ def bitfield_ro(view: View, args: list[bytes]) -> Reply:
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
     string_at(view, args[1])  # Check the type even if no operation reads the key.
     return [_get(view, args[1], operation)[0] for operation in operations]
+
+
+def only_reads(args: list[bytes]) -> bool:
+    """Whether a BITFIELD request has no operation other than GET and OVERFLOW. The operands are not checked."""
+    at = 2
+    while at < len(args) <= WORDS_AT_ONCE and (name := keyword(args[at])) in (b"GET", b"OVERFLOW"):
+        at += 1 + _OPERANDS[name]
+    return at == len(args)
 
 
 def _parse_operations(args: list[bytes]) -> list[Operation]:

@@ -95,6 +95,11 @@ def _target_keys(args: list[bytes]) -> list[bytes]:
     return [value for name, values in _each_option(args) if name == b"STORE" for value in values][-1:]
 
 
+def reads_other_keys(args: list[bytes]) -> bool:
+    """Whether a BY or GET pattern makes the request read keys that it does not name."""
+    return any(name in (b"BY", b"GET") and b"*" in value for name, values in _each_option(args) for value in values)
+
+
 class Sorter:
     """Computes the result of one request. `prepare` is called with each key that a pattern names, before it is read.
 

@@ -164,7 +164,7 @@ class CommandSpec:
         return total  # type: ignore[no-any-return]
 
 
-def _counted_keys(at: int, args: list[bytes]) -> list[bytes]:
+def counted_keys(at: int, args: list[bytes]) -> list[bytes]:
     """Return the keys that follow their number at position `at`."""
     return args[at + 1 : at + 1 + int(args[at])] if args[at].isdigit() and len(args[at]) < 10 else []
 
@@ -178,7 +178,7 @@ def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: An
     keys = key_positions(arguments, start)
     for index, (arg, following) in enumerate(pairwise(arguments)):
         if arg.name == "numkeys" and not following.optional:
-            options.setdefault("more_keys", partial(_counted_keys, start + index))
+            options.setdefault("more_keys", partial(counted_keys, start + index))
     if options.get("splits"):
         options.setdefault("complexity", f"O(N) for N {arguments[-1].name.partition('_')[0]}s")
     return CommandSpec(

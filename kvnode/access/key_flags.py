@@ -1,0 +1,74 @@
+"""What each command does with its keys, in the flags of Redis's key specifications.
+
+RO, RW, OW and RM say that a key is read, modified, overwritten or removed. Permissions depend only on the other flags:
+`access` means that the value is returned or copied, and `insert`, `update` and `delete` mean that it changes.
+
+Three commands need more than in Redis: XREADGROUP changes a stream's groups, and XCLAIM and XAUTOCLAIM return entries.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.store.commands.arguments import OPTIONS_MAX, keyword
+from kvnode.store.commands.bitfield import only_reads
+from kvnode.store.commands.spec import READ, CommandSpec, counted_keys
+
+_READ: Final = "RO access"
+_READ_AND_WRITE: Final = "RW access update"
+
+_COMMANDS_BY_FLAGS: Final = {
+    "OW insert": "MSETNX SETNX",
+    "OW update": "MSET PSETEX RESTORE SETEX UPD",
+    "RM delete": "DEL DELEX DELIFEQ UNLINK",
+    "RO": """EXISTS HEXISTS HLEN HSTRLEN LLEN MEMORY|USAGE OBJECT|ENCODING OBJECT|FREQ OBJECT|IDLETIME OBJECT|REFCOUNT
+    SCARD SISMEMBER STRLEN TOUCH TYPE WATCH XLEN ZCARD""",
+    "RO access": "EVALSHA_RO EVAL_RO",
+    "RW access delete": """BLMPOP BLPOP BRPOP BZMPOP BZPOPMAX BZPOPMIN GETDEL LMPOP LPOP RPOP SPOP XAUTOCLAIM ZMPOP
+    ZPOPMAX ZPOPMIN""",
+    "RW delete": """HDEL LREM LTRIM SREM XDEL XGROUP|DELCONSUMER XGROUP|DESTROY XTRIM ZREM ZREMRANGEBYLEX
+    ZREMRANGEBYRANK ZREMRANGEBYSCORE""",
+    "RW insert": "APPEND HSETNX LINSERT LPUSH LPUSHX RPUSH RPUSHX SADD XGROUP|CREATE XGROUP|CREATECONSUMER",
+    "RW update": """EXPIRE EXPIREAT HMSET HSET LSET PERSIST PEXPIRE PEXPIREAT SETRANGE XACK XADD XGROUP|SETID XSETID
+    ZADD""",
+    "OW update, RO access": "BITOP SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE ZINTERSTORE ZRANGESTORE ZUNIONSTORE",
+    "RO access, OW update": "COPY SORT",
+    "RW access delete, OW insert": "RENAMENX",
+    "RW access delete, OW update": "RENAME",
+    "RW access delete, RW insert": "BLMOVE BRPOPLPUSH LMOVE RPOPLPUSH SMOVE",
+}
+"""The flags of all keys, or those of the first key and, after a comma, those of the others."""
+_FLAGS: Final = {
+    name: (flags.split(", ")[0], flags.split(", ")[-1])
+    for flags, names in _COMMANDS_BY_FLAGS.items()
+    for name in names.split()
+}
+SCRIPT_COMMANDS: Final = frozenset(("EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO"))
+
+
+def widest_flags(spec: CommandSpec) -> tuple[str, str]:
+    """Return the flags of the first key and of the other keys, for the request that needs the most.
+
+    Safety: A command that is not listed needs all the access that its kind allows."""
+    default = _READ if spec.kind is READ else _READ_AND_WRITE
+    return _FLAGS.get(spec.name) or (default, default)
+
+
+def flagged_keys(spec: CommandSpec, args: list[bytes]) -> list[tuple[list[bytes], str]]:
+    """Return a request's keys in order, as runs that have the same flags. `args` matches the arity."""
+    name = spec.name
+    # `keys_of` omits a script's keys, because each call in the script deletes the expired keys that it names.
+    keys = counted_keys(2, args) if name in SCRIPT_COMMANDS else spec.keys_of(args)
+    if not keys:
+        return []
+    if name == "SET" and not _has_get_option(args):
+        return [(keys, "OW update")]
+    if name == "BITFIELD" and only_reads(args):
+        return [(keys, _READ)]
+    first, others = widest_flags(spec)
+    return [(keys, first)] if first == others or len(keys) == 1 else [(keys[:1], first), (keys[1:], others)]
+
+
+def _has_get_option(args: list[bytes]) -> bool:
+    """SET refuses more than OPTIONS_MAX options."""
+    return len(args) > 3 and b"GET" in map(keyword, args[3 : 3 + OPTIONS_MAX])
