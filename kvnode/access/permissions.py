@@ -4,24 +4,225 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.access.denials import Denial
+from kvnode.access.categories import categories_of
+from kvnode.access.denials import CHANNEL, COMMAND, KEY, Denial
+from kvnode.access.patterns import PatternSet
+from kvnode.access.targets import NO_ACCESS, READS, WRITES, all_keys_access, channels_used, keys_used, sole_key_access
 from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.commands.table import find
+
+READS_AND_WRITES: Final = READS | WRITES
+ALWAYS_ALLOWED: Final = frozenset(("AUTH", "HELLO", "RESET", "QUIT"))
+WORD_BYTES_MAX: Final = 1024
+"""The longest pattern or command rule. A pattern of this size takes up to 6 ms to compile."""
+_NAME_BYTES_MAX: Final = 32  # longer than any command's name, so longer input is not hashed
+_KEY_MARKERS: Final = {READS: b"%R~", WRITES: b"%W~", READS_AND_WRITES: b"~"}
+
+
+class Selector:
+    """A set of commands, keys and channels. One selector must allow the whole of a request.
+
+    `commands` holds rules in lower case, such as `-config|set`. The first is `+@all` or `-@all`, and the last one that
+    applies to a request decides. `keys` maps each pattern to its access. The lookup tables are built on first use.
+    """
+
+    def __init__(self, commands: list[bytes], keys: dict[bytes, int], channels: list[bytes]) -> None:
+        self._commands = commands
+        self._keys = {b"*": READS_AND_WRITES} if keys.get(b"*") == READS_AND_WRITES else keys
+        self._channels = channels
+        self._positions: dict[bytes, int] = {}
+        self._last_rules: dict[str, int] = {}
+        self._key_patterns: dict[int, PatternSet] = {}
+        self._channel_patterns: PatternSet | None = None
+
+    @property
+    def commands_text(self) -> bytes:
+        """The `commands` field of ACL GETUSER."""
+        return b" ".join(self._commands)
+
+    @property
+    def keys_text(self) -> bytes:
+        """The `keys` field of ACL GETUSER."""
+        return b" ".join([_KEY_MARKERS[access] + pattern for pattern, access in self._keys.items()])
+
+    @property
+    def channels_text(self) -> bytes:
+        """The `channels` field of ACL GETUSER."""
+        return b" ".join([b"&" + pattern for pattern in self._channels])
+
+    @property
+    def text(self) -> bytes:
+        reset = b"" if b"*" in self._channels else b"resetchannels"
+        return b" ".join([part for part in (self.keys_text, reset, self.channels_text, self.commands_text) if part])
+
+    @property
+    def is_unrestricted(self) -> bool:
+        """Safety: The gate checks nothing for such a user, so a single restriction of any kind makes this false."""
+        if self._keys.get(b"*") != READS_AND_WRITES or b"*" not in self._channels:
+            return False
+        return all(rule.startswith(b"+") for rule in self._commands)
+
+    def key_patterns(self, access: int) -> list[bytes]:
+        """Safety: One pattern must grant all of the access. Reading by one and writing by another is not enough."""
+        return [pattern for pattern, granted in self._keys.items() if granted & access == access]
+
+    def allows_command(self, spec: CommandSpec, args: list[bytes]) -> bool:
+        position = self._last_rule(spec)
+        if len(args) > 1 and len(args[1]) <= WORD_BYTES_MAX:  # A rule such as `+select|0` names the first argument.
+            position = max(position, self._positions.get((spec.name.encode() + b"|" + args[1]).lower(), 0))
+        return self._commands[position].startswith(b"+")
+
+    def always_allows_command(self, spec: CommandSpec) -> bool:
+        """Whether the command is allowed whatever its first argument is."""
+        position = self._last_rule(spec)
+        exception = f"-{spec.name.lower()}|".encode()
+        is_excepted = any(rule.startswith(exception) for rule in self._commands[position:])
+        return self._commands[position].startswith(b"+") and not is_excepted
+
+    def _last_rule(self, spec: CommandSpec) -> int:
+        """Return the position of the last rule that names the command, its container or one of its categories."""
+        position = self._last_rules.get(spec.name)
+        if position is None:
+            if not self._positions:
+                self._positions = {rule[1:]: index for index, rule in enumerate(self._commands)}
+            name = spec.name.lower()
+            names = [name, name.partition("|")[0], *[f"@{category}" for category in categories_of(spec)]]
+            position = max([self._positions.get(each.encode(), 0) for each in names])
+            self._last_rules[spec.name] = position
+        return position
+
+    def first_denied_key(self, keys: list[tuple[bytes, int]]) -> int:
+        """Return the index of the first key that is denied, or -1."""
+        for index, (key, access) in enumerate(keys):
+            if not self._keys_for(access).matches(key):
+                return index
+        return -1
+
+    def allows_all_keys(self, access: int) -> bool:
+        return self._keys_for(access).matches_all
+
+    def _keys_for(self, access: int) -> PatternSet:
+        patterns = self._key_patterns.get(access)
+        if patterns is None:
+            patterns = self._key_patterns[access] = PatternSet(self.key_patterns(access))
+        return patterns
+
+    def first_denied_channel(self, channels: list[bytes], are_patterns: bool) -> int:
+        """Return the index of the first channel that is denied, or -1."""
+        if not channels or b"*" in self._channels:
+            return -1
+        if are_patterns:  # Safety: `news?` matches the text `news*`, which would subscribe to more channels.
+            granted = set(self._channels)
+            return next((index for index, pattern in enumerate(channels) if pattern not in granted), -1)
+        if self._channel_patterns is None:
+            self._channel_patterns = PatternSet(self._channels)
+        return self._channel_patterns.first_mismatch(channels)
+
+
+class _Shortcut:
+    """A request for one command is allowed if argument 1 matches `keys`, and if `is_variadic`, no more keys follow."""
+
+    def __init__(self, keys: PatternSet, is_variadic: bool) -> None:
+        self.keys = keys
+        self.is_variadic = is_variadic
+
+
+_NO_SHORTCUT: Final = _Shortcut(PatternSet(()), False)
 
 
 class Permissions:
-    """`text` is the canonical form of the rules, without the user's name, state and passwords."""
+    """`selectors` starts with the root selector, which holds the rules outside parentheses.
 
-    def __init__(self, text: bytes, is_unrestricted: bool) -> None:
-        self.text = text
-        self.is_unrestricted = is_unrestricted
+    `text` is the canonical form of the rules, without the user's name, state and passwords."""
+
+    def __init__(self, selectors: list[Selector]) -> None:
+        self.selectors = selectors
+        self.text = b" ".join([selectors[0].text, *[b"(%b)" % selector.text for selector in selectors[1:]]])
+        self.is_unrestricted = any(selector.is_unrestricted for selector in selectors)
+        self._shortcuts: dict[bytes, _Shortcut] = {}
+        self._shared_patterns: dict[tuple[bytes, ...], PatternSet] = {}
 
     def allows_quickly(self, args: list[bytes]) -> bool:
         """The hot path: return True if an unresolved request is certainly allowed, and False if `check` must decide."""
-        raise NotImplementedError
+        count = len(args)
+        if count < 2:
+            return False
+        name = args[0]
+        if len(name) > _NAME_BYTES_MAX:
+            return False
+        shortcut = self._shortcuts.get(name)
+        if shortcut is None:
+            shortcut = self._find_shortcut(name)
+        if shortcut.is_variadic and count > 2:  # Safety: A shortcut checks only the first key.
+            return False
+        return shortcut.keys.matches(args[1])
+
+    def _find_shortcut(self, name: bytes) -> _Shortcut:
+        """Only known names in upper or lower case are stored, so a client cannot make the table grow."""
+        upper = name.upper()
+        shortcut = self._shortcuts.get(upper)
+        if shortcut is None:
+            spec = find(upper)
+            if spec is None:
+                return _NO_SHORTCUT
+            shortcut = self._shortcuts[upper] = self._build_shortcut(spec)
+        if name.islower():
+            self._shortcuts[name] = shortcut
+        return shortcut
+
+    def _build_shortcut(self, spec: CommandSpec) -> _Shortcut:
+        if spec.internal_name or spec.subcommands or spec.name in ALWAYS_ALLOWED:
+            return _NO_SHORTCUT
+        access = sole_key_access(spec)
+        is_variadic = access == NO_ACCESS
+        if is_variadic:
+            access = _key_list_access(spec)
+        if access == NO_ACCESS:
+            return _NO_SHORTCUT
+        allowing = [selector for selector in self.selectors if selector.always_allows_command(spec)]
+        patterns = tuple([pattern for selector in allowing for pattern in selector.key_patterns(access)])
+        if patterns not in self._shared_patterns:
+            self._shared_patterns[patterns] = PatternSet(patterns)
+        return _Shortcut(self._shared_patterns[patterns], is_variadic)
 
     def check(self, spec: CommandSpec, args: list[bytes]) -> Denial | None:
-        """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`."""
-        raise NotImplementedError
+        """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`.
+
+        As in Redis, the denial comes from the selector that got furthest: the command, then keys, then channels."""
+        if self.is_unrestricted or spec.name in ALWAYS_ALLOWED:
+            return None
+        allowing = [selector for selector in self.selectors if selector.allows_command(spec, args)]
+        if not allowing:
+            return Denial(COMMAND, spec.name.lower().encode())
+        keys = keys_used(spec, args)
+        all_keys = all_keys_access(spec, args)
+        channels, are_patterns = channels_used(spec, args)
+        denied_key = denied_channel = -1
+        for selector in allowing:
+            index = selector.first_denied_key(keys)
+            if index < 0 and all_keys != NO_ACCESS and not selector.allows_all_keys(all_keys):
+                index = len(keys)
+            if index >= 0:
+                denied_key = max(denied_key, index)
+                continue
+            index = selector.first_denied_channel(channels, are_patterns)
+            if index < 0:
+                return None
+            denied_channel = max(denied_channel, index)
+        if denied_channel >= 0:
+            return Denial(CHANNEL, channels[denied_channel])
+        return Denial(KEY, keys[denied_key][0] if denied_key < len(keys) else b"*")
 
 
-UNRESTRICTED: Final = Permissions(b"~* &* +@all", True)
+def _key_list_access(spec: CommandSpec) -> int:
+    """For a command that takes only a list of keys, such as DEL, return what it needs for one key. Else NO_ACCESS."""
+    if spec.arity != -2 or spec.keys != (1, -1, 1):
+        return NO_ACCESS
+    args = [spec.name.encode(), b"key"]
+    keys = keys_used(spec, args)
+    if len(keys) != 1 or all_keys_access(spec, args) != NO_ACCESS or channels_used(spec, args)[0]:
+        return NO_ACCESS
+    return keys[0][1]
+
+
+UNRESTRICTED: Final = Permissions([Selector([b"+@all"], {b"*": READS_AND_WRITES}, [b"*"])])

@@ -1,0 +1,65 @@
+"""Matches keys and channels against a user's patterns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from kvnode.store.glob import STEPS_MAX, matcher
+
+_WILDCARD: Final = re.compile(rb"[*?\[\\]")
+
+
+class _Glob:
+    """A pattern that needs a regular expression, which is compiled when a name first has the literal prefix."""
+
+    def __init__(self, pattern: bytes, prefix: bytes) -> None:
+        self._pattern = pattern
+        self._prefix = prefix
+        self._match: Callable[[bytes], object] | None = None
+
+    def matches(self, name: bytes) -> bool:
+        """A name that could take more than one slice to match counts as not matching, so it is denied."""
+        if not name.startswith(self._prefix) or len(name) * len(self._pattern) > STEPS_MAX:
+            return False
+        if self._match is None:
+            self._match = matcher(self._pattern)
+        return self._match(name) is not None
+
+
+class PatternSet:
+    """Glob patterns, sorted by form. Most are a prefix and a star, and these need no regular expression."""
+
+    def __init__(self, patterns: Iterable[bytes]) -> None:
+        self._prefixes: list[bytes] = []
+        self._literals: set[bytes] = set()
+        self._globs: list[_Glob] = []
+        self.matches_all = False
+        for pattern in patterns:
+            wildcard = _WILDCARD.search(pattern)
+            if wildcard is None:
+                self._literals.add(pattern)
+            elif pattern == b"*":
+                self.matches_all = True
+            elif pattern[wildcard.start() :] == b"*":
+                self._prefixes.append(pattern[:-1])
+            else:
+                self._globs.append(_Glob(pattern, pattern[: wildcard.start()]))
+
+    def matches(self, name: bytes) -> bool:
+        if self.matches_all:
+            return True
+        for prefix in self._prefixes:
+            if name.startswith(prefix):
+                return True
+        if self._literals and name in self._literals:
+            return True
+        return any(glob.matches(name) for glob in self._globs)
+
+    def first_mismatch(self, names: list[bytes]) -> int:
+        """Return the index of the first name that no pattern matches, or -1."""
+        for index, name in enumerate(names):
+            if not self.matches(name):
+                return index
+        return -1
