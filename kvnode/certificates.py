@@ -9,12 +9,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvnode.members import BACKUP_URI, MEMBER_URI
@@ -25,6 +26,17 @@ DAYS: Final = 825
 BACKDATE: Final = timedelta(hours=1)
 """A new certificate is valid from this long ago, so that a machine whose clock is behind accepts it."""
 _COMMON_NAME_BYTES_MAX: Final = 64
+_PARSE_ERRORS: Final = (
+    ValueError,
+    TypeError,
+    KeyError,
+    UnsupportedAlgorithm,
+    x509.InvalidVersion,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
+
+_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 
 class CertificateError(ValueError):
@@ -39,6 +51,19 @@ class Credential:
     key_pem: bytes = field(repr=False)
 
 
+@dataclass(frozen=True)
+class Summary:
+    """The contents of a certificate. `role` is what a node takes it for, such as "member A"."""
+
+    role: str
+    subject: str
+    issuer: str
+    hosts: tuple[str, ...]
+    serial: int
+    not_before: datetime
+    not_after: datetime
+
+
 def create_ca(name: str, days: float = CA_DAYS, not_before: datetime | None = None) -> Credential:
     """Create a self-signed CA that can sign only leaf certificates. `days` and `not_before` are as in `issue`."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -46,7 +71,7 @@ def create_ca(name: str, days: float = CA_DAYS, not_before: datetime | None = No
     # The key id makes the subject unique, so that an old and a new CA in one file are never confused.
     subject = _subject(name, unit=f"CA {key_id.digest.hex()[:12]}")
     builder = (
-        _builder(subject, key, *_validity(days, not_before))
+        _builder(subject, key.public_key(), *_validity(days, not_before))
         .issuer_name(subject)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(is_ca=True), critical=True)
@@ -70,30 +95,91 @@ def issue(
     """
     if [bool(member), backup, bool(client)].count(True) != 1:
         raise CertificateError("a certificate is for exactly one of a member, backups and a client")
-    ca_cert, ca_key = _signer(ca)
-    start, end = _validity(days, not_before)
-    end = min(end, ca_cert.not_valid_after_utc)
     names = list(dict.fromkeys(_host_name(host) for host in hosts))
     usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
-    # Safety: the URI grants access to the peer port, so a client certificate has none, whatever its name is.
+    # Safety: The URI grants access to the peer port, so a client certificate has none, whatever its name is.
     if member:
         names.insert(0, x509.UniformResourceIdentifier(MEMBER_URI + member))
         usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
     elif backup:
         names.insert(0, x509.UniformResourceIdentifier(BACKUP_URI))
     key = ec.generate_private_key(ec.SECP256R1())
-    unit = "member" if member else "backup" if backup else "client"
+    subject = _subject(member or client or "backup", unit="member" if member else "backup" if backup else "client")
+    return _credential(_sign(ca, subject, key.public_key(), names, usages, _validity(days, not_before)), key)
+
+
+def renew(ca: Credential, cert_pem: bytes, days: float = DAYS) -> bytes:
+    """Issue a certificate with the names and the key of `cert_pem`, which may be expired or from another CA."""
+    old = _load(cert_pem)[0]
+    # Safety: The result replaces the file, so a key or a chain in the same file would be lost.
+    if cert_pem.count(b"-----BEGIN ") > 1:
+        raise CertificateError("it contains more than one certificate, or also a key")
+    if _is_ca(old):
+        raise CertificateError("it is a CA's certificate, which cannot be renewed; create a new CA")
+    names = list(_extension(old, x509.SubjectAlternativeName) or ())
+    usages = list(_extension(old, x509.ExtendedKeyUsage) or ())
+    new = _sign(ca, old.subject, old.public_key(), names, usages, _validity(days, None))
+    return new.public_bytes(serialization.Encoding.PEM)
+
+
+def check_ca(ca: Credential) -> None:
+    """Raise CertificateError if `ca` cannot issue certificates."""
+    _signer(ca)
+
+
+def is_trusted(ca: Credential, trusted_pem: bytes) -> bool:
+    """Whether the certificate with which `ca` signs is among those in `trusted_pem`."""
+    return _signer(ca)[0] in _load(trusted_pem)
+
+
+def summarize(pem: bytes) -> list[Summary]:
+    """Describe each certificate in `pem`. Raises CertificateError."""
+    return [_summary(cert) for cert in _load(pem)]
+
+
+def _summary(cert: x509.Certificate) -> Summary:
+    names = _extension(cert, x509.SubjectAlternativeName) or ()
+    uris = [name.value for name in names if isinstance(name, x509.UniformResourceIdentifier)]
+    roles = ["CA"] if _is_ca(cert) else []
+    roles += [f"member {uri.removeprefix(MEMBER_URI)}" for uri in uris if uri.startswith(MEMBER_URI)]
+    roles += ["backup"] if BACKUP_URI in uris else []
+    return Summary(
+        role=", ".join(roles) or "client",
+        subject=cert.subject.rfc4514_string(),
+        issuer=cert.issuer.rfc4514_string(),
+        hosts=tuple(str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)),
+        serial=cert.serial_number,
+        not_before=cert.not_valid_before_utc,
+        not_after=cert.not_valid_after_utc,
+    )
+
+
+def _sign(
+    ca: Credential,
+    subject: x509.Name,
+    key: CertificatePublicKeyTypes,
+    names: list[x509.GeneralName],
+    usages: list[x509.ObjectIdentifier],
+    validity: tuple[datetime, datetime],
+) -> x509.Certificate:
+    ca_cert, ca_key = _signer(ca)
+    start, end = validity
+    # Safety: A certificate stops working when its CA expires, so a later date would mislead the operator.
+    end = min(end, ca_cert.not_valid_after_utc)
+    ca_id = _extension(ca_cert, x509.SubjectKeyIdentifier)
+    ca_id = ca_id or x509.SubjectKeyIdentifier.from_public_key(ca_key.public_key())
     builder = (
-        _builder(_subject(member or client or "backup", unit), key, start, end)
+        _builder(subject, key, start, end)
         .issuer_name(ca_cert.subject)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(is_ca=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .add_extension(_authority_key_id(ca_cert, ca_key), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(ca_id), critical=False)
     )
+    if usages:
+        builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
     if names:
-        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-    return _credential(builder.sign(ca_key, hashes.SHA256()), key)
+        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=not subject)
+    return builder.sign(ca_key, hashes.SHA256())
 
 
 def _signer(ca: Credential) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
@@ -106,6 +192,8 @@ def _signer(ca: Credential) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKe
         raise CertificateError("the CA's key is neither an ECDSA nor an RSA key")
     for cert in _load(ca.cert_pem):
         if cert.public_key() == key.public_key():
+            if not _is_ca(cert):
+                raise CertificateError("the certificate is not that of a CA")
             if cert.not_valid_after_utc <= datetime.now(UTC):
                 raise CertificateError(f"the CA expired on {cert.not_valid_after_utc:%Y-%m-%d}")
             return cert, key
@@ -114,9 +202,12 @@ def _signer(ca: Credential) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKe
 
 def _load(pem: bytes) -> list[x509.Certificate]:
     try:
-        return x509.load_pem_x509_certificates(pem)
-    except (ValueError, x509.InvalidVersion):
-        raise CertificateError("expected a certificate in PEM format") from None
+        certs = x509.load_pem_x509_certificates(pem)
+        for cert in certs:  # These parts are parsed on first use.
+            _ = cert.subject, cert.issuer, cert.extensions, cert.public_key()
+    except _PARSE_ERRORS:
+        raise CertificateError("it is not a valid certificate in PEM format") from None
+    return certs
 
 
 def _validity(days: float, not_before: datetime | None) -> tuple[datetime, datetime]:
@@ -147,27 +238,29 @@ def _host_name(host: str) -> x509.GeneralName:
 
 
 def _builder(
-    subject: x509.Name, key: ec.EllipticCurvePrivateKey, start: datetime, end: datetime
+    subject: x509.Name, key: CertificatePublicKeyTypes, start: datetime, end: datetime
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
-        .public_key(key.public_key())
+        .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(start)
         .not_valid_after(end)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 
-def _authority_key_id(
-    cert: x509.Certificate, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
-) -> x509.AuthorityKeyIdentifier:
+def _extension(cert: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
     try:
-        key_id = cert.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+        return cert.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:
-        key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
+        return None
+
+
+def _is_ca(cert: x509.Certificate) -> bool:
+    constraints = _extension(cert, x509.BasicConstraints)
+    return constraints is not None and constraints.ca
 
 
 def _key_usage(*, is_ca: bool) -> x509.KeyUsage:

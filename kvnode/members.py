@@ -124,10 +124,8 @@ def make_members(pairs: list[tuple[str, str]], faults: list[str]) -> tuple[Membe
     """Return the valid members, sorted by id, and append any errors to `faults`."""
     members: list[Member] = []
     for member_id, address in pairs:
-        if not _MEMBER_ID.fullmatch(member_id):
-            faults.append(
-                f"{member_id!r} is not a member id (a letter or digit, followed by up to 63 letters, digits or _.-)"
-            )
+        if fault := why_invalid_id(member_id):
+            faults.append(fault)
             continue
         try:
             members.append(_member(member_id, address))
@@ -137,6 +135,13 @@ def make_members(pairs: list[tuple[str, str]], faults: list[str]) -> tuple[Membe
         faults.append("there are no members")
     faults.extend(_duplicates(members))
     return tuple(sorted(members, key=lambda member: member.id))
+
+
+def why_invalid_id(text: str) -> str:
+    """Return an error message, or "" if `text` is a valid member id."""
+    if _MEMBER_ID.fullmatch(text):
+        return ""
+    return f"{text!r} is not a member id (a letter or digit, followed by up to 63 letters, digits or _.-)"
 
 
 def _member(member_id: str, address: str) -> Member:
@@ -171,6 +176,8 @@ def parse_host(text: str) -> str:
         return text[1:-1]
     if is_ipv6(text):
         raise ValueError("needs brackets around its IPv6 address ([::1]:3000)")
+    if not text.isascii() and _HOST.fullmatch(re.sub(r"\w", "a", text)):
+        raise ValueError(f"has an invalid host ({text!r}); write an international name in its ASCII form (xn--…)")
     if not _HOST.fullmatch(text):
         raise ValueError(f"has an invalid host ({text!r})" if text else "has no host (host:port)")
     try:

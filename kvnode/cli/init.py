@@ -1,0 +1,50 @@
+"""`kvnode init`: write the configuration, certificates and admin password of a new cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from kvnode.cli.cert_options import ca_days_option, days_option, path_type
+from kvnode.cli.common import interruptible
+
+
+@click.command(short_help="Write the files of a new cluster with TLS and a password.")
+@click.option("--cluster", metavar="MEMBERS", required=True,
+              help="Comma-separated list of all members, each as ID=host:port[/peerport].")  # fmt: skip
+@click.option("--out", metavar="DIR", type=path_type, default="kvnode-cluster", show_default=True,
+              help="Directory in which to create the folders.")  # fmt: skip
+@click.option("--data", metavar="DIR", default="~/kvnode-data", show_default=True,
+              help="Each node keeps its data in DIR/ID on its own machine.")  # fmt: skip
+@click.option("--listen", metavar="HOST", default="",
+              help="Host that the nodes bind to, such as 0.0.0.0. [default: each member's own host]")  # fmt: skip
+@click.option("--cluster-name", metavar="NAME", default="", help="Name that distinguishes this cluster from others.")
+@click.option("--host", "hosts", metavar="HOST", multiple=True,
+              help="Another host for all member certificates, such as a load balancer. May be repeated.")  # fmt: skip
+@days_option
+@ca_days_option("--ca-days")
+def init(
+    cluster: str, out: Path, data: str, listen: str, cluster_name: str, hosts: tuple[str, ...], days: int, ca_days: int
+) -> None:
+    """Write the files of a new cluster that requires TLS and a password, and print the commands that start it.
+
+    Each member gets a folder node-ID with its configuration, certificate, key and users. Copy it to any place on that
+    member's machine. The folder `operator` has the key of the cluster's certificate authority (CA) and the credentials
+    for tools. No node needs it.
+
+    Nothing is overwritten. To secure a cluster that already has data, use `kvnode cert` and `kvnode user` instead.
+
+    \b
+    Exit codes:
+      0    the folders were written
+      1    a file could not be written; nothing is left behind
+      2    invalid usage, or a folder already exists
+      130  interrupted by Ctrl-C (143: by SIGTERM)
+    """
+    with interruptible("nothing was written"):
+        from kvnode.cli.init_folders import configure, next_steps, write_folders
+
+        configs = configure(cluster, data, listen, cluster_name)
+        write_folders(out, configs, hosts, days, ca_days)
+    click.echo(next_steps(out, configs))

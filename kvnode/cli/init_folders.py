@@ -1,0 +1,159 @@
+"""The contents of the folders that `kvnode init` writes, and the commands that it prints."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import shlex
+from collections.abc import Sequence
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+from kvnode.access.users import hash_password
+from kvnode.certificates import create_ca, issue
+from kvnode.cli.cert_files import refuse_existing, write_files
+from kvnode.cli.cert_options import CA_CERT, CA_KEY, member_hosts
+from kvnode.cli.common import Refusal
+from kvnode.config import Config, load, load_members
+from kvnode.parsing import clean
+
+_OPERATOR: Final = "operator"
+
+_CONFIG: Final = """\
+# Start this node with: kvnode start --config kvnode.toml
+id = {id}
+cluster = {cluster}
+{optional}
+# ~ is the home directory of the user who runs the node. A relative path would depend on the working directory.
+data = {data}
+
+# Refuse to run if another machine could use a port without credentials.
+protected = true
+
+# These paths are relative to this file. The node reloads the files and the modes when they change.
+acl_file = "users.acl"
+tls_cert_file = "node.crt"
+tls_key_file = "node.key"
+tls_ca_file = "ca.crt"
+tls_clients = "required"
+tls_peers = "required"
+"""
+
+_ENVIRONMENT: Final = """\
+# Source this file to use kvclient and the kvnode tools as the user admin: . ./env.sh
+# bash and zsh find this folder wherever it is. For other shells, update the next line if you move it.
+kvnode_folder={folder}
+if [ -n "${{BASH_VERSION:-}}${{ZSH_VERSION:-}}" ]; then
+  kvnode_folder=$(CDPATH= cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" >/dev/null && pwd)
+fi
+export KVCLIENT_NODES={nodes}
+export KVCLIENT_USER=admin
+export KVCLIENT_PASSWORD_FILE="$kvnode_folder/admin.password"
+export KVCLIENT_TLS_CA_FILE="$kvnode_folder/ca.crt"
+export KVCLIENT_TLS_CERT_FILE="$kvnode_folder/backup.crt"
+export KVCLIENT_TLS_KEY_FILE="$kvnode_folder/backup.key"
+unset kvnode_folder KVCLIENT_PASSWORD
+"""
+
+
+def configure(cluster: str, data: str, listen: str, cluster_name: str) -> list[Config]:
+    """Validate the options as a node would, and return each member's settings. Raises ConfigError or Refusal."""
+    members = load_members({"cluster": cluster}, {})
+    config = load({"id": members[0].id, "cluster": cluster, "listen": listen, "cluster_name": cluster_name}, {})
+    data = clean(data)
+    # Safety: With a relative path, a node that is started from another directory would not find its log.
+    if not f"{data}/".startswith(("/", "~/")) or not data or not data.isprintable():
+        raise Refusal(f"--data: {data!r} must be a printable path that starts with / or ~/")
+    return [replace(config, id=member.id, data=Path(data, member.id)) for member in members]
+
+
+def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], days: int, ca_days: int) -> None:
+    ca = create_ca(configs[0].cluster_name or "kvnode", ca_days)
+    password = secrets.token_hex(32).encode()
+    users = f"user default off\nuser admin on #{hash_password(password)} ~* &* +@all\n"
+    shared = {CA_CERT: ca.cert_pem, "admin.password": password + b"\n"}
+    backup = issue(ca, backup=True, days=days)
+    folders = {
+        out / _OPERATOR: {
+            CA_KEY: ca.key_pem,
+            "backup.crt": backup.cert_pem,
+            "backup.key": backup.key_pem,
+            "env.sh": _environment(out / _OPERATOR, configs),
+        }
+    }
+    for config in configs:
+        node = issue(ca, member=config.id, hosts=member_hosts([config.me.host, config.me.peer_host, *hosts]), days=days)
+        folders[out / _folder_name(config)] = {
+            "kvnode.toml": _config_file(config),
+            "node.crt": node.cert_pem,
+            "node.key": node.key_pem,
+            "users.acl": users.encode(),
+        }
+    refuse_existing(folders)
+    write_files({folder / name: data for folder, files in folders.items() for name, data in (files | shared).items()})
+
+
+def _folder_name(config: Config) -> str:
+    """Safety: The prefix keeps a member named `operator` from getting the folder with the CA's key."""
+    return f"node-{config.id}"
+
+
+def _config_file(config: Config) -> bytes:
+    optional = {"cluster_name": config.cluster_name, "listen": config.listen}
+    return _CONFIG.format(
+        id=_toml(config.id),
+        cluster=_toml(",".join(map(str, config.members))),
+        optional="".join(f"{name} = {_toml(value)}\n" for name, value in optional.items() if value),
+        data=_toml(str(config.data)),
+    ).encode()
+
+
+def _toml(text: str) -> str:
+    """For printable text, a JSON string is also a TOML string."""
+    return json.dumps(text, ensure_ascii=False)
+
+
+def _environment(folder: Path, configs: Sequence[Config]) -> bytes:
+    nodes = ",".join(config.me.client_address for config in configs)
+    return os.fsencode(_ENVIRONMENT.format(folder=shlex.quote(str(folder.absolute())), nodes=shlex.quote(nodes)))
+
+
+def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
+    """Return the text to print. It is bytes, because a path need not be valid UTF-8."""
+    copies, starts = [], []
+    for config in configs:
+        name, host = _folder_name(config), config.me.host
+        if _is_loopback(host):
+            starts.append(f"  kvnode start --config {_shell_path(out / name / 'kvnode.toml')}")
+        else:
+            destination = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
+            copies.append(f"  scp -rp {_shell_path(out / name)} {destination}")
+            starts.append(f"  kvnode start --config ~/{name}/kvnode.toml")
+    lines = [f"Wrote a folder for each node and one for the operator to {out}.", ""]
+    if copies:
+        lines += ["Copy each node's folder to its machine:", *copies, ""]
+    lines += [f"Start each node {'on its machine' if copies else 'in its own terminal'}:", *starts, ""]
+    lines += [
+        "Check the cluster and connect as the user admin:",
+        f"  . {_shell_path(out / _OPERATOR / 'env.sh')}",
+        f"  kvnode status --config {_shell_path(out / _folder_name(configs[0]) / 'kvnode.toml')}",
+        "  kvclient",
+        "",
+        f"Keep {out / _OPERATOR} private and back it up. You need its {CA_KEY} to renew the certificates.",
+    ]
+    return os.fsencode("\n".join(lines))
+
+
+def _shell_path(path: Path) -> str:
+    """Without `./`, scp would take a leading dash for an option, and a colon for the end of a hostname."""
+    return shlex.quote(str(path) if path.is_absolute() else f"./{path}")
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
