@@ -10,13 +10,26 @@ only when a retry cannot apply a write twice.
 
 from kvclient.calls import NodeStatus
 from kvclient.client import AsyncKVClient, KVClient
-from kvclient.errors import CommandError, KVError, NoSuchKey, NotApplied, SubscriptionLost, Unknown
+from kvclient.errors import (
+    AuthenticationError,
+    CommandError,
+    KVError,
+    NoSuchKey,
+    NotApplied,
+    PermissionDenied,
+    SubscriptionLost,
+    TLSError,
+    Unknown,
+)
 from kvclient.subscription import AsyncSubscription, Message, Subscription
+from kvclient.tls import TLS
 from kvclient.wire import Timeouts
 
 __all__ = [
+    "TLS",
     "AsyncKVClient",
     "AsyncSubscription",
+    "AuthenticationError",
     "CommandError",
     "KVClient",
     "KVError",
@@ -24,8 +37,10 @@ __all__ = [
     "NoSuchKey",
     "NodeStatus",
     "NotApplied",
+    "PermissionDenied",
     "Subscription",
     "SubscriptionLost",
+    "TLSError",
     "Timeouts",
     "Unknown",
 ]

@@ -7,6 +7,8 @@ Safety: a call moves on to another node only if that cannot apply a write twice.
     failure                                command            action
     connection failed                      not sent           try the next node
     not connected after HEAD_START_S       not sent           also try the next node; use the first to connect
+    TLS failure, -NOAUTH, -WRONGPASS,      not applied        try the next node, because each has its own certificate
+    -NOPERM                                                   and users; wait at most REFUSED_WAIT_S to connect
     -LOADING, -CLUSTERDOWN                 not applied        try the next node
     -UNKNOWN, timeout or lost connection   a read             try the next node
                                            XREAD BLOCK … $    raise NotApplied; a retry would skip entries
@@ -21,12 +23,22 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from kvclient.errors import FAILOVER_CODES, NotApplied, Unknown, from_reply
+from kvclient.errors import (
+    FAILOVER_CODES,
+    AuthenticationError,
+    NotApplied,
+    PermissionDenied,
+    Refusal,
+    Unknown,
+    from_reply,
+)
 from kvclient.nodes import Node
 
 HEAD_START_S = 0.5
 """How long to wait for a connection before also trying the next node. A call with little time left waits less."""
 TRY_S_MIN = 0.05
+REFUSED_WAIT_S = 2.0
+"""Once a node has refused the client, the others probably will too, so an unresponsive one gets only this long."""
 
 
 class Attempts:
@@ -43,7 +55,10 @@ class Attempts:
         self._is_read = is_read
         self._deadline = deadline
         self._next_at = 0.0
-        self._failures: list[str] = []
+        self._failures: list[tuple[Node, object]] = []
+        self._started_at = 0.0
+        self._is_admitted = False
+        """Whether a node has admitted the client and failed for another reason, so that a retry may succeed."""
 
     def next_node(self, now: float, connecting: Collection[Node]) -> Node | None:
         """Return the node to connect to now, or None if the caller should wait for up to `wait_s` seconds.
@@ -55,15 +70,34 @@ class Attempts:
         if self._left and not is_late and (not connecting or now >= self._next_at):
             share_s = (self._deadline - now) / len(self._left)
             self._next_at = now + max(TRY_S_MIN, min(HEAD_START_S, share_s))
+            self._started_at = now
             return self._left.pop()
-        if connecting and not is_late:
+        if connecting and not is_late and (self._left or now < self._connect_by()):
             return None
-        self._failures += [f"{node}: timed out" for node in connecting]
-        raise NotApplied("no node accepted the command: " + "; ".join(self._failures))
+        self._failures += [(node, "timed out") for node in connecting]
+        raise self._error()
+
+    def _connect_by(self) -> float:
+        is_refused = any(isinstance(reason, Refusal) for _, reason in self._failures)
+        return min(self._deadline, self._started_at + REFUSED_WAIT_S) if is_refused else self._deadline
+
+    def _error(self) -> NotApplied:
+        """Return the error of a call that has failed at every node. Nodes with the same Refusal are listed together."""
+        refusals = [reason for _, reason in self._failures if isinstance(reason, Refusal)]
+        for refusal in refusals:
+            if refusal.error is PermissionDenied:
+                return PermissionDenied(str(refusal))
+        parts = [f"{node}: {reason}" for node, reason in self._failures if not isinstance(reason, Refusal)]
+        for refusal in dict.fromkeys(refusals):
+            parts.append(f"{', '.join(str(node) for node, reason in self._failures if reason == refusal)}: {refusal}")
+        kinds = {refusal.error for refusal in refusals if not self._is_admitted}
+        # A node that checked the password has passed TLS, so its reason is the one that the other nodes share.
+        kind = AuthenticationError if AuthenticationError in kinds else next(iter(kinds), NotApplied)
+        return kind("no node accepted the command: " + "; ".join(parts))
 
     def wait_s(self, now: float) -> float:
         """Return how many seconds to wait for a connection before calling `next_node` again."""
-        return max(0.0, (self._next_at if self._left else max(self._next_at, self._deadline)) - now)
+        return max(0.0, (self._next_at if self._left else max(self._next_at, self._connect_by())) - now)
 
     def time_left(self, now: float, at_most: float) -> float:
         """Return the timeout for the next reply, in seconds."""
@@ -75,18 +109,23 @@ class Attempts:
 
     def not_applied(self, node: Node, reason: object) -> None:
         """Record a failure that certainly had no effect, such as a failed connection or a rejected command."""
-        self._failures.append(f"{node}: {reason}")
+        self._failures.append((node, reason))
         self._next_at = 0.0
 
     def lost(self, node: Node, reason: object) -> None:
         """Record that the command was at least partly sent but got no reply. Raises Unknown unless it is a read."""
         if not self._is_read:
             raise Unknown(f"no reply from {node} ({reason}): the command may have been applied")
+        self._is_admitted = True
         self.not_applied(node, reason)
 
     def error_reply(self, node: Node, text: str) -> None:
         """Record an error reply. Raises the matching KVError unless another node should be tried."""
         error = from_reply(text)
+        if isinstance(error, AuthenticationError | PermissionDenied):
+            self.not_applied(node, Refusal(text, type(error)))
+            return
         if error.code not in FAILOVER_CODES and not (self._is_read and isinstance(error, Unknown)):
             raise error
+        self._is_admitted = True
         self.not_applied(node, text)

@@ -8,6 +8,7 @@ attempts.py.
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
@@ -17,16 +18,19 @@ from typing import Any, TypeVar
 
 from kvclient import requests
 from kvclient.attempts import Attempts
-from kvclient.errors import KVError, NotApplied, from_result
+from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, credentials_in
+from kvclient.errors import KVError, NotApplied, PermissionDenied, from_reply, from_result
 from kvclient.nodes import Node, choose_database, default_nodes, parse_nodes
 from kvclient.replies import ErrorReply
 from kvclient.request_base import Arguments, Request, as_tuple, encode
 from kvclient.requests import Fields
 from kvclient.subscription import BaseSubscription
+from kvclient.tls import TLS, choose_tls
 from kvclient.wire import FAILURES, WHY_CLOSED, Link, Timeouts, pack, reason_of
 
 MULTI = pack((b"MULTI",))
 EXEC = pack((b"EXEC",))
+_IN_ANY_DATABASE = (b"INFO", b"SELECT", b"AUTH", b"HELLO", b"RESET")
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -60,12 +64,17 @@ class Calls:
         *,
         db: int | None = None,
         timeouts: Timeouts | None = None,
+        username: str | bytes | None = None,
+        password: str | bytes | None = None,
+        tls: bool | TLS | ssl.SSLContext | None = None,
         parser: object = None,
     ) -> None:
         """Create a client without connecting. `parser` is ignored; it is accepted for backward compatibility."""
         self._nodes = default_nodes(os.environ) if nodes is None else parse_nodes(nodes)
         self.db = choose_database(db, self._nodes, os.environ)
         self.timeouts = timeouts or Timeouts()
+        self._configured = self._credentials = choose_credentials(username, password, self._nodes[0], os.environ)
+        self._tls = choose_tls(tls, self._nodes[0], os.environ)
         self._current = 0
         self._idle: dict[Node, list[Link]] = {node: [] for node in self._nodes}
 
@@ -90,20 +99,21 @@ class Calls:
         deadline = deadline or monotonic() + self.timeouts.call_s
         nodes = self._nodes if only is None else parse_nodes(only)
         first = self._current if nodes is self._nodes else 0
-        attempts = Attempts(nodes, first, is_read=request.reads, deadline=deadline)
+        login = credentials_in(request.args)
+        attempts = Attempts(nodes, first, is_read=request.reads or login is not None, deadline=deadline)
         preamble, commands = _frame(request)
-        data, db, blocks_s = b"".join(commands), self.db, request.blocks_s
+        db, blocks_s = self.db, request.blocks_s
         name = request.args[0].upper()
         connecting: dict[Node, Link] = {}
         try:
             while True:
-                link = await self._connect(attempts, connecting)
+                link = await self._connect(attempts, connecting, login=login)
                 node = link.node
-                # Safety: a new or pooled connection may be in any database. INFO and SELECT do not depend on it.
-                if link.db != db and name not in (b"INFO", b"SELECT") and not await self._select(link, db, attempts):
+                # Safety: a new or pooled connection may be in any database.
+                if link.db != db and name not in _IN_ANY_DATABASE and not await self._select(link, db, attempts):
                     continue
                 if preamble and (problem := await self._begin(link, preamble, attempts)):
-                    if request.is_script and isinstance(problem, ErrorReply):
+                    if isinstance(problem, ErrorReply) and (request.is_script or _is_denial(problem)):
                         attempts.error_reply(node, problem)
                         continue
                     self._rotate_past(node)
@@ -112,7 +122,7 @@ class Calls:
                 sent_at = monotonic()
                 try:
                     time_s = attempts.time_left(sent_at, self.timeouts.node_s) + blocks_s
-                    reply = await self._ask(link, data, time_s, len(commands))
+                    reply = await self._ask(link, b"".join(commands), time_s, len(commands))
                 except FAILURES as failure:
                     link.close()
                     self._rotate_past(node)
@@ -124,7 +134,7 @@ class Calls:
                 finally:
                     if blocks_s:
                         attempts.extend(min(blocks_s, monotonic() - sent_at))
-                self.track_database(link, request, reply)
+                self.track_state(link, request, reply)
                 self.release_link(link)
                 if isinstance(reply, ErrorReply):
                     attempts.error_reply(node, reply)
@@ -148,16 +158,27 @@ class Calls:
             link.db = db
         return not problem
 
-    def track_database(self, link: Link, request: Request[Any], reply: Any) -> None:
-        """Record how a command changed its connection's database. A successful SELECT applies to the whole client."""
+    def track_state(self, link: Link, request: Request[Any], reply: Any) -> None:
+        """Record how a command changed its connection's database or user.
+
+        A successful SELECT or AUTH applies to the whole client. RESET restores its original credentials.
+        """
         name = request.args[0].upper()
         # With CLIENT REPLYSEQ ON, the reply is [seq, OK].
         if name == b"SELECT" and b"OK" in (reply if isinstance(reply, list) else [reply]):
             self.db = link.db = int(request.args[1])
         elif name == b"RESET" and not isinstance(reply, ErrorReply):
-            link.db = 0
-        elif request.queued and any(args[0].upper() == b"SELECT" for args in request.queued):
-            link.db = None
+            link.db, link.credentials, self._credentials = 0, ANONYMOUS, self._configured
+        elif login := credentials_in(request.args):
+            if not isinstance(reply, ErrorReply) and reply != b"QUEUED":
+                link.credentials = self._credentials = login
+            elif name == b"HELLO" or reply == b"QUEUED":  # HELLO can fail after it has authenticated.
+                link.credentials = None
+        elif request.queued:
+            if any(args[0].upper() == b"SELECT" for args in request.queued):
+                link.db = None
+            if any(map(credentials_in, request.queued)):
+                link.credentials = None
 
     async def _subscribe(self, class_: type[S], channels: Arguments, patterns: Arguments, shards: Arguments) -> S:
         """Subscribe on a new connection, with failover until a node has confirmed every name."""
@@ -191,15 +212,22 @@ class Calls:
             for link in connecting.values():
                 self.release_link(link, is_open=False)
 
-    async def _connect(self, attempts: Attempts, connecting: dict[Node, Link], *, reuse: bool = True) -> Link:
-        """Return a connection to the first node that is ready. Unfinished attempts remain in `connecting`."""
+    async def _connect(
+        self, attempts: Attempts, connecting: dict[Node, Link], *, reuse: bool = True, login: Credentials | None = None
+    ) -> Link:
+        """Return a connection to the first node that is ready. Unfinished attempts remain in `connecting`.
+
+        `login` holds the credentials of an AUTH command. A new connection uses them, because the client's own may be
+        missing or outdated.
+        """
         while True:
             next_node = attempts.next_node(monotonic(), connecting)
             if next_node is not None:
-                idle = self._idle.get(next_node)
-                link = idle.pop() if idle and reuse else Link(next_node, self.timeouts)
-                if link.is_open():
+                link = self._take_idle(next_node) if reuse else None
+                if link is not None and link.is_open():
                     return link
+                if link is None or login is not None:
+                    link = Link(next_node, self.timeouts, login or self._credentials, self._tls)
                 connecting[next_node] = link
             await self._wait_for_one([link.open() for link in connecting.values()], attempts.wait_s(monotonic()))
             for node, link in list(connecting.items()):
@@ -211,6 +239,19 @@ class Calls:
                     link.close()
                     self._rotate_past(node)
                     attempts.not_applied(node, problem)
+
+    def _take_idle(self, node: Node) -> Link | None:
+        """Take a connection out of the pool. Safety: one that is authenticated as another user is never reused."""
+        idle = self._idle.get(node)
+        while idle:
+            try:
+                link = idle.pop()
+            except IndexError:  # Another thread took it.
+                break
+            if link.credentials is self._credentials or link.credentials == self._credentials:
+                return link
+            link.close()
+        return None
 
     async def _begin(self, link: Link, preamble: list[bytes], attempts: Attempts) -> str:
         """Open a transaction or select a database. Return "" on success, or else the reason; nothing was applied then.
@@ -279,6 +320,10 @@ def _frame(request: Request[Any]) -> tuple[list[bytes], list[bytes]]:
     if request.queued is not None:
         return [MULTI], [*map(pack, request.queued), EXEC]
     return [], [pack(request.args)]
+
+
+def _is_denial(reply: object) -> bool:
+    return isinstance(reply, ErrorReply) and isinstance(from_reply(reply), PermissionDenied)
 
 
 def _explain_loss(request: Request[Any], node: Node, failure: Exception) -> str:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from typing import Any
@@ -362,10 +361,8 @@ def status(options: Options, writes: bool) -> None:
 
     with options.client() as client:
         statuses = client.status()
-        addresses = others(client, statuses)
-    is_good = any(is_leader(status, and_writes=writes) for status in statuses)
-    if addresses:
-        with replace(options, nodes=(addresses,)).client() as client:
-            statuses += client.status()
+        is_good = any(is_leader(status, and_writes=writes) for status in statuses)
+        if addresses := others(client, statuses):
+            statuses += client.status(addresses)
     show(statuses, options.output())
     raise SystemExit(0 if is_good else 1)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
@@ -17,9 +18,11 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from kvclient import collection_requests, requests
 from kvclient.calls import LINKS_MAX, Calls, NodeStatus, document_method
 from kvclient.errors import NotApplied
+from kvclient.nodes import parse_nodes
 from kvclient.pipeline import Pipeline
 from kvclient.request_base import Argument, Arguments, Request
 from kvclient.subscription import AsyncSubscription, Subscription
+from kvclient.tls import TLS
 from kvclient.wire import Link, Timeouts, finish, in_background
 
 T = TypeVar("T")
@@ -42,6 +45,12 @@ class KVClient(Calls):
 
     `db` is the database. It defaults to the one in an address such as redis://host:port/1, then to the environment
     variable KVCLIENT_DB, then to 0.
+
+    `username` and `password` default to those in an address such as redis://user:password@host, then to KVCLIENT_USER
+    and KVCLIENT_PASSWORD or KVCLIENT_PASSWORD_FILE. The default user's password also defaults to KVNODE_PASSWORD.
+
+    `tls` is a bool, a TLS or an ssl.SSLContext. It defaults to the scheme of a URL (rediss:// or redis://), then to
+    KVCLIENT_TLS and the variables that TLS describes. The node's certificate and hostname are verified.
 
     Keys and values can be bytes, str (encoded as UTF-8) or int, and other types raise TypeError. They are returned as
     bytes. A failed command raises CommandError, NotApplied or Unknown (see `kvclient.errors`).
@@ -92,9 +101,10 @@ class KVClient(Calls):
         """
         return finish(self._subscribe(Subscription, channels, patterns, shard_channels))
 
-    def status(self) -> list[NodeStatus]:
-        """Query all configured nodes in parallel and return a NodeStatus for each."""
-        answers = [in_background(partial(finish, self._status(node))) for node in self._nodes]
+    def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
+        """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each."""
+        asked = self._nodes if nodes is None else parse_nodes(nodes)
+        answers = [in_background(partial(finish, self._status(node))) for node in asked]
         return [answer.result() for answer in answers]
 
     command = _method(requests.command)
@@ -203,9 +213,16 @@ class AsyncKVClient(Calls):
     """
 
     def __init__(
-        self, nodes: str | Sequence[str] | None = None, *, db: int | None = None, timeouts: Timeouts | None = None
+        self,
+        nodes: str | Sequence[str] | None = None,
+        *,
+        db: int | None = None,
+        timeouts: Timeouts | None = None,
+        username: str | bytes | None = None,
+        password: str | bytes | None = None,
+        tls: bool | TLS | ssl.SSLContext | None = None,
     ) -> None:
-        super().__init__(nodes, db=db, timeouts=timeouts)
+        super().__init__(nodes, db=db, timeouts=timeouts, username=username, password=password, tls=tls)
         self._pid = os.getpid()
         self._slots = asyncio.Semaphore(LINKS_MAX)
 
@@ -275,9 +292,10 @@ class AsyncKVClient(Calls):
         """
         return await self._subscribe(AsyncSubscription, channels, patterns, shard_channels)
 
-    async def status(self) -> list[NodeStatus]:
-        """Query all configured nodes in parallel and return a NodeStatus for each."""
-        return list(await asyncio.gather(*map(self._status, self._nodes)))
+    async def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
+        """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each."""
+        asked = self._nodes if nodes is None else parse_nodes(nodes)
+        return list(await asyncio.gather(*map(self._status, asked)))
 
     command = _async_method(requests.command)
     ping = _async_method(requests.ping)

@@ -73,7 +73,7 @@ class Conversation:
         except BaseException:
             self._lose(link, "interrupted")
             raise
-        self._client.track_database(link, request, reply)
+        self._client.track_state(link, request, reply)
         if ends:
             self._end()
             self._client.release_link(link)

@@ -4,11 +4,16 @@ KVError
 ├── CommandError     The command failed and changed nothing, except that a script keeps its writes up to the error.
 │   └── NoSuchKey    UPD or RENAME named a key that does not exist.
 ├── NotApplied       No node accepted the command. It will never be applied, so it is safe to retry.
+│   ├── AuthenticationError  The password is missing or wrong.
+│   ├── PermissionDenied     The user may not run the command. This is also a CommandError.
+│   └── TLSError             A certificate was rejected, or only one side uses TLS.
 ├── Unknown          The command may have been applied, or may be applied later. Read the data to find out.
 └── SubscriptionLost A subscription's connection ended. Messages published since then are not delivered.
 """
 
 from __future__ import annotations
+
+import re
 
 
 class KVError(Exception):
@@ -41,6 +46,26 @@ class NotApplied(KVError):
     """The command was not applied and never will be, so it is safe to retry."""
 
 
+class AuthenticationError(NotApplied):
+    """The password is missing or wrong, or the user is unknown or disabled. `code` is NOAUTH or WRONGPASS."""
+
+    @property
+    def code(self) -> str:
+        found = re.search(r"\b(?:NOAUTH|WRONGPASS)\b", self.text)
+        return found[0] if found else ""
+
+
+class PermissionDenied(CommandError, NotApplied):
+    """The user may not run the command, or may not access one of its keys or channels.
+
+    A call that is denied inside a script raises a plain CommandError, because the script keeps its earlier writes.
+    """
+
+
+class TLSError(NotApplied):
+    """No TLS connection could be set up, or the node requires one. The client never falls back to plain text."""
+
+
 class Unknown(KVError):
     """The command was sent, but its outcome is unknown. It may have been applied, or may be applied later."""
 
@@ -49,7 +74,24 @@ class SubscriptionLost(KVError):
     """A subscription's connection ended. A new subscription does not receive the messages published in between."""
 
 
-_KINDS = dict.fromkeys(("LOADING", "CLUSTERDOWN", "MISCONF", "OOM"), NotApplied) | {"UNKNOWN": Unknown}
+class Refusal(str):
+    """The reason why a node does not admit this client. `error` is the exception to raise if no other node does."""
+
+    error: type[NotApplied]
+
+    def __new__(cls, text: str, error: type[NotApplied]) -> Refusal:
+        refusal = super().__new__(cls, text)
+        refusal.error = error
+        return refusal
+
+
+_KINDS: dict[str, type[KVError]] = {
+    **dict.fromkeys(("LOADING", "CLUSTERDOWN", "MISCONF", "OOM"), NotApplied),
+    **dict.fromkeys(("NOAUTH", "WRONGPASS"), AuthenticationError),
+    "NOPERM": PermissionDenied,
+    "UNKNOWN": Unknown,
+}
+_DISCARDED_FOR_NOPERM = "EXECABORT Transaction discarded because of: NOPERM "
 _DISCARDED_FOR_OOM = "EXECABORT Transaction discarded because of: OOM "
 FAILOVER_CODES = frozenset({"LOADING", "CLUSTERDOWN"})
 """Errors worth retrying on another node, which may have finished loading or may be able to reach a quorum."""
@@ -59,6 +101,8 @@ def from_reply(text: str) -> KVError:
     """Return the exception for an error reply. `text` is the reply without its leading '-'."""
     if text.startswith(_DISCARDED_FOR_OOM):
         return NotApplied(text)
+    if text.startswith(_DISCARDED_FOR_NOPERM):
+        return PermissionDenied(text)
     return _KINDS.get(text.partition(" ")[0], from_result)(text)
 
 

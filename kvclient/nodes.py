@@ -1,6 +1,7 @@
 """Parsing of node addresses. These forms are accepted:
 
     host:port  [::1]:port  host (port 3000)  :port (127.0.0.1)  redis://host:port  redis://host:port/database
+    redis://user:password@host:port/database  redis://:password@host  redis://password@host  rediss://… (TLS)
     A=host:port,B=host:port/peerport,…       the format of KVNODE_CLUSTER
 
 Surrounding whitespace and quotes are ignored. A bare number is rejected: the user means a port, but the resolver would
@@ -12,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from urllib.parse import unquote_to_bytes
 
 DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 3000
@@ -19,10 +21,10 @@ NODES_VARIABLE = "KVCLIENT_NODES"
 DB_VARIABLE = "KVCLIENT_DB"
 CLUSTER_VARIABLE = "KVNODE_CLUSTER"
 
-_INVISIBLE = "\ufeff\u200b"  # byte-order mark and zero-width space
+INVISIBLE = "\ufeff\u200b"  # byte-order mark and zero-width space
 _QUOTES = {'"': '"', "'": "'", "“": "”", "‘": "’", "„": "“"}
 _ADDRESS = re.compile(
-    r"(?P<scheme>redis://)?"
+    r"(?P<scheme>rediss?://)?"
     r"(?:\[(?P<ipv6>[^\[\]]*:[^\[\]]*)\]|(?P<host>(?:[\w.%-]|[^\0-\x7f])*))"
     r"(?::(?P<port>[0-9]{1,5}))?"
     r"(?(scheme)(?:/(?P<db>[0-9]{1,9})?)?)",
@@ -31,17 +33,23 @@ _ADDRESS = re.compile(
 _MEMBER = re.compile(r"[\w.-]+=([^=]*)")
 # The peer port or peer address that may follow a member's client port.
 _PEER = re.compile(r"(:[0-9]+)/(?:[^/]*:)?[0-9]+$")
-_CREDENTIALS = re.compile(r"@|[?&](?:username|password)\s*=", re.IGNORECASE)
+_LOGIN = re.compile(r"(rediss?://)((?:(?!rediss?://).)*)@", re.IGNORECASE | re.DOTALL)
+_QUERY_CREDENTIALS = re.compile(r"[?&](?:username|password)\s*=", re.IGNORECASE)
+_URL_FORM = "redis[s]://user:password@host:port/db"
+_NOT_QUOTED = "a URL, or a word next to it,"
 _DATABASE = re.compile(r"[?&]db=([0-9]+)")
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """The client address of one node. `db` is the database in its URL, if any."""
+    """The client address of one node. The other fields come from its URL; `tls` is None without one."""
 
     host: str
     port: int
     db: int | None = field(default=None, compare=False)
+    tls: bool | None = field(default=None, compare=False)
+    username: bytes = field(default=b"", compare=False, repr=False)
+    password: bytes = field(default=b"", compare=False, repr=False)
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -52,67 +60,96 @@ DEFAULT_NODES = tuple(Node(DEFAULT_HOST, port) for port in (3000, 3001, 3002))
 
 def clean(text: str) -> str:
     """Strip the whitespace and paired quotes that editors, env files and spreadsheets leave around a value."""
-    text = text.strip().strip(_INVISIBLE).strip()
+    text = text.strip().strip(INVISIBLE).strip()
     while len(text) >= 2 and _QUOTES.get(text[0]) == text[-1] and not {text[0], text[-1]} & set(text[1:-1]):
-        text = text[1:-1].strip().strip(_INVISIBLE).strip()
+        text = text[1:-1].strip().strip(INVISIBLE).strip()
     return text
 
 
 def parse_node(text: str) -> Node:
-    """Parse one address. Raises ValueError with a message for the user."""
-    address = clean(text)
-    _reject_credentials(address)
+    """Parse one address. Raises ValueError with a message for the user, which never quotes a URL."""
+    address, logins = _take_credentials(clean(text))
+    node = _parse_address(address, _NOT_QUOTED if logins or "://" in address else repr(text))
+    return replace(node, username=logins[0][0], password=logins[0][1]) if logins else node
+
+
+def _parse_address(address: str, shown: str) -> Node:
     found = _ADDRESS.fullmatch(address)
     port = int(found["port"] or DEFAULT_PORT) if found else 0
     if not address or found is None or not 0 < port < 65536:
-        raise ValueError(f"{text!r} is not a valid address: {_why_invalid(address)}")
+        raise ValueError(f"{shown} is not a valid address: {_why_invalid(address)}")
     host = found["ipv6"] or found["host"] or DEFAULT_HOST
     if host.isdigit():
-        raise ValueError(f"{text!r} is not a valid address: port {host} has no host; use host:port")
-    return Node(host, port, int(found["db"]) if found["db"] else None)
+        raise ValueError(f"{shown} is not a valid address: the port has no host; use host:port")
+    tls = found["scheme"].lower() == "rediss://" if found["scheme"] else None
+    return Node(host, port, int(found["db"]) if found["db"] else None, tls)
 
 
-def _reject_credentials(text: str) -> None:
-    """Raise ValueError if `text` contains a username or password. The message must not quote the text."""
-    if _CREDENTIALS.search(text):
-        raise ValueError("an address contains a username or password, but kvnode has no authentication; use host:port")
+def _take_credentials(text: str) -> tuple[str, list[tuple[bytes, bytes]]]:
+    """Return `text` without the credentials in its URLs, and each URL's user and password. Raises ValueError.
+
+    They extend to the last @ before the next URL, so a password may contain unescaped separators. As in redis-cli, a
+    single word is a password.
+    """
+    if _QUERY_CREDENTIALS.search(text):
+        raise ValueError(f"a URL has a username or password as a query parameter; use {_URL_FORM}")
+    logins = []
+    for _, login in _LOGIN.findall(text):
+        username, password = login.split(":", 1) if ":" in login else ("", login)
+        if username or password:
+            logins.append((_unescape(username), _unescape(password)))
+    text = _LOGIN.sub(r"\1", text)
+    if "@" in text:
+        raise ValueError(f"an address has a username or password but is not a URL of the form {_URL_FORM}")
+    return text, logins
+
+
+def _unescape(text: str) -> bytes:
+    return unquote_to_bytes(text.encode("utf-8", "surrogateescape"))
 
 
 def _why_invalid(address: str) -> str:
     scheme, is_url, _ = address.lower().partition("://")
     if is_url:
-        if scheme == "rediss":
-            return "kvnode does not support TLS; use redis:// or host:port"
-        if scheme != "redis":
-            return "the only supported URL scheme is redis://"
+        if scheme not in ("redis", "rediss"):
+            return "the only supported URL schemes are redis:// and rediss://"
         if database := _DATABASE.search(address):
-            return f"put the database in the path, as in redis://host:port/{database[1]}"
+            return f"put the database in the path, as in {scheme}://host:port/{database[1]}"
         if "?" in address:
             return "URL query parameters are not supported"
+        return f"expected host:port or [::1]:port in {_URL_FORM}, with special characters percent-encoded"
     return "expected host:port or [::1]:port, with commas between addresses"
 
 
 def parse_nodes(texts: str | Iterable[str]) -> tuple[Node, ...]:
     """Parse a list of addresses and drop duplicates. Raises ValueError with a message for the user.
 
-    Each string may hold several addresses, separated by commas or whitespace.
+    Each string may hold several addresses, separated by commas or whitespace. The database, scheme and credentials of
+    one URL apply to all nodes.
     """
-    if isinstance(texts, str):
-        texts = [texts]
-    words = [word for text in texts for word in _words(text)]
+    # Take the credentials before splitting, because a password may contain a separator.
+    taken = [_take_credentials(clean(text)) for text in ([texts] if isinstance(texts, str) else texts)]
+    logins = {login for _, some in taken for login in some}
+    words = [word for text, _ in taken for word in _words(text)]
     if not words:
         raise ValueError("no node address was given")
-    nodes = [parse_node(word) for word in words]
+    # Safety: any part of a malformed URL may be a part of its password.
+    has_url = any("://" in word for word in words)
+    nodes = [_parse_address(word, _NOT_QUOTED if has_url else repr(word)) for word in words]
     databases = sorted({node.db for node in nodes if node.db is not None})
     if len(databases) > 1:
         raise ValueError(f"the addresses select different databases: {', '.join(map(str, databases))}")
-    return tuple(dict.fromkeys(replace(node, db=databases[0]) if databases else node for node in nodes))
+    schemes = {node.tls for node in nodes if node.tls is not None}
+    if len(schemes) > 1:  # Safety: a failover must not send the password and the data in plain text.
+        raise ValueError("the addresses mix redis:// and rediss://; use the same scheme for all")
+    if len(logins) > 1:
+        raise ValueError("the addresses have different usernames or passwords; all nodes must have the same")
+    shared = (next(iter(databases), None), next(iter(schemes), None), *next(iter(logins), (b"", b"")))
+    return tuple(dict.fromkeys(Node(node.host, node.port, *shared) for node in nodes))
 
 
 def _words(text: str) -> list[str]:
     """Split `text` into addresses, dropping the member IDs and peer addresses of the KVNODE_CLUSTER format."""
-    text = clean(text)
-    _reject_credentials(text)  # Check before splitting, because a password may contain a separator.
     if ";" in text:
         raise ValueError("separate node addresses with commas, not semicolons")
     words = [clean(word) for word in re.sub(r"\s*=\s*", "=", text).replace(",", " ").split()]

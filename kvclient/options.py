@@ -6,7 +6,7 @@ import os
 import re
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import click
@@ -15,6 +15,7 @@ from kvclient.client import KVClient
 from kvclient.errors import KVError
 from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, NODES_VARIABLE, clean
 from kvclient.output import Form, Output
+from kvclient.security_options import OPTIONS, SecurityOptions
 from kvclient.streams import standard_streams
 from kvclient.wire import Timeouts
 from kvclient.words import did_you_mean
@@ -27,17 +28,15 @@ TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.05, 86_400
 class Options:
     """The values of the common options. An option after the command name overrides one before it."""
 
-    nodes: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = field(default=(), repr=False)  # A URL may hold a password.
     form: Form | None = None
     timeouts: Timeouts = _TIMES
     tells_nothing: bool = False
     db: int | None = None
+    security: SecurityOptions = field(default_factory=SecurityOptions)
 
     def client(self) -> KVClient:
-        try:
-            return KVClient(self.nodes or None, db=self.db, timeouts=self.timeouts)
-        except ValueError as error:  # An address or a database in the options or the environment is invalid.
-            raise click.UsageError(str(error)) from None
+        return self.security.client(self.nodes or None, db=self.db, timeouts=self.timeouts)
 
     def output(self) -> Output:
         """Return an Output in the chosen format. The default is pretty on a terminal and raw otherwise."""
@@ -61,7 +60,8 @@ def _common(*names: str, **settings: Any) -> click.Option:
 
     def store(context: click.Context, parameter: click.Parameter, value: Any) -> None:
         if value not in (None, ()) and value is not False:
-            setattr(context.ensure_object(Options), str(parameter.name), value)
+            options = context.ensure_object(Options)
+            setattr(options.security if names[0] in OPTIONS else options, str(parameter.name), value)
 
     return click.Option(names, expose_value=False, callback=store, **settings)
 
@@ -82,7 +82,7 @@ COMMON_OPTIONS = (
         "nodes",
         multiple=True,
         metavar="HOST:PORT",
-        help="Address of a node. Can be repeated. "
+        help="Address of a node, or a redis:// or rediss:// URL. Can be repeated. "
         f"Default: ${NODES_VARIABLE}, else ${CLUSTER_VARIABLE}, else ports 3000 to 3002 on localhost.",
     ),
     _DATABASE,
@@ -103,6 +103,7 @@ COMMON_OPTIONS = (
     _form(Form.RAW, "Print raw bytes. This is the default for pipes and files."),
     _form(Form.PRETTY, "Format replies like redis-cli. This is the default on a terminal."),
     _form(Form.JSON, "Print each reply as one line of JSON."),
+    *(_common(name, **settings) for name, settings in OPTIONS.items()),
 )
 
 

@@ -11,7 +11,8 @@ import encodings.idna  # noqa: F401 - or a connecting thread imports it, and a f
 import os
 import select
 import socket
-from collections.abc import Callable, Coroutine
+import ssl
+from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,8 +23,11 @@ from weakref import WeakSet
 import hiredis
 from hiredis import ProtocolError
 
+from kvclient.credentials import ANONYMOUS, Credentials
+from kvclient.errors import AuthenticationError, Refusal, TLSError, from_reply
 from kvclient.nodes import Node
 from kvclient.replies import INCOMPLETE, ErrorReply, Reader
+from kvclient.tls import OMIT_TLS, USE_TLS, Cipher, explain
 
 T = TypeVar("T")
 
@@ -34,6 +38,8 @@ RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
 """The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
 WHY_CLOSED = "a node closes waiting connections if it shuts down or has no leader"
+ECHOED_ARGUMENTS = ", with args beginning with:"
+"""In the error for an unknown command, this is followed by the command's arguments."""
 TIMEOUT_S_MAX = 2_000_000
 """A longer timeout counts as none, because poll(2) takes a 32-bit number of milliseconds."""
 _KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
@@ -46,6 +52,8 @@ def reason_of(failure: Exception) -> str:
         return "timed out"
     if isinstance(failure, socket.gaierror | UnicodeError):
         return "cannot resolve the hostname"
+    if isinstance(failure, ssl.SSLError):
+        return f"TLS error: {getattr(failure, 'reason', None) or 'unknown'}".replace("_", " ")
     if isinstance(failure, ProtocolError):
         return "the server does not speak the Redis protocol"
     return (getattr(failure, "strerror", None) or str(failure)).lower()
@@ -116,14 +124,20 @@ class _Replies:
 
 
 class Link:
-    """A connection to one node. It starts with HELLO 3 to select RESP3.
+    """A connection to one node. It starts with the TLS handshake, if any, and HELLO 3 to select RESP3 and log in.
 
-    `db` is the database that the connection has selected, or None if that is not known.
+    `db` is the database that the connection has selected, and `credentials` are those that it has authenticated with.
+    Each is None if it is not known.
     """
 
-    def __init__(self, node: Node, timeouts: Timeouts) -> None:
+    def __init__(
+        self, node: Node, timeouts: Timeouts, credentials: Credentials = ANONYMOUS, tls: ssl.SSLContext | None = None
+    ) -> None:
         self.node = node
         self.db: int | None = 0
+        self.credentials: Credentials | None = credentials
+        self._tls = tls
+        self._cipher: Cipher | None = None
         self._timeouts = timeouts
         self._opening: Future[str] | None = None
         self._socket: Any = None
@@ -147,7 +161,7 @@ class Link:
     def open(self) -> Future[str]:
         """Start connecting in the background, or return the attempt that was already started.
 
-        The future's result is "" on success, or else the reason for the failure.
+        The future's result is "" on success, or else the reason for the failure, which may be a Refusal.
         """
         if self._opening is None:
             self._opening = in_background(self._open)
@@ -163,10 +177,34 @@ class Link:
                     self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
             self._reader = Reader()
             self.db = 0
-            greeting = self.ask(pack(("HELLO", 3)), self._timeouts.node_s)
+            return (self._tls and self._start_tls(self._tls)) or self._greet()
+        except ssl.SSLError as error:  # TLS 1.3 reports a rejected client certificate only in place of the first reply.
+            return explain(error, self.node.host)
         except FAILURES as failure:
             return reason_of(failure)
-        return greeting if isinstance(greeting, ErrorReply) else ""
+
+    def _start_tls(self, context: ssl.SSLContext) -> str:
+        try:
+            self._cipher = Cipher(context, self.node.host)
+        except ValueError:
+            return Refusal("the hostname cannot be used with TLS", TLSError)
+        self._set_timeout(self._timeouts.node_s)
+        try:
+            self._cipher.shake_hands(self._socket)
+        except (TimeoutError, ConnectionError) as failure:  # This is no Refusal: the node may be busy or restarting.
+            return f"{reason_of(failure)} during the TLS handshake; {OMIT_TLS}"
+        return ""
+
+    def _greet(self) -> str:
+        credentials = self.credentials = self.credentials or ANONYMOUS
+        greeting = self.ask(pack(credentials.hello()), self._timeouts.node_s)
+        if not isinstance(greeting, ErrorReply):
+            return ""
+        if isinstance(from_reply(greeting), AuthenticationError):
+            return credentials.explain(greeting)
+        if self._tls is None and "TLS" in greeting.partition(ECHOED_ARGUMENTS)[0]:
+            return Refusal(f"the node requires TLS; {USE_TLS}", TLSError)
+        return greeting.partition(ECHOED_ARGUMENTS)[0]  # Safety: a server without HELLO would repeat the password.
 
     def is_open(self) -> bool:
         """Whether the connection is ready for a command.
@@ -177,18 +215,35 @@ class Link:
         self.drop_if_inherited()
         if self._opening is None or not self._opening.done():
             return False
-        if not self._opening.result() and not self._reader.has_data() and not self.wait(0):
+        if not self._opening.result() and self._is_silent():
             return True
         self.close()
         return False
+
+    def _is_silent(self) -> bool:
+        """Whether the node has sent nothing unread. TLS messages without data, such as session tickets, are skipped."""
+        try:
+            while not self._reader.has_data() and not (self._cipher and self._cipher.has_ended):
+                if not self.wait(0):
+                    return True
+                self.receive()
+        except FAILURES:
+            pass
+        return False
+
+    def _set_timeout(self, timeout_s: float) -> None:
+        self._socket.settimeout(timeout_s if timeout_s < TIMEOUT_S_MAX else None)
+
+    def _encrypt(self, command: bytes) -> Iterable[bytes]:
+        return (command,) if self._cipher is None else self._cipher.encrypt(command)
 
     def ask(self, command: bytes, timeout_s: float, count: int = 1) -> Any:
         """Send a command and return its reply. The connection is unusable after one of FAILURES is raised.
 
         If `command` holds `count` pipelined commands, return the first error, or else the last reply.
         """
-        self._socket.settimeout(timeout_s if timeout_s < TIMEOUT_S_MAX else None)
-        self._socket.sendall(command)
+        self._set_timeout(timeout_s)
+        self.send(command)
         replies = _Replies(self._reader, count)
         while not replies.is_complete():
             self.receive()
@@ -199,15 +254,17 @@ class Link:
         loop = asyncio.get_running_loop()
         self._socket.setblocking(False)
         async with asyncio.timeout(timeout_s if timeout_s < TIMEOUT_S_MAX else None):
-            await loop.sock_sendall(self._socket, command)
+            for data in self._encrypt(command):
+                await loop.sock_sendall(self._socket, data)
             replies = _Replies(self._reader, count)
             while not replies.is_complete():
                 self._feed(await loop.sock_recv(self._socket, RECEIVED_MAX))
         return replies.found
 
     def send(self, command: bytes) -> None:
-        """Send a short command without waiting for its reply."""
-        self._socket.sendall(command)
+        """Send a command without waiting for its reply. In asyncio, it must be short."""
+        for data in self._encrypt(command):
+            self._socket.sendall(data)
 
     def wait(self, timeout_s: float) -> bool:
         """Wait until `receive` would not block. Return False if the timeout expires first."""
@@ -250,7 +307,12 @@ class Link:
     def _feed(self, data: bytes) -> None:
         if not data:
             raise ConnectionError("connection closed by server")
-        self._reader.feed(data)
+        if self._cipher is not None:
+            data = self._cipher.decrypt(data)
+            if not data and self._cipher.has_ended:
+                raise ConnectionError("connection closed by server")
+        if data:
+            self._reader.feed(data)
 
     def close(self) -> None:
         """Close the connection. If it is still being opened, close it when the attempt finishes."""

@@ -47,7 +47,6 @@ def test_an_address(text: str, node: Node) -> None:
         "a b:1",
         "redis://a:1/x",
         "redis://a:1?db=2",
-        "rediss://a:1",
         "http://a:1",
         "4310",
         "4310:3000",
@@ -108,21 +107,16 @@ def test_a_port_parted_from_its_host_is_not_another_host(text: str) -> None:
         parse_nodes(text)
 
 
-def test_semicolons_and_passwords() -> None:
+def test_semicolons() -> None:
     with pytest.raises(ValueError, match="with commas, not semicolons"):
         parse_nodes("a:1;b:2")
-    with pytest.raises(ValueError, match="a username or password") as refused:
-        parse_nodes("redis://:secret@a:1")
-    assert "secret" not in str(refused.value)
 
 
 @pytest.mark.parametrize(
     ("url", "cause"),
     [
         ("redis://a:1?db=3", "put the database in the path, as in redis://host:port/3"),
-        ("rediss://a:1", "does not support TLS"),
-        ("REDISS://a:1/0", "does not support TLS"),
-        ("unix:///run/redis.sock", "the only supported URL scheme is redis://"),
+        ("unix:///run/redis.sock", "the only supported URL schemes are redis:// and rediss://"),
         ("redis://a:1/0?protocol=3", "query parameters are not supported"),
         ("redis://a:99999/0", "expected host:port"),
     ],
@@ -130,13 +124,3 @@ def test_semicolons_and_passwords() -> None:
 def test_the_error_for_an_unsupported_url_names_the_cause(url: str, cause: str) -> None:
     with pytest.raises(ValueError, match=cause):
         parse_nodes(url)
-
-
-@pytest.mark.parametrize(
-    "url",
-    ["rediss://user:secret@a:1/2", "redis://:secret,x@a:1", "redis://:secret x@a:1", "redis://a:1?password=secret"],
-)
-def test_a_password_is_named_as_the_cause_but_not_shown(url: str) -> None:
-    with pytest.raises(ValueError, match="kvnode has no authentication") as refused:
-        parse_nodes(url)
-    assert "secret" not in str(refused.value)
