@@ -8,10 +8,12 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode import __version__
+from kvnode.access.categories import CATEGORIES, categories_of
+from kvnode.access.key_flags import flagged_keys
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
-from kvnode.reply import CommandError, Reply, Status
-from kvnode.store.commands.arguments import parse_int64, syntax_error
+from kvnode.reply import CommandError, Members, Reply, Status
+from kvnode.store.commands.arguments import keyword, syntax_error
 from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, command, declare
 from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import all_commands, find_full, resolve
@@ -45,20 +47,30 @@ def count(host: Host, session: Session, args: Command) -> Reply:
     "COMMAND|GETKEYS command [arg [arg ...]]", SESSION, "Return the arguments of a command that are keys", loading=True
 )
 def keys(host: Host, session: Session, args: Command) -> Reply:
-    request = args[2:]
+    return [key for run, _ in _flagged_keys(args[2:]) for key in run]
+
+
+@command(
+    "COMMAND|GETKEYSANDFLAGS command [arg [arg ...]]",
+    SESSION,
+    "Return the keys of a command, and what it does with each",
+    loading=True,
+)
+def keys_and_flags(host: Host, session: Session, args: Command) -> Reply:
+    return [[key, Members(list(map(Status, flags.split())))] for run, flags in _flagged_keys(args[2:]) for key in run]
+
+
+def _flagged_keys(request: Command) -> list[tuple[list[bytes], str]]:
     if find_full(request[0]) is None:
         raise CommandError("ERR Invalid command specified")
     try:
         spec = resolve(request)
     except CommandError:
         raise CommandError("ERR Invalid number of arguments specified for command") from None
-    if spec.group == "scripting":
-        found = request[3 : 3 + parse_int64(request[2])] if len(request) > 2 else []
-    else:
-        found = spec.keys_of(request)
+    found = flagged_keys(spec, request)
     if not found:
         raise CommandError("ERR The command has no key arguments")
-    return list[Reply](found)
+    return found
 
 
 @command(
@@ -106,7 +118,7 @@ def _docs_of_argument(arg: Arg) -> Reply:
 @command(
     "COMMAND|INFO [command-name [command-name ...]]",
     SESSION,
-    "Return the arity, flags and key positions of commands",
+    "Return the arity, flags, key positions and ACL categories of commands",
     loading=True,
     complexity=EVERY_COMMAND,
 )
@@ -119,7 +131,7 @@ def info(host: Host, session: Session, args: Command) -> Reply:
 
 
 def _info_of(spec: CommandSpec) -> Reply:
-    """The three empty arrays are the ACL categories, the tips and the key specifications."""
+    """The two empty arrays are the tips and the key specifications."""
     flags = _flags(
         readonly=spec.kind is READ,
         write=spec.kind is WRITE,
@@ -130,8 +142,10 @@ def _info_of(spec: CommandSpec) -> Reply:
         stale=spec.loading,
         fast=spec.complexity == "O(1)",
     )
+    found = categories_of(spec)
+    categories: list[Reply] = [Status(f"@{category}") for category in CATEGORIES if category in found]
     subcommands = [_info_of(each) for each in spec.subcommands]
-    return [spec.name.lower(), spec.arity, flags, *spec.keys, [], [], [], subcommands]
+    return [spec.name.lower(), spec.arity, flags, *spec.keys, categories, [], [], subcommands]
 
 
 def _flags(**flags: bool) -> Reply:
@@ -139,7 +153,7 @@ def _flags(**flags: bool) -> Reply:
 
 
 @command(
-    "COMMAND|LIST [FILTERBY PATTERN pattern]",
+    "COMMAND|LIST [FILTERBY <ACLCAT category|PATTERN pattern>]",
     SESSION,
     "List the names of the supported commands",
     loading=True,
@@ -147,11 +161,14 @@ def _flags(**flags: bool) -> Reply:
 )
 def names(host: Host, session: Session, args: Command) -> Reply:
     options = args[2:]
-    every = [spec.name.lower() for each in all_commands() for spec in (each, *each.subcommands)]
+    every = {spec.name.lower(): spec for each in all_commands() for spec in (each, *each.subcommands)}
     if not options:
         return list[Reply](every)
-    if [option.upper() for option in options[:2]] != [b"FILTERBY", b"PATTERN"] or len(options) != 3:
+    if len(options) != 3 or keyword(options[0]) != b"FILTERBY" or keyword(options[1]) not in (b"ACLCAT", b"PATTERN"):
         raise syntax_error()
+    if keyword(options[1]) == b"ACLCAT":
+        category = keyword(options[2]).lower().decode("latin-1")
+        return [name for name, spec in every.items() if category in categories_of(spec)]
     DEFAULT_LIMITS.check_pattern(options[2])
     matches = matcher(options[2].lower())
     return [name for name in every if matches(name.encode())]

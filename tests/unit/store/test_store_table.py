@@ -180,8 +180,8 @@ def test_docs_of_everything() -> None:
 
 def test_info() -> None:
     get, mset, unknown, client = ask(b"COMMAND", b"INFO", b"get", b"mset", b"nosuch", b"client|id")
-    assert repr(get) == "['get', 2, [+readonly, +fast], 1, 1, 1, [], [], [], []]"
-    assert repr(mset) == "['mset', -3, [+write, +denyoom], 1, -1, 2, [], [], [], []]"
+    assert repr(get) == "['get', 2, [+readonly, +fast], 1, 1, 1, [+@read, +@string, +@fast], [], [], []]"
+    assert repr(mset) == "['mset', -3, [+write, +denyoom], 1, -1, 2, [+@write, +@string, +@slow], [], [], []]"
     assert unknown is None
     assert client[:2] == ["client|id", 2]
     assert len(ask(b"COMMAND", b"INFO")) == len(ask(b"COMMAND")) == ask(b"COMMAND", b"COUNT") == len(COMMANDS)
@@ -190,6 +190,9 @@ def test_info() -> None:
 def test_list() -> None:
     assert ask(b"COMMAND", b"LIST") == [row.name.lower() for row in ROWS]
     assert ask(b"COMMAND", b"LIST", b"filterby", b"pattern", b"GET*E*") == ["getdel", "getex", "getrange", "getset"]
+    transaction = ["discard", "exec", "multi", "unwatch", "watch"]
+    assert ask(b"COMMAND", b"LIST", b"FILTERBY", b"aclcat", b"Transaction") == transaction
+    assert ask(b"COMMAND", b"LIST", b"FILTERBY", b"ACLCAT", b"\xff") == []
     with pytest.raises(CommandError, match="syntax error"):
         ask(b"COMMAND", b"LIST", b"FILTERBY", b"MODULE")
     with pytest.raises(CommandError, match="pattern is too long"):
@@ -217,7 +220,7 @@ def test_help_of_a_container() -> None:
         (b"mset", "key value [key value ...]"),
         (b"scan", "cursor [MATCH pattern] [COUNT count] [TYPE type]"),
         (b"client|reply", "<ON|OFF|SKIP>"),
-        (b"hello", "[protover [SETNAME clientname]]"),
+        (b"hello", "[protover [AUTH username password] [SETNAME clientname]]"),
         (b"dbsize", ""),
     ],
 )

@@ -1,0 +1,64 @@
+"""The ACL categories of commands, compared with those of a real redis-server."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.access.categories import CATEGORIES, OTHER_REDIS_COMMANDS, categories_of
+from kvnode.node.commands.table import COMMANDS
+from kvnode.store.commands.spec import SESSION, declare
+from tests.differential.test_against_redis import redis_version
+from tests.evaluating import running_redis
+
+SPECS = {spec.name.lower(): spec for command in COMMANDS for spec in (command, *command.subcommands)}
+DISCOVERY = ("ckquorum", "get-master-addr-by-name", "master", "masters", "myid", "replicas", "sentinels", "slaves")
+RELATIVES = {
+    "client|no-touch": "client|setname",
+    "client|replyseq": "client|reply",
+    "client|setinfo": "client|setname",
+    "debug|digest": "debug",
+    "debug|help": "debug",
+    "delex": "getdel",
+    "delifeq": "getdel",
+    "range": "scan",
+    "sentinel": "config",
+    "sentinel|failover": "failover",
+    "sentinel|help": "config|help",
+    **{f"sentinel|{name}": "client|id" for name in DISCOVERY},
+    "upd": "set",
+}
+"""For each command that Redis 7.0 lacks, the Redis command whose categories it has. A new command must be added."""
+
+
+@pytest.fixture(scope="module")
+def redis_categories(tmp_path_factory):
+    if redis_version() != "7.0":
+        pytest.skip("redis-server 7.0 is not installed (Debian 12: apt-get install redis-server)")
+    with running_redis(tmp_path_factory.mktemp("redis")) as redis:
+        assert [name.decode() for name in redis.ask("ACL", "CAT")] == list(CATEGORIES)
+        rows = [row for command in redis.ask("COMMAND") for row in (command, *command[9])]
+    return {row[0].decode(): {category.decode().lstrip("@") for category in row[6]} for row in rows}
+
+
+def test_categories_equal_those_of_redis(redis_categories):
+    expected = {name: redis_categories.get(RELATIVES.get(name, name)) for name in SPECS}
+    assert {name: categories_of(spec) for name, spec in SPECS.items()} == expected
+
+
+def test_every_command_of_redis_is_known(redis_categories):
+    assert redis_categories.keys() - SPECS.keys() - OTHER_REDIS_COMMANDS == set()
+
+
+def test_other_commands_are_not_in_the_table():
+    assert OTHER_REDIS_COMMANDS.isdisjoint(SPECS)
+
+
+def test_an_application_may_find_the_leader_but_not_replace_it():
+    for name in DISCOVERY:
+        assert categories_of(SPECS[f"sentinel|{name}"]) == {"connection", "slow"}
+    assert categories_of(SPECS["sentinel|failover"]) == {"admin", "dangerous", "slow"}
+
+
+@pytest.mark.parametrize("group", ["server", "sentinel", "cluster", "new"])
+def test_a_new_server_command_is_administrative(group):
+    assert categories_of(declare("NEW", SESSION, "", group=group)) == {"admin", "dangerous", "slow"}
