@@ -332,9 +332,10 @@ _REQUEST: Final[list[Rule]] = [
 _is_request: Final = row_of(*_REQUEST)
 _is_script: Final = row_of(is_a(bytes), lambda value: type(value) in (bytes, bool))
 _is_script_request: Final = row_of(*_REQUEST, some(_is_script, 1))
-_IN_DATABASE: Final[list[Rule]] = [*_REQUEST, some(_is_script), lambda n: type(n) is int and 0 <= n < DATABASES]
-_is_database_request: Final = row_of(*_IN_DATABASE)
-_is_user_request: Final = row_of(*_IN_DATABASE, is_a(bytes), is_a(bytes))
+_is_database_request: Final = row_of(*_REQUEST, some(_is_script), lambda n: type(n) is int and 0 < n < DATABASES)
+_is_user_request: Final = row_of(
+    *_REQUEST, some(_is_script), lambda n: type(n) is int and 0 <= n < DATABASES, is_a(bytes), is_a(bytes)
+)
 _BY_NAME: Final[dict[str, Rule]] = {
     "requests": some(
         lambda row: _is_request(row) or _is_script_request(row) or _is_database_request(row) or _is_user_request(row),

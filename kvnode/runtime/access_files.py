@@ -78,7 +78,7 @@ class AccessFiles:
         self._pipes: dict[str, bytes] = {}
         self._hub: Hub
         self._logger: Any
-        self._loaded = self._signatures()
+        self._loaded = self._polled = self._signatures()
         try:
             self.access = Access(self._read_users(config))
             self.tls = load_tls(config)
@@ -171,21 +171,24 @@ class AccessFiles:
         config = self._wanted
         if self._origin.file is None and not (config.password_file or config.acl_file or config.tls_cert_file):
             return
-        previous = self._loaded
         while True:
             await asyncio.sleep(POLL_S)
-            current = await asyncio.to_thread(self._signatures)
-            changed = [part for part, now in current.items() if now == previous[part] and now != self._loaded[part]]
-            previous = current
-            # With `protected`, one part may have been refused because of another.
-            for part in [part for part in current if part in changed or (changed and part in self.errors)]:
-                self._loaded = self._loaded | {part: current[part]}
-                try:
-                    await self._reload(part)
-                except (ConfigError, AclError, TlsError) as error:
-                    self._report_failure(part, error)
-                if part == "config" and part not in self.errors:
-                    break  # The other parts may name different files now.
+            await self.poll()
+
+    async def poll(self) -> None:
+        previous, self._polled = self._polled, await asyncio.to_thread(self._signatures)
+        current = self._polled
+        stable = [part for part in current if current[part] == previous[part]]
+        changed = [part for part in stable if current[part] != self._loaded[part]]
+        # With `protected`, one part may have been refused because of another.
+        for part in [part for part in stable if part in changed or (changed and part in self.errors)]:
+            self._loaded = self._loaded | {part: current[part]}
+            try:
+                await self._reload(part)
+            except (ConfigError, AclError, TlsError) as error:
+                self._report_failure(part, error)
+            if part == "config" and part not in self.errors:
+                return  # The other parts may name different files now.
 
     async def _reload(self, part: str) -> None:
         config = self._wanted

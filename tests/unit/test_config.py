@@ -20,6 +20,7 @@ from kvnode.config import (
     load_members,
     parse_members,
 )
+from kvnode.settings import ACCESS_FILES
 
 
 def write(path: Path, text: str) -> Path:
@@ -194,9 +195,35 @@ def test_quotes_around_each_member_are_not_one_pair_around_all() -> None:
 
 
 @pytest.mark.parametrize("empty", ["", " ", '""', "\r"])
-def test_an_empty_variable_is_not_set(empty: str) -> None:
+def test_an_empty_variable_is_not_set_unless_it_names_an_access_file(empty: str) -> None:
     environment = {f"KVNODE_{name.upper()}": empty for name in (*SETTINGS, "data", "cluster", "config")}
+    for name in ACCESS_FILES:
+        variable = f"KVNODE_{name.upper()}"
+        with pytest.raises(ConfigError, match=f"{variable}: the path is empty"):
+            load({"id": "A"}, {variable: environment.pop(variable)})
     assert load({"id": "A"}, environment) == load({"id": "A"}, {})
+
+
+def test_access_files_are_relative_to_the_config_file_that_names_them(tmp_path: Path) -> None:
+    file = write(tmp_path / "kvnode.toml", 'id = "A"\nacl_file = "users.acl"\n')
+    config = load({"password_file": "password"}, {}, file)
+    assert (config.acl_file, config.password_file) == (str(tmp_path / "users.acl"), "password")
+
+
+def test_tls_settings_that_would_have_no_effect_are_refused() -> None:
+    files = {"id": "A", "tls_cert_file": "c", "tls_key_file": "k", "tls_ca_file": "a"}
+    assert load(files, {}).tls_peers == "required"
+    assert faults(files | {"tls_key_file": None}) == ["--tls-cert-file: TLS also needs tls_key_file"]
+    assert "TLS also needs tls_cert_file" in faults({"id": "A", "tls_peers": "required"})[0]
+    [fault] = faults(files | {"tls_clients": "optional", "tls_client_certificates": "required"})
+    assert 'needs tls_clients = "required"' in fault
+
+
+def test_a_password_in_the_wrong_place_is_refused_without_being_shown(tmp_path: Path) -> None:
+    file = write(tmp_path / "kvnode.toml", 'id = "A"\npassword = "hunter2"\n')
+    with pytest.raises(ConfigError, match="use password_file or KVNODE_PASSWORD") as error:
+        load({}, {"KVNODE_REQUIREPASS": "hunter2"}, file)
+    assert (len(error.value.faults), "hunter2" in str(error.value)) == (2, False)
 
 
 def test_a_file_with_a_byte_order_mark_and_any_line_ends_is_read(tmp_path: Path) -> None:
@@ -312,7 +339,7 @@ def test_redis_settings_get_specific_advice(tmp_path: Path) -> None:
     file = write(tmp_path / "kvnode.toml", 'id = "A"\nbind = "0.0.0.0"\nrequirepass = "x"\n')
     assert faults({}, file=file) == [
         f"bind in {file}: unknown setting; use listen",
-        f"requirepass in {file}: unknown setting; kvnode has no authentication yet",
+        f"requirepass in {file}: unknown setting; settings hold no secrets; use password_file or KVNODE_PASSWORD",
     ]
 
 

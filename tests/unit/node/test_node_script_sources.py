@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.node import wire
+from kvnode.node.forwarding.messages import Forward, ForwardReplies
 from kvnode.store import script_sources
 from kvnode.store.commands import scripts
 from kvnode.store.script_sources import sha_of
@@ -266,8 +267,14 @@ def test_script_load_is_repeated_when_the_leader_dies():
 
 def test_scripts_are_not_logged_below_version_2():
     cluster = led_by("A", cluster_version_max=1)
-    replies = pipeline(cluster.client("B"), load(CREDIT), "SCRIPT FLUSH", [b"\0SCRIPTLOAD", CREDIT])
-    assert replies == [sha_of(CREDIT), b"OK", "-ERR replicated scripts need cluster version 2"]
+    replies = pipeline(cluster.client("B"), load(CREDIT), "SCRIPT FLUSH")
+    assert replies == [sha_of(CREDIT), b"OK"]
+    # A follower that runs 0.2.0 lets its clients send internal commands.
+    cluster.hold("A>B")
+    cluster.inject("B", "A", Forward(cluster["A"].raft.term, [[1, 2, False, 0, 1_000, [[b"\0SCRIPTLOAD", CREDIT]]]]))
+    cluster.settle()
+    [[_, _, reply, _]] = cluster.messages("A>B", ForwardReplies)[-1].outcomes
+    assert reply == b"-ERR replicated scripts need cluster version 2\r\n"
     assert cluster.log("A") == [("LEVEL", 1)]
 
 
