@@ -25,6 +25,7 @@ from kvnode.cli.restore import restore
 from kvnode.cli.start import start
 from kvnode.cli.status import status
 from kvnode.cli.transfer_leader import transfer_leader
+from kvnode.cli.user import user
 from kvnode.cli.verify import repair, verify
 from kvnode.config import ConfigError
 
@@ -55,5 +56,5 @@ def main() -> None:
 
 
 _CLUSTER_COMMANDS = start, cluster, status, transfer_leader, replace_member, checkpoint
-for command in (*_CLUSTER_COMMANDS, inspect_log, verify, repair, backup, restore):
+for command in (*_CLUSTER_COMMANDS, user, inspect_log, verify, repair, backup, restore):
     main.add_command(command)

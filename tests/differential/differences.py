@@ -121,7 +121,8 @@ DIFFERENCES = (
     Difference(
         "MULTI",
         "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, "
-        "`DEBUG DIGEST`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY` or `CLIENT REPLYSEQ`.",
+        "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, or an `ACL` "
+        "subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
         is_same=True,
     ),
     Difference("EXEC", "Outside a transaction, `EXEC` with extra arguments does not unwatch keys.", is_same=True),
@@ -191,7 +192,13 @@ DIFFERENCES = (
     ),
     Difference("OBJECT|IDLETIME", "Always 0.", _always(":", 0)),
     Difference("OBJECT|REFCOUNT", "Always 1.", _always(":", 1)),
-    Difference("AUTH", "Always fails, because kvnode has no authentication."),
+    Difference("AUTH", "Not allowed inside a transaction. Repeated failures are slowed down."),
+    Difference("ACL|SETUSER ACL|DELUSER ACL|SAVE", "Always fails. `kvnode user` edits each node's ACL file instead."),
+    Difference("ACL|LIST ACL|GETUSER", "Command rules keep their order instead of being recomputed."),
+    Difference("ACL|LOAD", "Reloads this node only. A node also reloads its ACL file whenever that changes."),
+    Difference("ACL|LOG", "Covers this node. Names are truncated to 256 bytes."),
+    Difference("ACL|CAT", "Lists kvnode's commands. The `SENTINEL` queries are in `@connection`, not `@admin`."),
+    Difference("ACL|DRYRUN", "At most 256 arguments."),
     Difference("CLUSTER", "Always fails, like Redis with cluster support disabled."),
     Difference("READONLY", "Lets this node serve the connection's reads locally, so they may be stale."),
     Difference("READWRITE", "Makes the connection's reads linearizable again."),
@@ -205,7 +212,7 @@ DIFFERENCES = (
     Difference("INFO", "The [fields](MONITORING.md) differ."),
     Difference("LATENCY|HISTOGRAM", "Always empty."),
     # These replies describe the server or the connection, so they cannot be compared.
-    Difference("CLIENT COMMAND CONFIG DEBUG HELLO LATENCY MEMORY QUIT RESET ROLE SLOWLOG TIME", ""),
+    Difference("ACL CLIENT COMMAND CONFIG DEBUG HELLO LATENCY MEMORY QUIT RESET ROLE SLOWLOG TIME", ""),
 )
 
 REDIS_COMMANDS = Path(__file__).with_name("redis-7.0.txt")

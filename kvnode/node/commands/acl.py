@@ -1,13 +1,222 @@
-"""The ACL subcommands. They describe the users of this node, which come from its files."""
+"""The ACL subcommands. They describe the users of this node, which come from its files.
+
+Safety: A transaction carries the replies of its session commands to the leader. Every subcommand whose reply may hold
+a password or its hash is therefore refused inside MULTI.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from itertools import islice
+from secrets import token_hex
+from typing import Final
+
+from kvnode.access.categories import CATEGORIES, categories_of
+from kvnode.access.denials import COMMAND, Entry
+from kvnode.access.permissions import Selector
+from kvnode.access.rules import AclError, describe
+from kvnode.access.users import User
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
-from kvnode.reply import Reply
-from kvnode.store.commands.spec import SESSION, command
+from kvnode.reply import OK, CommandError, Members, Reply
+from kvnode.store.commands.arguments import keyword, parse_int64, printable
+from kvnode.store.commands.scores import score_reply
+from kvnode.store.commands.spec import SESSION, Reading, command
+from kvnode.store.commands.table import all_commands, find, find_full, resolve
+
+ENTRIES_SHOWN: Final = 10
+PASSWORD_BITS: Final = 256
+PASSWORD_BITS_MAX: Final = 4096
+USERS_AT_ONCE: Final = 500
+ERROR_BYTES_MAX: Final = 1024
+
+
+def _optional_argument(args: Command) -> bytes | None:
+    if len(args) > 3:
+        name = printable(args[1])
+        raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{name}'. Try ACL HELP.")
+    return args[2] if len(args) == 3 else None
+
+
+# Users
 
 
 @command("ACL|WHOAMI", SESSION, "Return the name of this connection's user", loading=True)
 def acl_whoami(host: Host, session: Session, args: Command) -> Reply:
     return session.username
+
+
+@command(
+    "ACL|LIST",
+    SESSION,
+    "Return each user's rules and password hashes, as lines of an ACL file",
+    loading=True,
+    no_multi=True,
+    complexity="O(N) for N users",
+)
+def acl_list(host: Host, session: Session, args: Command) -> Reading:
+    return _each_user(host.gate.access.users.by_name, describe)
+
+
+@command(
+    "ACL|USERS", SESSION, "Return the names of all users", loading=True, no_multi=True, complexity="O(N) for N users"
+)
+def acl_users(host: Host, session: Session, args: Command) -> Reading:
+    return _each_user(host.gate.access.users.by_name, lambda user: user.name)
+
+
+def _each_user(users: dict[bytes, User], show: Callable[[User], bytes]) -> Reading:
+    """A reload replaces the dict instead of changing it, so all slices see the same users."""
+    shown: list[Reply] = []
+    for count, name in enumerate(sorted(users)):
+        if count and count % USERS_AT_ONCE == 0:
+            yield
+        shown.append(show(users[name]))
+    return shown
+
+
+@command("ACL|GETUSER username", SESSION, "Return a user's rules and password hashes", loading=True, no_multi=True)
+def acl_getuser(host: Host, session: Session, args: Command) -> Reply:
+    user = host.gate.access.users.by_name.get(args[2])
+    if user is None:
+        return None
+    root, *others = user.permissions.selectors
+    return {
+        "flags": Members(["on" if user.is_on else "off", *([] if user.needs_password else ["nopass"])]),
+        "passwords": list(user.hashes),
+        **_selector_fields(root),
+        "selectors": [_selector_fields(selector) for selector in others],
+    }
+
+
+def _selector_fields(selector: Selector) -> dict[Reply, Reply]:
+    return {"commands": selector.commands_text, "keys": selector.keys_text, "channels": selector.channels_text}
+
+
+@command("ACL|LOAD", SESSION, "Reload this node's users from its files now", loading=True, no_multi=True)
+def acl_load(host: Host, session: Session, args: Command) -> Reply:
+    try:
+        host.gate.access.reload_users()
+    except AclError as error:
+        reason = printable(str(error).encode("utf-8", "surrogateescape"), ERROR_BYTES_MAX)
+        raise CommandError(f"ERR {reason}. The previous users stay in effect.") from None
+    return OK
+
+
+@command(
+    "ACL|GENPASS [bits:int]", SESSION, "Return a random password, of 256 bits by default", loading=True, no_multi=True
+)
+def acl_genpass(host: Host, session: Session, args: Command) -> Reply:
+    """Safety: The node's own random generator is predictable, so this uses the operating system's."""
+    given = _optional_argument(args)
+    bits = PASSWORD_BITS if given is None else parse_int64(given)
+    if not 0 < bits <= PASSWORD_BITS_MAX:
+        raise CommandError(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to "
+            f"{PASSWORD_BITS_MAX}"
+        )
+    digits = (bits + 3) // 4
+    return token_hex(digits)[:digits]
+
+
+# Permissions
+
+
+@command("ACL|CAT [category]", SESSION, "List the ACL categories, or the commands in one of them", loading=True)
+def acl_cat(host: Host, session: Session, args: Command) -> Reply:
+    given = _optional_argument(args)
+    if given is None:
+        return list(CATEGORIES)
+    category = printable(given).lower()
+    if category not in CATEGORIES:
+        raise CommandError(f"ERR Unknown category '{printable(given)}'")
+    specs = [spec for each in all_commands() for spec in (each, *each.subcommands)]
+    return [spec.name.lower() for spec in specs if category in categories_of(spec)]
+
+
+@command(
+    "ACL|DRYRUN username command [arg [arg ...]]",
+    SESSION,
+    "Check whether a user may run a command, without running it",
+    loading=True,
+)
+def acl_dryrun(host: Host, session: Session, args: Command) -> Reply:
+    user, request = host.gate.access.users.by_name.get(args[2]), args[3:]
+    if user is None:
+        raise CommandError(f"ERR User '{printable(args[2])}' not found")
+    spec = find(request[0])
+    if spec is not None and spec.subcommands and len(request) > 1:
+        spec = find_full(b"%b|%b" % (request[0], request[1]))
+    if spec is None or spec.internal_name:
+        raise CommandError(f"ERR Command '{printable(request[0])}' not found")
+    denial = user.permissions.check(resolve(request), request)
+    if denial is None:
+        return OK
+    verb = b"run" if denial.reason == COMMAND else b"access"
+    return b"This user has no permissions to %b the '%b' %b" % (verb, denial.name, denial.reason.encode())
+
+
+@command(
+    "ACL|LOG [count:int|RESET]",
+    SESSION,
+    "Return this node's latest denied commands and failed logins, 10 by default, or clear them",
+    loading=True,
+    no_multi=True,  # A failed login may have a password in place of the user's name.
+)
+def acl_log(host: Host, session: Session, args: Command) -> Reply:
+    entries, given = host.gate.access.denials.entries, _optional_argument(args)
+    if given is not None and keyword(given) == b"RESET":
+        entries.clear()
+        return OK
+    count = ENTRIES_SHOWN if given is None else max(parse_int64(given), 0)
+    now_ms = host.context().now_ms
+    return [_log_entry(entry, now_ms) for entry in islice(reversed(entries.values()), count)]
+
+
+def _log_entry(entry: Entry, now_ms: float) -> Reply:
+    return {
+        "count": entry.count,
+        "reason": entry.denial.reason,
+        "context": entry.context,
+        "object": entry.denial.name,
+        "username": entry.username,
+        "age-seconds": score_reply(max(round(now_ms - entry.last_ms), 0) / 1000),
+        "client-info": entry.client.rstrip("\n"),
+    }
+
+
+# Changes, which only the ACL file can make
+
+
+def _not_supported(name: str, advice: str) -> CommandError:
+    """Safety: The error repeats no argument, because one may be a password."""
+    return CommandError(
+        f"ERR ACL {name} is not supported, because each node reads its users from its ACL file. {advice}"
+    )
+
+
+@command(
+    "ACL|SETUSER username [rule [rule ...]]",
+    SESSION,
+    "Always fail; use `kvnode user add` instead",
+    loading=True,
+    no_multi=True,
+)
+def acl_setuser(host: Host, session: Session, args: Command) -> Reply:
+    raise _not_supported("SETUSER", "Run `kvnode user add` for each node, or edit the file.")
+
+
+@command(
+    "ACL|DELUSER username [username ...]",
+    SESSION,
+    "Always fail; use `kvnode user remove` instead",
+    loading=True,
+    no_multi=True,
+)
+def acl_deluser(host: Host, session: Session, args: Command) -> Reply:
+    raise _not_supported("DELUSER", "Run `kvnode user remove` for each node, or edit the file.")
+
+
+@command("ACL|SAVE", SESSION, "Always fail, because a node never writes its ACL file", loading=True, no_multi=True)
+def acl_save(host: Host, session: Session, args: Command) -> Reply:
+    raise _not_supported("SAVE", "There is nothing to save; `kvnode user` changes the file itself.")

@@ -1,0 +1,318 @@
+"""`kvnode user`: manage the users in an ACL file."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import shlex
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+from click.decorators import FC
+
+from kvnode.cli.common import Failure, Refusal, config_option, warn
+from kvnode.config import PASSWORD_VARIABLE, load_access_files
+from kvnode.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
+
+if TYPE_CHECKING:
+    from kvnode.access.users import User
+    from kvnode.cli.user_file import UserFile
+
+GENERATED_BYTES = 32
+SHORT_PASSWORD_BYTES = 16
+EXIT_CODES = """\b
+Exit codes:
+  0  success
+  1  the user exists or is missing, or the file could not be written
+  2  invalid usage, rules, configuration or ACL file
+"""
+
+
+def _file_options(command: FC) -> FC:
+    text = "The ACL file. [env: KVNODE_ACL_FILE; default: acl_file in the config file]"
+    return click.option("--acl-file", metavar="FILE", help=text)(config_option(command))
+
+
+_password_option = click.option(
+    "--password-file",
+    metavar="FILE",
+    help="Read the password from FILE (- for standard input) instead of generating it.",
+)
+
+
+@click.group(short_help="Add, remove and list the users in an ACL file.")
+def user() -> None:
+    """Manage the users in an ACL file.
+
+    Each node has its own ACL file, and reloads it within a second of a change. These commands edit one file and contact
+    no node, so copy the result to every node, or repeat the command there with --password-file.
+    """
+
+
+# With a short option such as -h, click would take it out of a rule such as -flushall.
+@user.command(epilog=EXIT_CODES, context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]})
+@click.argument("name")
+@click.argument("rules", nargs=-1)
+@_password_option
+@click.option("--replace", "replaces", is_flag=True, help="Replace the rules and the passwords of an existing user.")
+@click.option("--keep-passwords", is_flag=True, help="Replace only the rules of an existing user.")
+@_file_options
+def add(
+    name: str,
+    rules: tuple[str, ...],
+    password_file: str | None,
+    replaces: bool,
+    keep_passwords: bool,
+    acl_file: str | None,
+    file: Path | None,
+) -> None:
+    """Add a user and print its generated password.
+
+    The password is shown only once, because the file stores only its SHA-256. RULES have Redis's ACL syntax; quote the
+    ones with ~, &, *, | or #.
+
+    Without RULES, the user suits an application: it may use all keys and channels, and all commands except FLUSHALL,
+    FLUSHDB, SWAPDB and the admin commands. Patterns replace its keys and channels, and a -rule denies more. With a
+    +rule, the user gets only what RULES grant. For an existing user, its current rules take the place of the defaults.
+
+    \b
+    Examples:
+      kvnode user add app > app.password
+      kvnode user add shop '~shop:*' '&shop:*' -keys
+      kvnode user add admin '~*' '&*' +@all
+      kvnode user add shop '~shop:*' +@read --keep-passwords
+      kvnode user add default off
+    """
+    from kvnode.access.users import DEFAULT
+    from kvnode.cli.user_file import editing
+    from kvnode.cli.user_rules import build_user, parse_name, split_rules
+
+    if "-h" in (name, *rules):
+        click.echo(click.get_current_context().get_help())
+        return
+    words, username = split_rules(rules), parse_name(name)
+    path, node_password_file = _paths(acl_file, file)
+    if username == DEFAULT and node_password_file:
+        raise Refusal("password_file already defines the default user, and a node refuses to have it in both places")
+    given = _read_password(password_file)
+    with editing(path, may_be_missing=not keep_passwords) as acl:
+        old = _existing(acl, name) if keep_passwords else acl.users.get(username)
+        if old is not None and not (replaces or keep_passwords):
+            raise Failure(
+                f"the user {name} already exists in {path}. Use --keep-passwords to change its rules, --replace to "
+                "change its password too, or `kvnode user rotate` to change the password without downtime"
+            )
+        new = build_user(username, words, old)
+        has_password_rule = bool(new.hashes) or not new.needs_password or (keep_passwords and b"resetpass" in words)
+        if has_password_rule + keep_passwords + bool(given) > 1:
+            raise Refusal("use only one of --password-file, --keep-passwords and a rule about passwords")
+        generated = b""
+        if keep_passwords and old is not None:
+            new = replace(new, hashes=old.hashes, needs_password=old.needs_password)
+        elif given or (new.is_on and not has_password_rule):
+            generated = b"" if given else _generate_password()
+            new = _with_password(new, given or generated)
+        _save(acl, new, generated)
+    _say(f"{'Added' if old is None else 'Replaced'} the user {name} in {path}: {_summary(new)}")
+    if old is None and not words:
+        _say("It may use all keys, channels and commands, except FLUSHALL, FLUSHDB, SWAPDB and the admin commands.")
+    if username == DEFAULT and PASSWORD_VARIABLE in os.environ:
+        warn(f"a node that has {PASSWORD_VARIABLE} set refuses an ACL file that defines the default user")
+    if new.is_on:
+        _warn_about_rules(new)
+    elif b"off" not in words:
+        warn("this user is disabled; add the rule `on` to enable it")
+    _conclude(acl, node_password_file)
+
+
+@user.command(epilog=EXIT_CODES, short_help="Change a user's password without downtime.")
+@click.argument("name")
+@_password_option
+@click.option("--finish", is_flag=True, help="Remove all passwords except the one that was added last.")
+@_file_options
+def rotate(name: str, password_file: str | None, finish: bool, acl_file: str | None, file: Path | None) -> None:
+    """Give a user another password and print it. The old passwords stay valid.
+
+    Once every node has the file and every client has the new password, run the command again with --finish. Nodes then
+    close the connections that logged in with an old password.
+    """
+    from kvnode.cli.user_file import editing
+
+    if finish and password_file is not None:
+        raise Refusal("--finish and --password-file are mutually exclusive")
+    path, node_password_file = _paths(acl_file, file)
+    given = _read_password(password_file)
+    generated = b"" if given or finish else _generate_password()
+    with editing(path) as acl:
+        old = _existing(acl, name)
+        if not old.needs_password or not old.hashes:
+            raise Failure(f"the user {name} has no password to rotate; set one with `kvnode user add --replace`")
+        new = replace(old, hashes=old.hashes[-1:]) if finish else _with_password(old, given or generated)
+        _save(acl, new, generated)
+    if finish:
+        _say(f"The user {name} in {path} now has only its newest password ({len(old.hashes) - 1} removed).")
+    else:
+        _say(f"Added a password for the user {name} in {path}.")
+        _say(f"When all clients use it, remove the old one with `kvnode user rotate {shlex.quote(name)} --finish`.")
+    _conclude(acl, node_password_file)
+
+
+@user.command(epilog=EXIT_CODES)
+@click.argument("name")
+@_file_options
+def remove(name: str, acl_file: str | None, file: Path | None) -> None:
+    """Remove a user. Nodes then close its connections."""
+    from kvnode.cli.user_file import editing
+
+    path, node_password_file = _paths(acl_file, file)
+    with editing(path) as acl:
+        acl.write(_existing(acl, name).name, None)
+    _say(f"Removed the user {name} from {path}.")
+    if name == "default" and not node_password_file:
+        warn(
+            "removing the default user reopens it: unless a node has a password, it starts with full access for "
+            "anyone, and until it restarts it may refuse this file. To disable the user instead, run "
+            "`kvnode user add default off`"
+        )
+    _conclude(acl, node_password_file, warns=name != "default")
+
+
+@user.command("list", epilog=EXIT_CODES)
+@click.option("--json", "as_json", is_flag=True, help="Print a JSON array with one object per user.")
+@_file_options
+def list_users(as_json: bool, acl_file: str | None, file: Path | None) -> None:
+    """List the users and their rules, without password hashes."""
+    from kvnode.cli.user_file import UserFile
+
+    path, node_password_file = _paths(acl_file, file)
+    acl = UserFile(path)
+    users = list(acl.users.values())
+    if as_json:
+        click.echo(json.dumps([_as_json(each) for each in users], indent=2))
+    elif users:
+        width = max(len(_text(each.name)) for each in users)
+        click.echo("\n".join(f"{_text(each.name):{width}}  {_summary(each)}" for each in users))
+    else:
+        _say(f"{path} defines no users.")
+    _warn_if_open(acl, node_password_file)
+
+
+def _paths(acl_file: str | None, file: Path | None) -> tuple[Path, str]:
+    """Return the ACL file, and the node's password file or ""."""
+    if acl_file is not None and not acl_file.strip():
+        raise Refusal("--acl-file is empty")
+    paths = load_access_files({**os.environ, **({"KVNODE_ACL_FILE": acl_file} if acl_file else {})}, file)
+    if not paths["acl_file"]:
+        raise Refusal("no ACL file is set; use --acl-file, KVNODE_ACL_FILE, or --config with a file that sets acl_file")
+    return Path(paths["acl_file"]), paths["password_file"]
+
+
+def _existing(acl: UserFile, name: str) -> User:
+    found = acl.users.get(os.fsencode(name))
+    if found is None:
+        raise Failure(f"there is no user {name} in {acl.path}")
+    return found
+
+
+# Passwords
+
+
+def _generate_password() -> bytes:
+    """Hex digits need no escaping in a URL or a shell."""
+    return secrets.token_hex(GENERATED_BYTES).encode()
+
+
+def _read_password(source: str | None) -> bytes:
+    """Return b"" if there is no source. No error names the source, which may be a password typed by mistake."""
+    if source is None:
+        return b""
+    try:
+        if source == "-" and sys.stdin.isatty():
+            text = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
+        else:
+            with click.open_file(source, "rb") as stream:
+                text = decode_file(stream.read(16 * PASSWORD_BYTES_MAX))
+        password = parse_password(text)
+    except OSError as error:
+        raise Refusal(f"cannot read the password file: {error.strerror}") from None
+    except ValueError as error:
+        raise Refusal(f"cannot use the password file: {error}") from None
+    if len(password) < SHORT_PASSWORD_BYTES:
+        warn("this password is short, so anyone who can read its hash can probably guess it")
+    return password
+
+
+def _with_password(old: User, password: bytes) -> User:
+    """The new password goes last, even if the user has it already, because `rotate --finish` keeps the last one."""
+    from kvnode.access.users import hash_password
+
+    new = hash_password(password)
+    return replace(old, hashes=(*(each for each in old.hashes if each != new), new))
+
+
+def _save(acl: UserFile, new: User, generated: bytes) -> None:
+    from kvnode.access.rules import describe
+
+    acl.write(new.name, describe(new))
+    if generated:
+        click.echo(generated.decode())
+
+
+# Output. Standard output has only the password or the list, so that scripts can capture it.
+
+
+def _say(text: str) -> None:
+    click.echo(text, err=True)
+
+
+def _text(data: bytes) -> str:
+    return data.decode("utf-8", "backslashreplace")
+
+
+def _summary(user: User) -> str:
+    count = len(user.hashes)
+    passwords = f"{count} password{'' if count == 1 else 's'}" if user.needs_password else "nopass"
+    return f"{'on' if user.is_on else 'off'}, {passwords}, {_text(user.permissions.text)}"
+
+
+def _as_json(user: User) -> dict[str, object]:
+    return {
+        "name": _text(user.name),
+        "enabled": user.is_on,
+        "nopass": not user.needs_password,
+        "passwords": len(user.hashes),
+        "rules": _text(user.permissions.text),
+    }
+
+
+def _warn_about_rules(new: User) -> None:
+    kinds = {rule.lstrip(b"(")[:1] for rule in new.permissions.text.split()}
+    if b"+" not in kinds:
+        warn("this user may run no commands; add a rule such as +@read")
+    elif not kinds & {b"~", b"%"}:
+        warn("this user may access no keys; if it should, add a pattern such as '~app:*'")
+    if new.needs_password and not new.hashes:
+        warn("this user has no password, so it cannot log in; set one with --replace")
+    elif not new.needs_password:
+        warn("anyone can log in as this user, because it has the nopass rule")
+
+
+def _warn_if_open(acl: UserFile, node_password_file: str) -> None:
+    default = acl.users.get(b"default")
+    if default is not None and default.accepts(""):
+        warn("the default user is open, so clients need no password; run `kvnode user add default off --replace`")
+    elif default is None and not node_password_file:
+        warn(
+            f"unless the nodes have {PASSWORD_VARIABLE} or password_file, the default user is open and anyone has full "
+            "access; when all clients log in, run `kvnode user add default off`"
+        )
+
+
+def _conclude(acl: UserFile, node_password_file: str, *, warns: bool = True) -> None:
+    _say("Every node needs this change. Copy the file to the others; each reloads it within a second.")
+    if warns:
+        _warn_if_open(acl, node_password_file)
