@@ -14,6 +14,9 @@ Both sides check the last three fields (compatibility.py). A welcome has them on
 Safety: a member is the process that answers at its address. Another process with the same id, such as a replaced
 machine that has come back, has another run id. It is refused, so that its messages are not taken for the member's.
 
+Safety: on a TLS connection, the certificate must name the member at the other end, in both directions. The runtime has
+verified the certificate and passes its URIs, or None for a plain connection that the TLS mode allows.
+
 On the records channel, the receiver id may be empty, because `kvnode repair` knows only an address. The sender id may
 be empty too, because `kvnode backup` is not a member.
 
@@ -35,6 +38,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.config import Config
+from kvnode.members import BACKUP_URI, MEMBER_URI
 from kvnode.net.frames import FrameError, Frames, frame, unpack
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
@@ -51,6 +55,7 @@ LINES_MAX: Final = 50
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
 """Peers compare this text, including those that run older releases. Do not change it."""
 DUPLICATE_ID: Final = "another process with this member id answers at the member's address"
+TLS_REQUIRED: Final = "this peer port requires TLS with a member or backup certificate"
 WRONG_PORT: Final = b"-ERR this is a kvnode peer port; use the node's client port\r\n"
 
 
@@ -66,6 +71,7 @@ class Link:
         self.channel = channel
         self.is_dialed = is_dialed
         self.is_open = False
+        self.uris: tuple[str, ...] | None = None  # the URIs in the certificate of an accepted TLS connection
         self.since_ms = self.heard_ms = now_ms
         self.was_heard = False  # whether data has arrived since the last sweep, which updates `heard_ms`
         self.is_reply_pending = False  # whether a request on this link is waiting for its reply
@@ -180,15 +186,21 @@ class Links:
 
     # Opening and closing
 
-    def on_dialed(self, link_id: int, peer: str, channel: str, address: str) -> None:
+    def on_dialed(
+        self, link_id: int, peer: str, channel: str, address: str, uris: tuple[str, ...] | None = None
+    ) -> None:
         self._links[link_id] = Link(link_id, address, peer, channel, is_dialed=True, now_ms=self._turn.now_ms)
+        if uris is not None and MEMBER_URI + peer not in uris:
+            self.close(self._links[link_id], f"the certificate names {_describe_uris(uris)}, not member {peer}")
+            return
         who = self._cluster_id, self._node_id, peer, channel
         hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._level, int(self._turn.wall_ms)]
         self._links[link_id].sent_origin = self.compatibility.origin
         self._turn.outputs.link_writes.append((link_id, frame([*hello, *self.compatibility.fields()])))
 
-    def on_accepted(self, link_id: int, address: str) -> None:
+    def on_accepted(self, link_id: int, address: str, uris: tuple[str, ...] | None = None) -> None:
         self._links[link_id] = Link(link_id, address, "", "", is_dialed=False, now_ms=self._turn.now_ms)
+        self._links[link_id].uris = uris
 
     def on_closed(self, link_id: int) -> None:
         link = self._links.pop(link_id, None)
@@ -287,7 +299,7 @@ class Links:
         if link.is_dialed:
             self._on_answer(link, hello)
             return
-        reason = self._why_refuse(hello)
+        reason = self._why_refuse(hello, link.uris)
         if reason is not None:
             self._turn.outputs.link_writes.append((link.id, frame(["refused", reason])))
             level = "debug" if reason in self.refuses.values() else "warning"
@@ -338,10 +350,13 @@ class Links:
             return f"did not send its configuration; {ours}"
         return f"has {_describe_config(theirs, name)}; {ours}"
 
-    def _why_refuse(self, hello: list[Any]) -> str | None:
+    def _why_refuse(self, hello: list[Any], uris: tuple[str, ...] | None) -> str | None:
         if len(hello) < 6 or hello[0] != wire.MAGIC:
             return "not a kvnode peer handshake"
         _, version, its_cluster, sender, receiver, channel = hello[:6]
+        if uris is not None and not self._is_certified(uris, sender, channel):
+            wanted = f"member {sender!r:.80}" if sender != "" else "a member, or a backup on the records channel"
+            return f"the certificate names {_describe_uris(uris)}, not {wanted}"
         if type(version) is not int or version != wire.VERSION:
             return f"unsupported protocol version {version!r:.20}: this node uses {wire.VERSION}"
         if its_cluster != self._cluster_id:
@@ -353,6 +368,12 @@ class Links:
         if sender not in self._peers or channel not in wire.CHANNELS:
             return f"{sender!r:.80} is not a known peer, or {channel!r:.20} is not a known channel"
         return self.refuses.get(channel)
+
+    def _is_certified(self, uris: tuple[str, ...], sender: object, channel: object) -> bool:
+        if sender != "":
+            return isinstance(sender, str) and MEMBER_URI + sender in uris
+        is_member = any(MEMBER_URI + member in uris for member in self._members)
+        return channel == wire.RECORDS and (is_member or BACKUP_URI in uris)
 
     def _on_answer(self, link: Link, answer: list[Any]) -> None:
         if answer[:1] != ["welcome"]:
@@ -388,6 +409,11 @@ class Links:
         brings_records = link.channel == (wire.RECORDS if link.is_dialed else wire.DATA)
         link.frames.frame_bytes_max = self._frame_bytes_max if brings_records else wire.CONTROL_BYTES_MAX
         self._on_open(link)
+
+
+def _describe_uris(uris: tuple[str, ...]) -> str:
+    names = [f"member {uri.removeprefix(MEMBER_URI):.80}" for uri in uris if uri.startswith(MEMBER_URI)]
+    return " and ".join(names[:3]) or ("a backup" if BACKUP_URI in uris else "no member")
 
 
 def _describe_config(members: list[str], cluster_name: str) -> str:

@@ -10,16 +10,18 @@ import asyncio
 import fcntl
 import socket
 import termios
+import time
 from array import array
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import count
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from kvnode.access.state import Access
 from kvnode.config import Config, Member
-from kvnode.members import Address
+from kvnode.net.frames import frame
 from kvnode.node.disk_ops import Event
+from kvnode.node.links import TLS_REQUIRED, WRONG_PORT
 from kvnode.node.long_turns import extra_wait_ms
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
@@ -27,6 +29,8 @@ from kvnode.node.wire import DATA
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.output_limits import OutputLimits
 from kvnode.runtime.tls import Tls
+from kvnode.runtime.tls_connection import Connection
+from kvnode.runtime.tls_guard import ACCEPTED, CLIENT, DIALED, TlsGuard
 
 UNANSWERED_MS_MAX: Final = 5000
 """A peer connection is closed if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT)."""
@@ -38,6 +42,8 @@ LARGE_READ_BYTES: Final = 64 * 1024
 loop could read another 8 MB first, which takes about 100 MB of memory when parsed into short commands."""
 HANDSHAKE_WARNING_INTERVAL_S: Final = 60.0
 """Minimum interval between warnings about connections closed because of `handshakes_max`."""
+PLAIN_CLIENT_REFUSAL: Final = b"-ERR this node requires TLS; connect with rediss:// or --tls\r\n"
+PLAIN_PEER_REFUSAL: Final = frame(["refused", TLS_REQUIRED])
 
 
 class Hub:
@@ -53,7 +59,7 @@ class Hub:
     ) -> None:
         self.config = config
         self.access = Access()
-        self.tls: Tls | None = None
+        self.tls_guard = TlsGuard(loop, logger)
         self.machine: Node | RepairMode | None = None
         self.node: Node | None = None
         self.clients: dict[int, ClientConnection] = {}
@@ -88,12 +94,32 @@ class Hub:
             self.post("on_client_users_changed")
 
     def use_tls(self, tls: Tls | None) -> None:
-        """Put certificates and modes into effect."""
-        self.tls = tls
+        """Put certificates and modes into effect, and close the connections that they forbid."""
+        self.tls_guard.use(tls)
+        for client in list(self.clients.values()):
+            client.close_if_forbidden()
+        for link in list(self.links.values()):
+            if link.close_if_forbidden():
+                link.is_outdated = True
+
+    def check_tls(self) -> None:
+        """Close the connections whose TLS handshake takes too long, and warn of expiring certificates."""
+        if self.tls_guard.tls is None:
+            return
+        self.tls_guard.warn_of_expiry()
+        now_s = time.monotonic()
+        for client in list(self.clients.values()):
+            client.close_if_handshake_is_overdue(now_s)
+        for link in list(self.links.values()):
+            link.close_if_handshake_is_overdue(now_s)
 
     def tls_fields(self) -> Iterable[tuple[str, object]]:
         """Return the INFO fields about TLS."""
-        return ()
+        return [
+            *self.tls_guard.fields(),
+            ("plain_clients", sum(client.is_plain for client in self.clients.values())),
+            ("plain_peer_links", sum(link.is_plain for link in self.links.values())),
+        ]
 
     def add_pending_handshake(self, link: LinkConnection) -> None:
         """Track a connection that awaits its handshake, and close the oldest one if there are too many.
@@ -117,11 +143,6 @@ class Hub:
             self._handshakes_closed = 0
 
 
-def _address(transport: asyncio.BaseTransport) -> str:
-    peer = transport.get_extra_info("peername")
-    return str(Address(*peer[:2])) if peer else "?"
-
-
 def _local_host(transport: asyncio.BaseTransport) -> str:
     """A dual-stack socket reports an IPv4 address in IPv6 form, which IPv4 clients could not connect to."""
     local = transport.get_extra_info("sockname")
@@ -129,43 +150,46 @@ def _local_host(transport: asyncio.BaseTransport) -> str:
     return host.removeprefix("::ffff:") if "." in host else host
 
 
-class ClientConnection:
+class ClientConnection(Connection):
     """A client connection. While there is no node, `loading` answers its commands.
 
-    `write` caches the transport's method, because it is called for every reply. `is_known` is true while the current
-    node has a session for this client. It is cleared when the incarnation ends, so that the next node gets no events
-    for this connection.
+    `is_known` is true while the current node has a session for this client. It is cleared when the incarnation ends, so
+    that the next node gets no events for this connection. The session begins before a TLS handshake does, so that
+    unfinished handshakes count toward `clients_max`.
     """
 
     def __init__(self, hub: Hub) -> None:
+        super().__init__(hub.tls_guard, CLIENT, "")
         self.id = hub.next_id()
         self.hub = hub
-        self.transport: asyncio.Transport
-        self.write: Callable[[bytes], None]
         self.loading: LoadingClient | None = None
         self.is_known = False
         self.is_paused_by_node = self.is_backed_up = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)
-        self.write = self.transport.write
+        self.attach(transport)
         self.hub.clients[self.id] = self
-        address = _address(transport)
         if self.hub.node is not None:
             self.is_known = True
-            self._post("on_client", address, _local_host(transport))
+            self._post("on_client", self.address, _local_host(transport))
         elif len(self.hub.clients) > self.hub.config.clients_max:
             self.transport.abort()
         else:
             hub = self.hub
-            self.loading = LoadingClient(hub.config, hub.access, hub.loading, self.transport, self.id, address)
+            self.loading = LoadingClient(hub.config, hub.access, hub.loading, self.transport, self.id, self.address)
             hub.loading[self.id] = self.loading
 
     def _post(self, handler: str, *arguments: object) -> None:
         if self.is_known:
             self.hub.post(handler, self.id, *arguments)
 
+    def on_secured(self) -> None:
+        if self.loading is not None:
+            self.loading.transport = self.transport
+
     def data_received(self, data: bytes) -> None:
+        if self.is_new and not self.accept_first_bytes(data, PLAIN_CLIENT_REFUSAL):
+            return
         if self.loading is not None:
             self.loading.receive(data)
         elif self.is_known:
@@ -178,7 +202,7 @@ class ClientConnection:
         """Hand the session over to the node that has just started."""
         if self.loading is not None:
             self.is_known = True
-            self._post("on_client", _address(self.transport), _local_host(self.transport), self.loading.session)
+            self._post("on_client", self.address, _local_host(self.transport), self.loading.session)
             self.loading = None
             del self.hub.loading[self.id]
 
@@ -187,7 +211,7 @@ class ClientConnection:
 
         Do nothing and return False if the connection has unread input or is already closing.
         """
-        if self.transport.is_closing():
+        if self.transport.is_closing() or (self.secure is not None and self.secure.has_unread_input()):
             return False
         sock: socket.socket = self.transport.get_extra_info("socket")
         unread = array("i", [0])
@@ -202,6 +226,7 @@ class ClientConnection:
         return self.loading is None  # Stay half-open, because the client may still read replies.
 
     def connection_lost(self, error: Exception | None) -> None:
+        self.release_tls()
         self.hub.clients.pop(self.id, None)
         self.hub.loading.pop(self.id, None)
         self.hub.unread.discard(self.id)
@@ -221,25 +246,27 @@ class ClientConnection:
             self.transport.resume_reading()
 
 
-class LinkConnection:
+class LinkConnection(Connection):
     """A peer connection, either outgoing (`member` and `channel` are set) or accepted.
 
     An accepted connection is listed in the hub's `pending_handshakes` until the node's first write, which answers the
-    handshake.
+    handshake. With TLS, the node learns of a connection only once the certificate is verified. `is_outdated` is set if
+    a change of the TLS files or modes has closed the connection.
     """
 
     def __init__(self, hub: Hub, member: Member | None = None, channel: str = "") -> None:
+        super().__init__(hub.tls_guard, ACCEPTED if member is None else DIALED, "" if member is None else member.id)
         self.id = hub.next_id()
         self.hub = hub
-        self.transport: asyncio.Transport
-        self.write: Callable[[bytes], None]
         self.member = member
         self.channel = channel
         self.closed = asyncio.Event()
+        self.is_outdated = False
+        self._is_announced = False
         self._timeout_ms = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)
+        self.attach(transport)
         if self.hub.machine is None:
             self.transport.abort()  # The log is not open yet. The peer will reconnect.
             return
@@ -251,13 +278,28 @@ class LinkConnection:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, LINK_KEEPALIVE_S)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, LINK_KEEPALIVE_S)
         self.update_timeout()
-        self.write = self.transport.write
+        tls = self.hub.tls_guard.tls
+        if self.member is None:
+            self.hub.add_pending_handshake(self)
+            if tls is None:
+                self._announce(None)
+        elif tls is not None and self.hub.tls_guard.why_plain_is_refused(DIALED):
+            self.begin_tls(tls)
+            self.on_handshake_input()
+        else:
+            self._announce(None)
+
+    def on_secured(self) -> None:
+        self._announce(() if self.certificate is None else self.certificate.uris)
+
+    def _announce(self, uris: tuple[str, ...] | None) -> None:
+        """Tell the node of this connection. If TLS was turned on since it was accepted, this happens a second time."""
+        self._is_announced = True
         if self.member is None:
             self.write = self._write_first
-            self.hub.add_pending_handshake(self)
-            self.hub.post("on_accepted", self.id, _address(transport))
+            self.hub.post("on_accepted", self.id, self.address, uris)
         else:
-            self.hub.post("on_dialed", self.id, self.member.id, self.channel, _address(transport))
+            self.hub.post("on_dialed", self.id, self.member.id, self.channel, self.address, uris)
 
     def update_timeout(self) -> None:
         """Set TCP_USER_TIMEOUT. It also expires if the peer's receive buffer stays full, as it may during a script."""
@@ -272,12 +314,12 @@ class LinkConnection:
         """Write without waiting for the event loop, after any data that is already buffered.
 
         uvloop holds writes until the end of its iteration, unless they take the buffer above its high-water mark."""
-        transport = self.transport
-        if not transport.is_closing():
-            low, high = transport.get_write_buffer_limits()
-            transport.set_write_buffer_limits(transport.get_write_buffer_size())
-            transport.write(data)
-            transport.set_write_buffer_limits(high, low)
+        raw = self.raw
+        if not self.transport.is_closing():
+            low, high = raw.get_write_buffer_limits()
+            raw.set_write_buffer_limits(raw.get_write_buffer_size())
+            self.transport.write(data)
+            raw.set_write_buffer_limits(high, low)
 
     def _write_first(self, data: bytes) -> None:
         self.hub.pending_handshakes.pop(self.id, None)
@@ -285,8 +327,17 @@ class LinkConnection:
         self.write(data)
 
     def data_received(self, data: bytes) -> None:
-        if self.id in self.hub.links:
-            self.hub.post("on_link_bytes", self.id, data)
+        if self.id not in self.hub.links:
+            return
+        if self.is_new:
+            if not self.accept_first_bytes(data, WRONG_PORT if data.startswith(b"*") else PLAIN_PEER_REFUSAL):
+                return
+            if not self._is_announced:
+                self._announce(None)
+        self.hub.post("on_link_bytes", self.id, data)
+
+    def eof_received(self) -> bool:
+        return False
 
     def pause_writing(self) -> None:
         """Stop reading from a peer that does not read its replies, so that they cannot pile up without limit.
@@ -301,6 +352,7 @@ class LinkConnection:
             self.transport.resume_reading()
 
     def connection_lost(self, error: Exception | None) -> None:
+        self.release_tls()
         self.hub.pending_handshakes.pop(self.id, None)
         if self.hub.links.pop(self.id, None) is not None:
             self.hub.post("on_link_closed", self.id)

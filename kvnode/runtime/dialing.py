@@ -92,6 +92,7 @@ async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
     while True:
         while hub.machine is None or channel not in hub.machine.channels:  # noqa: ASYNC110 - rare and brief
             await asyncio.sleep(DIAL_AGAIN_S[0])
+        is_outdated = False
         for address in await name.addresses():
             connection = LinkConnection(hub, member, channel)
             protocol = cast(asyncio.Protocol, connection)
@@ -102,8 +103,10 @@ async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
                 continue
             before = loop.time()
             await connection.closed.wait()
-            if loop.time() - before > 1:
+            is_outdated = connection.is_outdated
+            if is_outdated or loop.time() - before > 1:
                 attempt = 0
                 break
-        await asyncio.sleep(DIAL_AGAIN_S[min(attempt, len(DIAL_AGAIN_S) - 1)])
-        attempt += 1
+        if not is_outdated:  # After a change of the TLS settings, the member is there, and waits for heartbeats.
+            await asyncio.sleep(DIAL_AGAIN_S[min(attempt, len(DIAL_AGAIN_S) - 1)])
+            attempt += 1

@@ -273,6 +273,7 @@ class Runtime:
         """Run the periodic checks, and schedule the next call."""
         self.watchdog.wind_up()
         self.hub.unread.look()
+        self.hub.check_tls()
         for client in list(self.hub.loading.values()):
             client.close_if_overdue()
         collect_garbage()

@@ -14,8 +14,9 @@ from kvnode.node.node import Node
 
 
 class PulseThread:
-    """Safety: `links_lock` guards the transports. The event loop's thread creates this object, and releases the lock
-    only during a turn, when it uses no transport. The turn cannot send its outputs until the pulse has ended."""
+    """Safety: `links_lock` guards the transports and their SSL objects. The event loop's thread creates this object,
+    and releases the lock only during a turn, when it uses no transport. The turn cannot send its outputs until the
+    pulse has ended."""
 
     def __init__(
         self, interval_ms: float, get_node: Callable[[], Node | None], on_error: Callable[[BaseException], None]

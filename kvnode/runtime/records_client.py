@@ -16,14 +16,18 @@ size. This module does not verify records. The caller must do so before it write
 from __future__ import annotations
 
 import socket
+import ssl
 from collections.abc import Callable
 from typing import TypeVar
 
 from kvnode.config import RECORD_BYTES_MAX
-from kvnode.members import Address
+from kvnode.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
 from kvnode.node import wire
+from kvnode.node.links import TLS_REQUIRED
 from kvnode.runtime.dialing import look_up
+from kvnode.runtime.tls import uris_of
+from kvnode.runtime.tls_errors import explain
 
 NAME_S = 15.0
 """Timeout for DNS resolution. It allows for the resolver to try several servers, for 5 s each."""
@@ -33,6 +37,7 @@ SILENCE_S = 10.0
 """Receive timeout. A request fails if no bytes arrive for this long."""
 RECEIVE_BYTES = 256 * 1024
 _RESP_BEGINS = b"-+:$*"
+_CONNECTION_LOST = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
 
 Answer = TypeVar("Answer", wire.Fetched, wire.CheckpointPiece)
 
@@ -53,6 +58,10 @@ class HandshakeRefused(Refused):
     """The address is a peer port, but the member rejected the handshake."""
 
 
+class TlsRefused(Refused):
+    """One side did not accept the other's certificate, or only one side uses TLS."""
+
+
 class ClientPort(Refused):
     """The other side replied in RESP, so the address is a client port."""
 
@@ -60,8 +69,17 @@ class ClientPort(Refused):
 class RecordsClient:
     """One connection to a member. It must not be used after an error or after `close`."""
 
-    def __init__(self, address: Address, cluster_id: str, node_id: str, silence_s: float = SILENCE_S) -> None:
-        """Connect and perform the handshake. `node_id` is "" if the caller is not a member. Raises RecordsError."""
+    def __init__(
+        self,
+        address: Address,
+        cluster_id: str,
+        node_id: str,
+        silence_s: float = SILENCE_S,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        """Connect and perform the handshake. `node_id` is "" if the caller is not a member. Raises RecordsError.
+
+        `tls` comes from `peer_client_context` in tls.py."""
         self.address = address
         self._frames = Frames(wire.HELLO_BYTES_MAX)
         self._bodies: list[bytes] = []
@@ -80,6 +98,8 @@ class RecordsClient:
                 if number == len(found):
                     raise Unreachable(f"cannot connect to {address}: {_reason(error)}") from None
         try:
+            if tls is not None:
+                self._begin_tls(tls)
             self._shake_hands([wire.MAGIC, wire.VERSION, cluster_id, node_id, "", wire.RECORDS])
             self._socket.settimeout(silence_s)
         except BaseException:
@@ -108,6 +128,28 @@ class RecordsClient:
             raise Refused(f"{self.address} sent an unexpected reply: {type(answer).__name__}")
         return answer
 
+    def _begin_tls(self, context: ssl.SSLContext) -> None:
+        """Safety: Nothing is sent to a certificate that is not a member's, unless verification is turned off."""
+        try:
+            hostname = self.address.host if context.check_hostname else None
+            self._socket = secure = context.wrap_socket(self._socket, server_hostname=hostname)
+        except OSError as error:
+            raise self._failure(error) from None
+        is_member = any(uri.startswith(MEMBER_URI) for uri in uris_of(secure.getpeercert()))
+        if not is_member and context.verify_mode != ssl.CERT_NONE:
+            raise TlsRefused(f"TLS with {self.address} failed: its certificate names no member")
+
+    def _failure(self, error: OSError) -> RecordsError:
+        if isinstance(error, ssl.SSLError) and not isinstance(error, _CONNECTION_LOST):
+            kind = TlsRefused if self._last_token == 0 else Unreachable
+            return kind(f"TLS with {self.address} failed: {explain(error)}")
+        if isinstance(error, TimeoutError):
+            timeout_s = self._socket.gettimeout() or CONNECT_S
+            return Unreachable(f"no data received from {self.address} for {timeout_s:g} s")
+        if isinstance(error, ssl.SSLError):
+            return Unreachable(f"{self.address} closed the connection")
+        return Unreachable(f"lost the connection to {self.address}: {_reason(error)}")
+
     def _shake_hands(self, hello: list[object]) -> None:
         try:
             answer = unpack(self._ask(frame(hello)))
@@ -115,6 +157,8 @@ class RecordsClient:
             raise Refused(f"{self.address} is not a kvnode peer port: {error}") from None
         if answer[:1] != ["welcome"]:
             reason = str(answer[1]) if answer[:1] == ["refused"] and len(answer) > 1 else "no reason given"
+            if reason == TLS_REQUIRED:
+                raise TlsRefused(f"the member at {self.address} requires TLS with a member or backup certificate")
             raise HandshakeRefused(f"the member at {self.address} refused the handshake: {reason:.300}")
         self._frames.frame_bytes_max = RECORD_BYTES_MAX + wire.ENVELOPE_BYTES_MAX
 
@@ -133,10 +177,8 @@ class RecordsClient:
                 self._bodies += self._frames.feed(data)
                 if not self._bodies and self._frames.fault is not None:
                     raise FrameError(self._frames.fault)
-        except TimeoutError:
-            raise Unreachable(f"no data received from {self.address} for {self._socket.gettimeout():g} s") from None
         except OSError as error:
-            raise Unreachable(f"lost the connection to {self.address}: {_reason(error)}") from None
+            raise self._failure(error) from None
         return self._bodies.pop(0)
 
 

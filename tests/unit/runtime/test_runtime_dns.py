@@ -18,6 +18,7 @@ import uvloop
 from kvnode.config import Member
 from kvnode.runtime import dialing as names_module
 from kvnode.runtime.dialing import Name, keep_dialing, look_up
+from kvnode.runtime.tls_guard import TlsGuard
 from tests.unit.fake_names import FakeNames, fake_names
 
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -157,6 +158,7 @@ class FakeHub:
     def __init__(self) -> None:
         self.machine = SimpleNamespace(channels=("records",))
         self.links: dict[int, Any] = {}
+        self.tls_guard = TlsGuard(asyncio.get_running_loop(), None)
         self.pending_handshakes: dict[int, Any] = {}
         self.dialed: asyncio.Queue[str] = asyncio.Queue()
         self._ids = iter(range(1000))
@@ -164,9 +166,9 @@ class FakeHub:
     def next_id(self) -> int:
         return next(self._ids)
 
-    def post(self, handler: str, link_id: int, *arguments: str) -> None:
+    def post(self, handler: str, link_id: int, *arguments: Any) -> None:
         if handler == "on_dialed":
-            self.dialed.put_nowait(arguments[-1])
+            self.dialed.put_nowait(arguments[2])
 
 
 @asynccontextmanager
