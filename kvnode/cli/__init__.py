@@ -16,9 +16,11 @@ import click
 from kvclient.streams import standard_streams
 from kvnode import __version__
 from kvnode.cli.backup import backup
+from kvnode.cli.cert import cert
 from kvnode.cli.checkpoint import checkpoint
 from kvnode.cli.cluster import cluster
 from kvnode.cli.common import Refusal
+from kvnode.cli.init import init
 from kvnode.cli.inspect_log import inspect_log
 from kvnode.cli.replace_member import replace_member
 from kvnode.cli.restore import restore
@@ -56,5 +58,5 @@ def main() -> None:
 
 
 _CLUSTER_COMMANDS = start, cluster, status, transfer_leader, replace_member, checkpoint
-for command in (*_CLUSTER_COMMANDS, user, inspect_log, verify, repair, backup, restore):
+for command in (*_CLUSTER_COMMANDS, init, cert, user, inspect_log, verify, repair, backup, restore):
     main.add_command(command)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.cluster.harness import Cluster, eventually, node_environment, program
+from tests.cluster.harness import eventually, node_environment, program
 
 
 def kvnode_user(file: Path, *arguments: str) -> str:
@@ -16,17 +16,12 @@ def kvnode_user(file: Path, *arguments: str) -> str:
     return subprocess.run(command, env=node_environment(), check=True, capture_output=True, text=True).stdout.strip()
 
 
-def start(make_cluster, file: Path) -> Cluster:
-    cluster = make_cluster("A", {"acl_file": file})
-    cluster.start()
-    cluster.wait_for_leader()
-    return cluster
-
-
 def test_a_user_is_added_rotated_and_removed_while_the_node_runs(make_cluster, tmp_path) -> None:
     file = tmp_path / "users.acl"
     file.touch()
-    cluster = start(make_cluster, file)
+    cluster = make_cluster("A", {"acl_file": file})
+    cluster.start()
+    cluster.wait_for_leader()
     admin = cluster.client("A")
     old = cluster.client("A", username="app", password=kvnode_user(file, "add", "app", "~app:*", "-hset"))
     eventually(lambda: "app" in admin.acl_users(), "the node reloads the file")
