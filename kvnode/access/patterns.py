@@ -6,8 +6,12 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kvnode.store.glob import STEPS_MAX, matcher
+from kvnode.store.glob import matcher
 
+STEPS_MAX: Final = 8_000_000
+"""Bounds the time of one match: the length of a name times that of a pattern with inner wildcards."""
+_PREFIXES_SCANNED_MAX: Final = 8
+"""Further prefixes are looked up by their length, which is slower for a few but does not grow with their number."""
 _WILDCARD: Final = re.compile(rb"[*?\[\\]")
 
 
@@ -20,7 +24,7 @@ class _Glob:
         self._match: Callable[[bytes], object] | None = None
 
     def matches(self, name: bytes) -> bool:
-        """A name that could take more than one slice to match counts as not matching, so it is denied."""
+        """A name that could take too long to match counts as not matching, so it is denied."""
         if not name.startswith(self._prefix) or len(name) * len(self._pattern) > STEPS_MAX:
             return False
         if self._match is None:
@@ -33,6 +37,7 @@ class PatternSet:
 
     def __init__(self, patterns: Iterable[bytes]) -> None:
         self._prefixes: list[bytes] = []
+        self._prefixes_by_length: dict[int, set[bytes]] = {}
         self._literals: set[bytes] = set()
         self._globs: list[_Glob] = []
         self.matches_all = False
@@ -42,10 +47,12 @@ class PatternSet:
                 self._literals.add(pattern)
             elif pattern == b"*":
                 self.matches_all = True
-            elif pattern[wildcard.start() :] == b"*":
+            elif pattern[wildcard.start() :] != b"*":
+                self._globs.append(_Glob(pattern, pattern[: wildcard.start()]))
+            elif len(self._prefixes) < _PREFIXES_SCANNED_MAX:
                 self._prefixes.append(pattern[:-1])
             else:
-                self._globs.append(_Glob(pattern, pattern[: wildcard.start()]))
+                self._prefixes_by_length.setdefault(len(pattern) - 1, set()).add(pattern[:-1])
 
     def matches(self, name: bytes) -> bool:
         if self.matches_all:
@@ -53,12 +60,20 @@ class PatternSet:
         for prefix in self._prefixes:
             if name.startswith(prefix):
                 return True
+        return self._matches_other(name)
+
+    def _matches_other(self, name: bytes) -> bool:
         if self._literals and name in self._literals:
             return True
+        for length, prefixes in self._prefixes_by_length.items():
+            if name[:length] in prefixes:
+                return True
         return any(glob.matches(name) for glob in self._globs)
 
     def first_mismatch(self, names: list[bytes]) -> int:
         """Return the index of the first name that no pattern matches, or -1."""
+        if self.matches_all:
+            return -1
         for index, name in enumerate(names):
             if not self.matches(name):
                 return index

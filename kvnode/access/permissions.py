@@ -7,7 +7,15 @@ from typing import Final
 from kvnode.access.categories import categories_of
 from kvnode.access.denials import CHANNEL, COMMAND, KEY, Denial
 from kvnode.access.patterns import PatternSet
-from kvnode.access.targets import NO_ACCESS, READS, WRITES, all_keys_access, channels_used, keys_used, sole_key_access
+from kvnode.access.targets import (
+    NO_ACCESS,
+    READS,
+    WRITES,
+    all_keys_access,
+    channels_used,
+    keys_by_access,
+    sole_key_access,
+)
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.table import find
 
@@ -91,15 +99,16 @@ class Selector:
             self._last_rules[spec.name] = position
         return position
 
-    def first_denied_key(self, keys: list[tuple[bytes, int]]) -> int:
-        """Return the index of the first key that is denied, or -1."""
-        for index, (key, access) in enumerate(keys):
-            if not self._keys_for(access).matches(key):
-                return index
-        return -1
-
-    def allows_all_keys(self, access: int) -> bool:
-        return self._keys_for(access).matches_all
+    def first_denied_key(self, runs: list[tuple[list[bytes], int]], all_keys: int) -> int:
+        """Return the index of the first key that is denied, or -1. The need for all keys counts as one last key."""
+        before = 0
+        for keys, access in runs:
+            index = self._keys_for(access).first_mismatch(keys)
+            if index >= 0:
+                return before + index
+            before += len(keys)
+        # Safety: A command such as KEYS names no key, so only the pattern `*` can allow it.
+        return -1 if all_keys == NO_ACCESS or self._keys_for(all_keys).matches_all else before
 
     def _keys_for(self, access: int) -> PatternSet:
         patterns = self._key_patterns.get(access)
@@ -194,14 +203,12 @@ class Permissions:
         allowing = [selector for selector in self.selectors if selector.allows_command(spec, args)]
         if not allowing:
             return Denial(COMMAND, spec.name.lower().encode())
-        keys = keys_used(spec, args)
+        runs = keys_by_access(spec, args)
         all_keys = all_keys_access(spec, args)
         channels, are_patterns = channels_used(spec, args)
         denied_key = denied_channel = -1
         for selector in allowing:
-            index = selector.first_denied_key(keys)
-            if index < 0 and all_keys != NO_ACCESS and not selector.allows_all_keys(all_keys):
-                index = len(keys)
+            index = selector.first_denied_key(runs, all_keys)
             if index >= 0:
                 denied_key = max(denied_key, index)
                 continue
@@ -211,7 +218,15 @@ class Permissions:
             denied_channel = max(denied_channel, index)
         if denied_channel >= 0:
             return Denial(CHANNEL, channels[denied_channel])
-        return Denial(KEY, keys[denied_key][0] if denied_key < len(keys) else b"*")
+        return Denial(KEY, _key_at(runs, denied_key))
+
+
+def _key_at(runs: list[tuple[list[bytes], int]], index: int) -> bytes:
+    for keys, _ in runs:
+        if index < len(keys):
+            return keys[index]
+        index -= len(keys)
+    return b"*"
 
 
 def _key_list_access(spec: CommandSpec) -> int:
@@ -219,10 +234,10 @@ def _key_list_access(spec: CommandSpec) -> int:
     if spec.arity != -2 or spec.keys != (1, -1, 1):
         return NO_ACCESS
     args = [spec.name.encode(), b"key"]
-    keys = keys_used(spec, args)
-    if len(keys) != 1 or all_keys_access(spec, args) != NO_ACCESS or channels_used(spec, args)[0]:
+    runs = keys_by_access(spec, args)
+    if len(runs) != 1 or all_keys_access(spec, args) != NO_ACCESS or channels_used(spec, args)[0]:
         return NO_ACCESS
-    return keys[0][1]
+    return runs[0][1]
 
 
 UNRESTRICTED: Final = Permissions([Selector([b"+@all"], {b"*": READS_AND_WRITES}, [b"*"])])
