@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvnode.store.glob import matcher
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
 
 STEPS_MAX: Final = 8_000_000
 """Bounds the time of one match: the length of a name times that of a pattern with inner wildcards."""
@@ -57,8 +60,10 @@ class PatternSet:
     def matches(self, name: bytes) -> bool:
         if self.matches_all:
             return True
+        first: i64 = name[0] if len(name) > 0 else -1
         for prefix in self._prefixes:
-            if name.startswith(prefix):
+            expected: i64 = prefix[0]
+            if expected == first and name.startswith(prefix):  # The first test saves most of the calls.
                 return True
         return self._matches_other(name)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvnode.access.categories import categories_of
 from kvnode.access.denials import CHANNEL, COMMAND, KEY, Denial
@@ -19,11 +19,15 @@ from kvnode.access.targets import (
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.table import find
 
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
 READS_AND_WRITES: Final = READS | WRITES
 ALWAYS_ALLOWED: Final = frozenset(("AUTH", "HELLO", "RESET", "QUIT"))
 WORD_BYTES_MAX: Final = 1024
 """The longest pattern or command rule. A pattern of this size takes up to 6 ms to compile."""
-_NAME_BYTES_MAX: Final = 32  # longer than any command's name, so longer input is not hashed
+_NAME_BYTES_MAX: Final = 32  # longer than any command's name, so longer input is not searched
+_BUCKETS: Final = 64
 _KEY_MARKERS: Final = {READS: b"%R~", WRITES: b"%W~", READS_AND_WRITES: b"~"}
 
 
@@ -129,14 +133,23 @@ class Selector:
 
 
 class _Shortcut:
-    """A request for one command is allowed if argument 1 matches `keys`, and if `is_variadic`, no more keys follow."""
+    """A request with this name is allowed if argument 1 matches `keys`, and if `is_variadic`, no more keys follow."""
 
-    def __init__(self, keys: PatternSet, is_variadic: bool) -> None:
+    def __init__(self, name: bytes, keys: PatternSet, is_variadic: bool) -> None:
+        self.name = name
         self.keys = keys
         self.is_variadic = is_variadic
+        self.next: _Shortcut | None = None
 
 
-_NO_SHORTCUT: Final = _Shortcut(PatternSet(()), False)
+_NO_KEYS: Final = PatternSet(())
+
+
+def _bucket(name: bytes) -> i64:
+    """Hash a name that is not empty. Compiled, this is several times cheaper than a lookup in a dict."""
+    first: i64 = name[0]
+    length: i64 = len(name)
+    return (first + (length << 3)) & (_BUCKETS - 1)
 
 
 class Permissions:
@@ -148,7 +161,7 @@ class Permissions:
         self.selectors = selectors
         self.text = b" ".join([selectors[0].text, *[b"(%b)" % selector.text for selector in selectors[1:]]])
         self.is_unrestricted = any(selector.is_unrestricted for selector in selectors)
-        self._shortcuts: dict[bytes, _Shortcut] = {}
+        self._shortcuts: list[_Shortcut | None] = [None] * _BUCKETS  # a hash table with chaining
         self._shared_patterns: dict[tuple[bytes, ...], PatternSet] = {}
 
     def allows_quickly(self, args: list[bytes]) -> bool:
@@ -157,42 +170,47 @@ class Permissions:
         if count < 2:
             return False
         name = args[0]
-        if len(name) > _NAME_BYTES_MAX:
-            return False
-        shortcut = self._shortcuts.get(name)
+        shortcut = self._stored_shortcut(name)
         if shortcut is None:
             shortcut = self._find_shortcut(name)
-        if shortcut.is_variadic and count > 2:  # Safety: A shortcut checks only the first key.
+        if shortcut is None or (shortcut.is_variadic and count > 2):  # Safety: A shortcut checks only the first key.
             return False
         return shortcut.keys.matches(args[1])
 
-    def _find_shortcut(self, name: bytes) -> _Shortcut:
-        """Only known names in upper or lower case are stored, so a client cannot make the table grow."""
-        upper = name.upper()
-        shortcut = self._shortcuts.get(upper)
-        if shortcut is None:
-            spec = find(upper)
-            if spec is None:
-                return _NO_SHORTCUT
-            shortcut = self._shortcuts[upper] = self._build_shortcut(spec)
-        if name.islower():
-            self._shortcuts[name] = shortcut
+    def _stored_shortcut(self, name: bytes) -> _Shortcut | None:
+        shortcut = self._shortcuts[_bucket(name)] if len(name) > 0 else None
+        while shortcut is not None and shortcut.name != name:
+            shortcut = shortcut.next
         return shortcut
 
-    def _build_shortcut(self, spec: CommandSpec) -> _Shortcut:
+    def _find_shortcut(self, name: bytes) -> _Shortcut | None:
+        """Only known names in upper or lower case are stored, so a client cannot make the table grow."""
+        spec = find(name) if len(name) <= _NAME_BYTES_MAX else None
+        if spec is None:
+            return None
+        if not name.islower():
+            name = name.upper()
+        shortcut = self._stored_shortcut(name)
+        if shortcut is None:
+            shortcut = self._build_shortcut(name, spec)
+            shortcut.next = self._shortcuts[_bucket(name)]
+            self._shortcuts[_bucket(name)] = shortcut
+        return shortcut
+
+    def _build_shortcut(self, name: bytes, spec: CommandSpec) -> _Shortcut:
         if spec.internal_name or spec.subcommands or spec.name in ALWAYS_ALLOWED:
-            return _NO_SHORTCUT
+            return _Shortcut(name, _NO_KEYS, False)
         access = sole_key_access(spec)
         is_variadic = access == NO_ACCESS
         if is_variadic:
             access = _key_list_access(spec)
         if access == NO_ACCESS:
-            return _NO_SHORTCUT
+            return _Shortcut(name, _NO_KEYS, False)
         allowing = [selector for selector in self.selectors if selector.always_allows_command(spec)]
         patterns = tuple([pattern for selector in allowing for pattern in selector.key_patterns(access)])
         if patterns not in self._shared_patterns:
             self._shared_patterns[patterns] = PatternSet(patterns)
-        return _Shortcut(self._shared_patterns[patterns], is_variadic)
+        return _Shortcut(name, self._shared_patterns[patterns], is_variadic)
 
     def check(self, spec: CommandSpec, args: list[bytes]) -> Denial | None:
         """Return why a request is denied, or None if it is allowed. `spec` is `resolve(args)`.

@@ -15,6 +15,8 @@ from kvnode.access.selector_rules import RuleError, SelectorBuilder
 from kvnode.access.users import User, hash_password
 
 FILE_BYTES_MAX: Final = 1024 * 1024
+SELECTORS_MAX: Final = 10_000
+"""The most users and selectors in a file, together. It bounds the time that a reload takes."""
 
 _HASH: Final = re.compile(rb"[0-9a-f]{64}")
 _LISTED: Final = re.compile(rb'(?:\d+\)\s*)?"(user .*)"|\d+\)\s*(user .*)')
@@ -23,6 +25,7 @@ _ESCAPE: Final = re.compile(rb'\\(?:x([0-9a-f]{2})|(["\\]))')
 _INVISIBLE: Final = re.compile(rb"\x00|\xc2\xa0|\xe2\x80[\x80-\x8b\xa8\xa9\xaf]|\xe3\x80\x80|\xef\xbb\xbf")
 """NUL, and characters that look like a space or like nothing. They would silently join two rules into one."""
 _INVISIBLE_ERROR: Final = "there is a NUL, a non-breaking space or another invisible character; use plain spaces"
+_TOO_MANY: Final = f"too many users and selectors, the limit is {SELECTORS_MAX}"
 _PASSWORD_MARKERS: Final = (b">", b"<", b"#", b"!")
 _LOGIN_KEYWORDS: Final = frozenset((b"on", b"off", b"nopass", b"resetpass"))
 _PAYLOAD_KEYWORDS: Final = frozenset((b"sanitize-payload", b"skip-sanitize-payload"))
@@ -39,6 +42,7 @@ def parse_users(data: bytes) -> dict[bytes, User]:
         raise AclError(f"the file is too large, the limit is {FILE_BYTES_MAX} bytes")
     users: dict[bytes, User] = {}
     line_numbers: dict[bytes, int] = {}
+    selectors = 0
     shared = {UNRESTRICTED.text: UNRESTRICTED}
     for number, line in enumerate(as_utf8(data).splitlines(), 1):
         words = words_of(line)
@@ -57,6 +61,9 @@ def parse_users(data: bytes) -> dict[bytes, User]:
             raise AclError(f"line {number}: {error}") from None
         users[name] = _read_user(name, words[2:], f"line {number}, word", 3, shared)
         line_numbers[name] = number
+        selectors += len(users[name].permissions.selectors)
+        if selectors > SELECTORS_MAX:
+            raise AclError(f"line {number}: {_TOO_MANY}")
     return users
 
 
@@ -150,6 +157,8 @@ class _UserBuilder:
         elif marker in _PASSWORD_MARKERS:
             self._apply_password(marker, word[1:])
         elif marker == b"(":
+            if len(self.selectors) == SELECTORS_MAX:
+                raise RuleError(_TOO_MANY)
             self.open_selector = SelectorBuilder()
             self.selectors.append(self.open_selector)
             self._apply_to_selector(self.open_selector, word[1:])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
 from kvnode.access.categories import CATEGORIES, OTHER_REDIS_COMMANDS
@@ -97,6 +98,7 @@ def _partial_access(word: bytes) -> tuple[bytes, int]:
     return match[2], (READS if b"R" in letters else 0) | (WRITES if b"W" in letters else 0)
 
 
+@lru_cache(maxsize=1024)
 def _check_command(name: bytes, is_allowed: bool) -> None:
     """Safety: A misspelled name is refused. If `-flushal` were ignored, FLUSHALL would stay allowed."""
     if _is_command(name):

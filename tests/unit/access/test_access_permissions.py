@@ -130,7 +130,12 @@ def test_the_spelling_of_names_does_not_grow_the_table():
         name = bytes([random.choice((letter, letter ^ 0x20)) for letter in b"HINCRBYFLOAT"])
         assert permissions.allows_quickly([name, b"app:1"])
         assert not permissions.allows_quickly([b"unknown%d" % number, b"app:1"])
-    assert len(permissions._shortcuts) <= 2
+    stored = []
+    for shortcut in permissions._shortcuts:
+        while shortcut is not None:
+            stored.append(shortcut.name)
+            shortcut = shortcut.next
+    assert sorted(stored) in ([b"HINCRBYFLOAT"], [b"HINCRBYFLOAT", b"hincrbyfloat"])
 
 
 def test_the_hot_path_never_allows_what_check_denies():

@@ -12,7 +12,15 @@ from hypothesis import strategies as st
 
 import kvnode.node.commands.table  # noqa: F401 - This adds the session commands to the table.
 from kvnode.access.permissions import UNRESTRICTED
-from kvnode.access.rules import FILE_BYTES_MAX, AclError, describe, parse_permissions, parse_user, parse_users
+from kvnode.access.rules import (
+    FILE_BYTES_MAX,
+    SELECTORS_MAX,
+    AclError,
+    describe,
+    parse_permissions,
+    parse_user,
+    parse_users,
+)
 from kvnode.access.users import hash_password
 
 A, B = hash_password(b"a"), hash_password(b"b")
@@ -140,6 +148,14 @@ def test_the_size_and_the_encoding_are_checked():
         parse_users(b"#" * (FILE_BYTES_MAX + 1))
     with pytest.raises(AclError, match="UTF-16"):
         parse_users(CLEAN.encode("utf-16")[:-1])
+
+
+def test_the_number_of_users_and_selectors_is_limited():
+    data = b"".join(b"user u%d ()\n" % number for number in range(SELECTORS_MAX // 2))
+    assert len(parse_users(data)) == SELECTORS_MAX // 2
+    for excess in (data + b"user last", b"user u" + b" ()" * 300_000):
+        with pytest.raises(AclError, match=f"too many users and selectors, the limit is {SELECTORS_MAX}"):
+            parse_users(excess)
 
 
 def test_equal_permissions_are_shared():
