@@ -247,7 +247,7 @@ def running(tmp_path_factory):
     cluster = InitializedCluster(tmp_path_factory.mktemp("init"))
     try:
         cluster.start()
-        cluster.leader()
+        cluster.wait_until_all_vote()
         yield cluster
     finally:
         cluster.close()
@@ -278,24 +278,13 @@ def test_node_js_verifies_the_certificate(running):
 
 
 def test_a_running_cluster_moves_to_a_new_ca(running):
-    def wait_until(field, expected):
-        for id in running.ids:
-            eventually(lambda id=id: running.info(id)[field] == expected(id), f"{id} has reloaded its {field}")
+    def step(command):
+        before = {id: running.log_text(id).count("TLS reloaded") for id in running.ids}
+        running.shell(command)
+        eventually(lambda: all(running.log_text(id).count("TLS reloaded") > before[id] for id in before), "a reload")
 
-    def trust(pem, earliest):
-        for path in running.out.glob("*/ca.crt"):
-            path.write_bytes(pem)
-        wait_until("tls_ca_expires", lambda id: int(earliest.not_after.timestamp()))
-
-    new = running.directory / "new-ca"
-    run("cert", "ca", new, "--days", 1000)
-    both = (running.operator / "ca.crt").read_bytes() + (new / "ca.crt").read_bytes()
-    for path in running.out.glob("*/ca.crt"):
-        path.write_bytes(both)
-    run("cert", "renew", "--ca", new, "--days", 100, *running.out.glob("*/node.crt"), running.operator / "backup.crt")
-    wait_until(
-        "tls_certificate_expires", lambda id: int(summary(running.out / f"node-{id}/node.crt").not_after.timestamp())
-    )
-    trust((new / "ca.crt").read_bytes(), summary(new / "ca.crt"))
+    step('kvnode cert ca ../new-ca; for file in */ca.crt; do cat ../new-ca/ca.crt >> "$file"; done')
+    step("kvnode cert renew --ca ../new-ca node-*/node.crt operator/backup.crt")
+    step('for file in */ca.crt; do cp ../new-ca/ca.crt "$file"; done; mv ../new-ca/ca.key operator')
     running.restart("A")
-    assert running.client("A").set("rotated", "yes")
+    assert running.client("A", **running.credentials).set("rotated", "yes")
