@@ -247,6 +247,7 @@ def running(tmp_path_factory):
     cluster = InitializedCluster(tmp_path_factory.mktemp("init"))
     try:
         cluster.start()
+        cluster.wait_for_leader()
         cluster.wait_until_all_vote()
         yield cluster
     finally:
