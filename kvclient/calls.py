@@ -19,8 +19,9 @@ from typing import Any, TypeVar
 from kvclient import requests
 from kvclient.attempts import Attempts
 from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, credentials_in
-from kvclient.errors import KVError, NotApplied, PermissionDenied, from_reply, from_result
+from kvclient.errors import KVError, NotApplied, PermissionDenied, from_ambiguous_reply, from_reply, from_result
 from kvclient.nodes import Node, choose_database, default_nodes, parse_nodes
+from kvclient.redaction import is_secret_command, without_echo
 from kvclient.replies import ErrorReply
 from kvclient.request_base import Arguments, Request, as_tuple, encode
 from kvclient.requests import Fields
@@ -75,6 +76,8 @@ class Calls:
         self.timeouts = timeouts or Timeouts()
         self._configured = self._credentials = choose_credentials(username, password, self._nodes[0], os.environ)
         self._tls = choose_tls(tls, self._nodes[0], os.environ)
+        self._denied_multi: Credentials | None = None
+        """The credentials of a user who turned out to lack permission for MULTI."""
         self._current = 0
         self._idle: dict[Node, list[Link]] = {node: [] for node in self._nodes}
 
@@ -101,7 +104,8 @@ class Calls:
         first = self._current if nodes is self._nodes else 0
         login = credentials_in(request.args)
         attempts = Attempts(nodes, first, is_read=request.reads or login is not None, deadline=deadline)
-        preamble, commands = _frame(request)
+        is_bare_script = request.is_script and self._denied_multi == self._credentials
+        preamble, commands = ([], [pack(request.args)]) if is_bare_script else _frame(request)
         db, blocks_s = self.db, request.blocks_s
         name = request.args[0].upper()
         connecting: dict[Node, Link] = {}
@@ -113,7 +117,10 @@ class Calls:
                 if link.db != db and name not in _IN_ANY_DATABASE and not await self._select(link, db, attempts):
                     continue
                 if preamble and (problem := await self._begin(link, preamble, attempts)):
-                    if isinstance(problem, ErrorReply) and (request.is_script or _is_denial(problem)):
+                    if request.is_script and is_denial(problem) and "'multi'" in problem:
+                        self._denied_multi = self._credentials
+                        return await self._execute(request, only, deadline)
+                    if isinstance(problem, ErrorReply) and (request.is_script or is_denial(problem)):
                         attempts.error_reply(node, problem)
                         continue
                     self._rotate_past(node)
@@ -137,7 +144,9 @@ class Calls:
                 self.track_state(link, request, reply)
                 self.release_link(link)
                 if isinstance(reply, ErrorReply):
-                    attempts.error_reply(node, reply)
+                    if is_bare_script:  # Safety: the script may have written and then chosen this text.
+                        raise from_ambiguous_reply(reply)
+                    attempts.error_reply(node, redacted(request, reply))
                     continue
                 if nodes is self._nodes:
                     self._current = nodes.index(node)
@@ -168,7 +177,8 @@ class Calls:
         if name == b"SELECT" and b"OK" in (reply if isinstance(reply, list) else [reply]):
             self.db = link.db = int(request.args[1])
         elif name == b"RESET" and not isinstance(reply, ErrorReply):
-            link.db, link.credentials, self._credentials = 0, ANONYMOUS, self._configured
+            link.db, link.credentials = 0, ANONYMOUS
+            self.forget_login()
         elif login := credentials_in(request.args):
             if not isinstance(reply, ErrorReply) and reply != b"QUEUED":
                 link.credentials = self._credentials = login
@@ -179,6 +189,10 @@ class Calls:
                 link.db = None
             if any(map(credentials_in, request.queued)):
                 link.credentials = None
+
+    def forget_login(self) -> None:
+        """Undo every AUTH: go back to the credentials that the client was created with."""
+        self._credentials = self._configured
 
     async def _subscribe(self, class_: type[S], channels: Arguments, patterns: Arguments, shards: Arguments) -> S:
         """Subscribe on a new connection, with failover until a node has confirmed every name."""
@@ -313,7 +327,8 @@ def _frame(request: Request[Any]) -> tuple[list[bytes], list[bytes]]:
 
     Safety: a script can write and then return any error text, including an exact copy of a node's refusal. Each script
     is therefore sent in a transaction of its own. Whatever it returns arrives inside the array that EXEC returns, so
-    an error outside that array comes from the node and can be trusted.
+    an error outside that array comes from the node and can be trusted. A user who may not run MULTI sends
+    scripts without it, and their errors are never retried.
     """
     if request.is_script:
         return [MULTI, pack(request.args)], [EXEC]
@@ -322,7 +337,13 @@ def _frame(request: Request[Any]) -> tuple[list[bytes], list[bytes]]:
     return [], [pack(request.args)]
 
 
-def _is_denial(reply: object) -> bool:
+def redacted(request: Request[Any], error: str) -> str:
+    """Return an error reply without the request's arguments, if they may hold a password."""
+    short = without_echo(error)
+    return short if short != error and any(map(is_secret_command, request.queued or [request.args])) else error
+
+
+def is_denial(reply: object) -> bool:
     return isinstance(reply, ErrorReply) and isinstance(from_reply(reply), PermissionDenied)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from kvclient.calls import is_denial, redacted
 from kvclient.client import KVClient
 from kvclient.errors import CommandError, NotApplied, Unknown, from_ambiguous_reply, from_reply
 from kvclient.replies import ErrorReply, Status
@@ -33,19 +34,16 @@ class Conversation:
         if self.in_transaction and self.changes_database(words):
             raise CommandError("ERR SELECT cannot change the database inside MULTI")
         ends = name in ENDS_TRANSACTION or (name == b"UNWATCH" and not self.in_transaction)
-        if self._lost_message:
-            reply = self._refuse(name, ends=ends)
-        elif self._link is not None:
-            reply = self._ask(self._link, name, request, ends=ends)
-        else:
-            reply = self._client.execute(request)
-            if name in PINS_CONNECTION:
-                self._link = self._client.hold()
+        try:
+            reply = self._send(name, request, ends=ends)
+        finally:
+            if name == b"RESET" and len(words) == 1:  # Safety: this logs out even if no node can be reached.
+                self._client.forget_login()
         if isinstance(reply, ErrorReply):
             if name in SCRIPTS and not self.in_transaction:
                 # The script was sent without a transaction of its own, because EXEC would have ended the WATCH.
                 raise from_ambiguous_reply(reply)
-            raise from_reply(reply)
+            raise from_reply(redacted(request, reply))
         self.in_transaction |= name == b"MULTI"
         if name == b"RESET":
             self._client.db = 0
@@ -54,6 +52,16 @@ class Conversation:
     def changes_database(self, words: Sequence[bytes]) -> bool:
         """Whether the command is a SELECT of anything but the current database."""
         return words[0].upper() == b"SELECT" and list(words[1:]) != [b"%d" % self._client.db]
+
+    def _send(self, name: bytes, request: Request[Any], *, ends: bool) -> Any:
+        if self._lost_message:
+            return self._refuse(name, ends=ends)
+        if self._link is not None:
+            return self._ask(self._link, name, request, ends=ends)
+        reply = self._client.execute(request)
+        if name in PINS_CONNECTION:
+            self._link = self._client.hold()
+        return reply
 
     def _ask(self, link: Link, name: bytes, request: Request[Any], *, ends: bool) -> Any:
         if not link.is_open():
@@ -76,7 +84,10 @@ class Conversation:
         self._client.track_state(link, request, reply)
         if ends:
             self._end()
-            self._client.release_link(link)
+            if is_denial(reply):  # A denied DISCARD or UNWATCH leaves the transaction open.
+                link.close()
+            else:
+                self._client.release_link(link)
         return reply
 
     def _lose(self, link: Link, reason: str) -> None:

@@ -114,4 +114,6 @@ def from_result(text: str) -> KVError:
 def from_ambiguous_reply(text: str) -> KVError:
     """Return the exception for an error that could come from either the node or a script."""
     error = from_reply(text)
+    if isinstance(error, AuthenticationError | PermissionDenied):
+        return CommandError(text)
     return Unknown(text) if isinstance(error, NotApplied) else error

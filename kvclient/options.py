@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -15,6 +16,7 @@ from kvclient.client import KVClient
 from kvclient.errors import KVError
 from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, NODES_VARIABLE, clean
 from kvclient.output import Form, Output
+from kvclient.redaction import HIDDEN, is_secret, without_urls
 from kvclient.security_options import OPTIONS, SecurityOptions
 from kvclient.streams import standard_streams
 from kvclient.wire import Timeouts
@@ -117,6 +119,25 @@ def word(given: str) -> bytes:
     return os.fsencode(given.removeprefix(_NUMBER))
 
 
+@contextmanager
+def _hiding_secrets(context: click.Context) -> Iterator[None]:
+    """Keep passwords out of the usage errors in which click quotes arguments."""
+    try:
+        yield
+    except click.UsageError as error:
+        if error.message.startswith("Got unexpected extra") and _may_be_password(context, error.message):
+            raise click.UsageError(f"Got unexpected extra arguments {HIDDEN}", context) from None
+        message = error.format_message()
+        if "@" in message:
+            raise click.UsageError(without_urls(message), context) from None
+        raise
+
+
+def _may_be_password(context: click.Context, text: str) -> bool:
+    """Whether stray arguments may hold a password, as in `--ask-password secret`."""
+    return context.ensure_object(Options).security.ask_password or "@" in text or is_secret(text)
+
+
 class Command(click.Command):
     """A command that has the common options and accepts negative numbers such as `-5` as arguments."""
 
@@ -132,7 +153,8 @@ class Command(click.Command):
             _NUMBER + arg if _NEGATIVE.match(arg) and before not in with_value else arg
             for before, arg in zip(["", *args], args, strict=False)
         ]
-        return super().parse_args(ctx, marked)
+        with _hiding_secrets(ctx):
+            return super().parse_args(ctx, marked)
 
 
 class Group(click.Group):
@@ -146,9 +168,14 @@ class Group(click.Group):
         # handles the options that print and exit, as in `kvclient -- --help`.
         if command is None and cmd_name not in (*ctx.help_option_names, "--version") and not ctx.resilient_parsing:
             question = did_you_mean(cmd_name, [name.upper() for name in self.commands]).lower()
-            problem = f"No such command {cmd_name!r}" + (f"; {question}" if question else ".")
+            shown = HIDDEN if _may_be_password(ctx, cmd_name) else repr(cmd_name)
+            problem = f"No such command {shown}" + (f"; {question}" if question else ".")
             raise click.UsageError(f"{problem} Use `kvclient raw` to send any command to a node.", ctx)
         return command
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _hiding_secrets(ctx):
+            return super().parse_args(ctx, args)
 
     def main(self, *args: Any, **extra: Any) -> Any:
         with standard_streams("(error) "):

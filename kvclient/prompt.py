@@ -20,6 +20,7 @@ from prompt_toolkit.layout.processors import AfterInput
 from prompt_toolkit.styles import Style
 
 from kvclient.command_table import Table, choices, hint
+from kvclient.redaction import has_unknown_command, is_secret
 from kvclient.words import command_start_lines, typed
 
 
@@ -76,8 +77,21 @@ def hint_after(table: Table, text: str) -> str:
     return f" {rest}" if rest and prefix else rest
 
 
-class BestEffortHistory(FileHistory):
-    """A history file that ignores I/O errors, so that an unreadable file or a full disk does not stop the shell."""
+class _WithoutSecrets(History):
+    def append_string(self, string: str) -> None:
+        if not is_secret(string):  # Safety: a password is neither saved nor recalled.
+            super().append_string(string)
+
+
+class _MemoryHistory(_WithoutSecrets, InMemoryHistory):
+    pass
+
+
+class BestEffortHistory(_WithoutSecrets, FileHistory):
+    """A history file that ignores I/O errors, so that an unreadable file or a full disk does not stop the shell.
+
+    An unknown command can be recalled and corrected, but is not saved.
+    """
 
     def load_history_strings(self) -> Iterable[str]:
         try:
@@ -86,8 +100,19 @@ class BestEffortHistory(FileHistory):
             return []
 
     def store_string(self, string: str) -> None:
-        with suppress(OSError, UnicodeError):
-            super().store_string(string)
+        if not has_unknown_command(string):
+            with suppress(OSError, UnicodeError):
+                _make_private(Path(os.fsdecode(self.filename)))  # The file may have been deleted or replaced.
+                super().store_string(string)
+
+
+def _make_private(path: Path) -> None:
+    """Create the file if it is missing, and make sure that only its owner can read it. Raises OSError."""
+    path.touch(mode=0o600)
+    if not path.is_file():  # Opening a FIFO would block.
+        raise OSError(f"{path} is not a regular file")
+    if path.stat().st_mode & 0o077:
+        path.chmod(0o600)
 
 
 def _history() -> History:
@@ -96,10 +121,8 @@ def _history() -> History:
     try:
         path = (state if state.is_absolute() else Path("~/.local/state").expanduser()) / "kvclient" / "history"
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        path.touch(mode=0o600)
-        if not path.is_file():  # Opening a FIFO would block.
-            raise OSError(f"{path} is not a regular file")
+        _make_private(path)
         return BestEffortHistory(str(path))
     except (OSError, RuntimeError) as error:
         click.echo(f"command history will not be saved: {error}", err=True)
-        return InMemoryHistory()
+        return _MemoryHistory()

@@ -54,6 +54,11 @@ class Request(Generic[T]):
     decode: Callable[[Any], T]
     queued: tuple[tuple[bytes, ...], ...] | None = None
 
+    def __repr__(self) -> str:
+        """Arguments are left out, because they may hold a password."""
+        name = b"".join(self.args[:1]).decode("ascii", "replace")
+        return f"Request({name if name.isalpha() else '…'}, {len(self.args) - 1} arguments)"
+
     @property
     def is_script(self) -> bool:
         """Whether the command can run a script. Without a script and a key count it cannot."""

@@ -18,9 +18,11 @@ import click
 from kvclient import command_table, words
 from kvclient.client import KVClient
 from kvclient.conversation import Conversation
-from kvclient.errors import KVError
+from kvclient.credentials import credentials_in
+from kvclient.errors import AuthenticationError, KVError, PermissionDenied
 from kvclient.listening import listen
 from kvclient.output import DONE, FAILED, Output, status_of
+from kvclient.redaction import HIDDEN, is_secret
 from kvclient.render import printable
 from kvclient.replies import ErrorReply
 from kvclient.request_base import READS, SUBSCRIBES
@@ -31,6 +33,7 @@ from kvclient.streams import exit_if_output_closed
 SLOW_REPLY_S = 0.5
 LEAVE = frozenset({"EXIT", "QUIT"})
 DELETE_ALL = frozenset({"FLUSHALL", "FLUSHDB"})
+HOW_TO_LOG_IN = "Type `AUTH [user] password`, or start the shell with --ask-password or --password-file."
 
 
 def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_error: bool) -> int:
@@ -42,12 +45,26 @@ def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_erro
         exit_if_output_closed()
         status = status_of(command, reply, tells_nothing=tells_nothing)
         if status == FAILED and ends_at_error:
-            click.echo(f"stopped at the first failed command: {printable(text[:80])}", err=True)
+            click.echo(f"stopped at the first failed command: {printable(_shown(text)[:80])}", err=True)
             break
         if status == FAILED and _leaves_wrong_database(conversation, text, command):
             click.echo(f"stopped to keep the rest of the input out of database {client.db}", err=True)
             break
     return status
+
+
+def _shown(text: str) -> str:
+    return HIDDEN if is_secret(text) else text
+
+
+def _split(text: str) -> list[bytes]:
+    """Like `words.split`, but the error never quotes a password."""
+    try:
+        return words.split(text)
+    except words.SplitError:
+        if not is_secret(text):
+            raise
+    raise words.SplitError(f'invalid quoting in this line {HIDDEN}; put an argument with quotes, spaces or # in "…"')
 
 
 def _leaves_wrong_database(conversation: Conversation, text: str, command: Sequence[bytes]) -> bool:
@@ -64,7 +81,7 @@ def _replies(client: KVClient, conversation: Conversation, output: Output) -> It
         for line in read_lines(sys.stdin.buffer):
             for text in words.lines(line.rstrip("\r\n")):
                 try:
-                    command = words.split(text)
+                    command = _split(text)
                 except words.SplitError as error:
                     yield text, [], ErrorReply(f"ERR {error}")
                     continue
@@ -121,6 +138,7 @@ class Shell:
         self._output = output
         self._table = dict(command_table.OWN_COMMANDS)
         self._is_connected = False
+        self._needs_table = True
 
     def run(self) -> None:
         # Imported here so that one-shot commands and piped input start faster.
@@ -141,26 +159,39 @@ class Shell:
     def _greet(self) -> None:
         try:
             fields = self._client.info("server")
+        except PermissionDenied:
+            fields = {}
         except KVError as error:
-            self._output.error(error.text)
+            self._is_connected = isinstance(error, AuthenticationError)
+            self._output.error("Authentication is required." if error.code == "NOAUTH" else error.text)
+            if self._is_connected:
+                self._output.note(HOW_TO_LOG_IN)
             return
         except KeyboardInterrupt:
             return
         self._is_connected = True
         self._load_table()
         version = fields.get("kvnode_version")
-        name = f"kvnode {version}" if version else f"redis {fields.get('redis_version', '')}"
+        name = f"kvnode {version}" if version else f"redis {fields.get('redis_version', '')}" if fields else "Connected"
         self._output.note(f"{name} at {self._client.node}. Type `help` to list commands, or Ctrl-D to exit.")
 
     def _load_table(self) -> None:
-        self._table.update(command_table.parse(execute(Conversation(self._client), [b"COMMAND", b"DOCS"])))
+        """Fetch the commands' documentation. A user who may not read it gets only their names, until the next AUTH."""
+        try:
+            table = command_table.parse(self._client.command("COMMAND", "DOCS"))
+        except PermissionDenied:
+            table = {name: command_table.Command(name) for name in sorted(words.COMMANDS - self._table.keys())}
+        except KVError:
+            return
+        self._table.update(table)
+        self._needs_table = not table
 
     def _run_input(self, text: str) -> None:
         """Run one or more typed or pasted lines. Raises KeyboardInterrupt on Ctrl-C, and EOFError to exit."""
         lines = words.lines(text)
         for number, line in enumerate(lines, 1):
             if len(lines) > 1:
-                self._output.note(f"> {line}")
+                self._output.note(f"> {_shown(line)}")
             may_continue = False
             try:
                 may_continue = self._run_line(line)
@@ -173,7 +204,7 @@ class Shell:
     def _run_line(self, line: str) -> bool:
         """Run one line, and return whether the lines that were pasted after it may run."""
         try:
-            command = words.split(line)
+            command = _split(line)
         except words.SplitError as error:
             self._output.error(str(error))
             return not _leaves_wrong_database(self._conversation, line, [])
@@ -205,7 +236,7 @@ class Shell:
             return False
         if answer.lower() not in ("", "n", "no", "y", "yes"):
             # Without bracketed paste, the next pasted line is read as the answer.
-            self._output.error(f"this line was read as the answer and not executed: {answer}")
+            self._output.error(f"this line was read as the answer and not executed: {_shown(answer)}")
         return answer.lower() in ("y", "yes")
 
     def _subscribe(self, command: list[bytes]) -> None:
@@ -230,7 +261,7 @@ class Shell:
         if isinstance(reply, ErrorReply) and "unknown command" in reply:
             name = command[0].decode("utf-8", "replace")
             # The node's error shows unprintable characters as spaces, so show what was really sent.
-            typed = "" if name.isprintable() else f"the command was {name!r}"
+            typed = "" if name.isprintable() or is_secret(name) else f"the command was {name!r}"
             if remarks := [*filter(None, (typed, words.unknown_command_hint(name, self._table)))]:
                 self._output.note("; ".join(remarks))
         if seconds >= SLOW_REPLY_S:
@@ -238,8 +269,13 @@ class Shell:
         if self._client.node != node:
             kept = " except for the database" if self._client.db else ""
             self._output.note(f"switched to {self._client.node}; connection settings were reset{kept}")
-        self._is_connected = not isinstance(reply, ErrorReply) or KVError(reply).code != ""
-        if self._is_connected and len(self._table) == len(command_table.OWN_COMMANDS):
+        error = reply if isinstance(reply, ErrorReply) else ""
+        refusal = AuthenticationError(error).code
+        if refusal == "NOAUTH":
+            self._output.note(HOW_TO_LOG_IN)
+        self._is_connected = not error or bool(refusal or KVError(error).code)
+        self._needs_table |= not error and credentials_in(command) is not None
+        if self._is_connected and self._needs_table and not refusal:
             self._load_table()
 
     def _help(self, topics: list[str]) -> None:
@@ -249,6 +285,6 @@ class Shell:
             self._output.note("Type `help <command>` for details. Tab completes, and Ctrl-R searches the history.")
         elif command is None or count < len(topics):
             near = "" if command else words.unknown_command_hint(topics[0], self._table)
-            self._output.error(f"no help for {' '.join(topics)!r}{near and '; '}{near}")
+            self._output.error(f"no help for {_shown(' '.join(topics))!r}{near and '; '}{near}")
         else:
             self._output.text(command_table.describe(command))

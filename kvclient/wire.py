@@ -26,6 +26,7 @@ from hiredis import ProtocolError
 from kvclient.credentials import ANONYMOUS, Credentials
 from kvclient.errors import AuthenticationError, Refusal, TLSError, from_reply
 from kvclient.nodes import Node
+from kvclient.redaction import without_echo
 from kvclient.replies import INCOMPLETE, ErrorReply, Reader
 from kvclient.tls import OMIT_TLS, USE_TLS, Cipher, explain
 
@@ -38,8 +39,6 @@ RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
 """The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
 WHY_CLOSED = "a node closes waiting connections if it shuts down or has no leader"
-ECHOED_ARGUMENTS = ", with args beginning with:"
-"""In the error for an unknown command, this is followed by the command's arguments."""
 TIMEOUT_S_MAX = 2_000_000
 """A longer timeout counts as none, because poll(2) takes a 32-bit number of milliseconds."""
 _KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
@@ -202,9 +201,10 @@ class Link:
             return ""
         if isinstance(from_reply(greeting), AuthenticationError):
             return credentials.explain(greeting)
-        if self._tls is None and "TLS" in greeting.partition(ECHOED_ARGUMENTS)[0]:
+        reason = without_echo(greeting)  # Safety: a server without HELLO repeats the password.
+        if self._tls is None and "TLS" in reason:
             return Refusal(f"the node requires TLS; {USE_TLS}", TLSError)
-        return greeting.partition(ECHOED_ARGUMENTS)[0]  # Safety: a server without HELLO would repeat the password.
+        return reason
 
     def is_open(self) -> bool:
         """Whether the connection is ready for a command.
