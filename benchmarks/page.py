@@ -21,6 +21,7 @@ RESULTS = DOCS / PLOTS_DIRECTORY / "results.json"
 NOT_MEASURED = "Not measured yet."
 BLOCK = re.compile(r"(?P<begin><!-- (?P<name>[a-z_ ]+) -->\n).*?(?P<end><!-- end -->)", re.DOTALL)
 MIB = 2**20
+RATE = "per_second", ",.0f"
 
 Parts = Mapping[str, Part]
 Block = Callable[[Parts], Iterator[str]]
@@ -176,8 +177,21 @@ def waiters(parts: Parts) -> Iterator[str]:
     rows = []
     for label, system in (("kvnode", "kvnode"), ("Valkey", "valkey")):
         if works and part.of(works[0], system):
-            rows.append([label, *_change(part, works, system, "per_second", ",.0f")])
+            rows.append([label, *_change(part, works, system, *RATE)])
     yield from table(["System", "No waiters", "With waiters", "Ratio", "Range of the ratio"], rows)
+
+
+def security(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "security")
+    if elections := part.values("reconnect", "kvnode", "elections"):
+        rows = [
+            [f"{name.upper()}, {label}", *_change(part, [f"{name} open", f"{name} {work}"], "kvnode", *RATE)]
+            for label, work in (("restricted user", "acl"), ("TLS", "tls"))
+            for name in ("set", "get")
+        ]
+        yield from table(["Workload", "Without", "With", "Ratio", "Range of the ratio"], rows)
+        rate = _rate(part, "reconnect", "kvnode")
+        yield f"\nReconnecting clients: {rate} TLS connections per second, and {sum(elections):.0f} elections."
 
 
 def deliveries(parts: Parts) -> Iterator[str]:
@@ -396,6 +410,7 @@ BLOCKS: dict[str, Block] = {
     "queues": partial(beside_valkey, "queues", QUEUE_WORKLOADS),
     "waiters": waiters,
     "deliveries": deliveries,
+    "security": security,
     "collection_growth": collection_growth,
     "collection_memory": collection_memory,
     "throughput": set_throughput,
@@ -421,6 +436,7 @@ SOURCES: dict[str, tuple[str, ...]] = {
     },
     **{name: (name,) for name in ("scaling", "store_costs", "collections", "queues", "waiters", "collection_growth")},
     "deliveries": ("waiters",),
+    "security": ("security",),
     "collection_memory": ("collection_growth",),
     "latency": ("throughput",),
     "workloads": ("throughput", "commands"),

@@ -181,11 +181,14 @@ def take_reply(wire: Wire) -> None:
 
 
 def measure(
-    python: str, ids: str, works: Sequence[Work], rounds: int, kept: Path | None
+    python: str, ids: str, works: Sequence[Work], rounds: int, kept: Path | None, rules: str = ""
 ) -> Iterator[tuple[Work, list[float]]]:
     """Each work, and what one of its commands took in each round. `kept`: where the newest counts of each are left."""
     with tempfile.TemporaryDirectory(prefix="kvnode-costs-") as directory, ExitStack() as stack:
         cluster = stack.enter_context(closing(CountedCluster(Path(directory), python, ids)))
+        if rules:
+            cluster.options["acl_file"] = Path(directory, "users.acl")
+            Path(directory, "users.acl").write_text(f"user default on nopass {rules}\n")
         cluster.begin()
         clients = max(work.clients for work in WORKS)
         wires = [stack.enter_context(cluster.connect(cluster.leader, START_S)) for _ in range(clients)]
@@ -203,12 +206,13 @@ def measure(
 @click.option("--only", multiple=True, help="Run only the workloads whose name starts with this. Can be repeated.")
 @click.option("--cluster", is_flag=True, help="Run three nodes and add up their instructions.")
 @click.option("--keep", type=click.Path(path_type=Path, file_okay=False), help="Save the callgrind output here.")
-def main(python: str, rounds: int, only: tuple[str, ...], cluster: bool, keep: Path | None) -> None:
+@click.option("--rules", default="", help="Give the default user these ACL rules, to count the cost of checking them.")
+def main(python: str, rounds: int, only: tuple[str, ...], cluster: bool, keep: Path | None, rules: str) -> None:
     if shutil.which("vgdb") is None:
         raise click.ClickException("valgrind is not installed (Debian: apt-get install valgrind)")
     click.echo(f"{'clients x pipeline':<24}{'least':>10}{'median':>10}")
     works = [work for work in WORKS if str(work).startswith(only or "")]
-    for work, each in measure(python, "ABC" if cluster else "A", works, rounds, keep):
+    for work, each in measure(python, "ABC" if cluster else "A", works, rounds, keep, rules):
         click.echo(f"{work!s:<24}{min(each):>10,.0f}{statistics.median(each):>10,.0f}")
 
 

@@ -202,7 +202,7 @@ def test_a_command_that_runs_while_loading_needs_no_node() -> None:
 
 @pytest.mark.parametrize("row", [row for row in rows() if is_documentation(row)], ids=lambda row: row.name)
 def test_rows_about_the_table_are_answered_from_it(row: CommandSpec) -> None:
-    of_another = [b"GET", b"key"] if row.name == "COMMAND|GETKEYS" else []
+    of_another = [b"GET", b"key"] if row.name.startswith("COMMAND|GETKEYS") else []
     reply = row.answer(None, None, [*(part.encode() for part in row.name.split("|")), *of_another])
     assert reply
     assert not isinstance(reply, CommandError)
