@@ -30,10 +30,15 @@ CREATE = {
 }
 """By the start of a handler's module name: the commands, without their key, that create a value for it."""
 REFUSED = {
-    "AUTH": "not supported",
+    "ACL|CAT": "Unknown category",
+    "ACL|DRYRUN": "not found",
+    "ACL|GENPASS": "number of bits",
+    **dict.fromkeys(("ACL|DELUSER", "ACL|SAVE", "ACL|SETUSER"), "not supported"),
+    "AUTH": "-",
     "BITOP": "a single source key",
     "CLUSTER": "disabled",
     "COMMAND|GETKEYS": "Invalid command",
+    "COMMAND|GETKEYSANDFLAGS": "Invalid command",
     "CONFIG|SET": "CONFIG SET",
     "COPY": "the same",
     "DISCARD": "without MULTI",
@@ -43,6 +48,7 @@ REFUSED = {
     "EVAL_RO": "none",
     "EXEC": "without MULTI",
     "FAILOVER": "not a member",
+    "HELLO": "WRONGPASS",
     "LCS": "just use IDX",
     "MOVE": "the same",
     "OBJECT|FREQ": "LFU",

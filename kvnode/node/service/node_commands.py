@@ -22,7 +22,17 @@ from kvnode.scripting.scripts import Scripts
 from kvnode.store.commands.spec import CommandSpec, Reading
 from kvnode.store.commands.table import resolve
 
-COSTS: Final = {"CLIENT|KILL": 250, "CLIENT|LIST": 250, "COMMAND|INFO": 250, "CONFIG|GET": 1_000, "INFO": 25}
+COSTS: Final = {
+    "CLIENT|KILL": 250,
+    "CLIENT|LIST": 250,
+    "COMMAND|INFO": 250,
+    "CONFIG|GET": 1_000,
+    "INFO": 25,
+    "ACL|CAT": 250,
+    "ACL|GETUSER": 25,
+    "ACL|LOAD": 10_000,
+    "ACL|LOG": 250,
+}
 """Worst-case costs, charged to the turn's budget (see sessions/session.py). They limit the long replies per turn."""
 
 

@@ -97,7 +97,8 @@ def resolve(args: list[bytes]) -> CommandSpec:
     if command.subcommands and len(args) > 1:
         subcommand = find_full(b"%b|%b" % (args[0], args[1][:_NAME_BYTES_MAX]))
         if subcommand is None:
-            raise CommandError(f"ERR unknown subcommand '{printable(args[1])}'. Try {command.name} HELP.")
+            name = args[1].partition(b" ")[0] if command.name == "ACL" else args[1]  # A password may follow.
+            raise CommandError(f"ERR unknown subcommand '{printable(name)}'. Try {command.name} HELP.")
         command = subcommand
     count = len(args)
     arity = command.arity
