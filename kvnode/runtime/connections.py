@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from kvnode.access.state import Access
 from kvnode.config import Config, Member
+from kvnode.members import MEMBER_URI
 from kvnode.net.frames import frame
 from kvnode.node.disk_ops import Event
 from kvnode.node.links import TLS_REQUIRED, WRONG_PORT
@@ -42,6 +43,8 @@ LARGE_READ_BYTES: Final = 64 * 1024
 loop could read another 8 MB first, which takes about 100 MB of memory when parsed into short commands."""
 HANDSHAKE_WARNING_INTERVAL_S: Final = 60.0
 """Minimum interval between warnings about connections closed because of `handshakes_max`."""
+REDIAL_ROUND_S: Final = 0.5
+"""After a change of the TLS settings, the links to one member after another are replaced at this interval."""
 PLAIN_CLIENT_REFUSAL: Final = b"-ERR this node requires TLS; connect with rediss:// or --tls\r\n"
 PLAIN_PEER_REFUSAL: Final = frame(["refused", TLS_REQUIRED])
 
@@ -94,13 +97,26 @@ class Hub:
             self.post("on_client_users_changed")
 
     def use_tls(self, tls: Tls | None) -> None:
-        """Put certificates and modes into effect, and close the connections that they forbid."""
+        """Put certificates and modes into effect, and close the connections that they forbid.
+
+        Links that are merely outdated are replaced in rounds, so that a leader keeps its quorum. Both members of a pair
+        choose the same round, in case they reload at the same time."""
         self.tls_guard.use(tls)
         for client in list(self.clients.values()):
             client.close_if_forbidden()
         for link in list(self.links.values()):
             if link.close_if_forbidden():
-                link.is_outdated = True
+                link.is_redial_urgent = True
+        ids = self.config.member_ids
+        for member in self.config.peers:
+            round_number = (ids.index(self.config.id) + ids.index(member.id)) % len(ids)
+            self._loop.call_later(round_number * REDIAL_ROUND_S, self._close_outdated_links, member.id)
+
+    def _close_outdated_links(self, member_id: str) -> None:
+        for link in list(self.links.values()):
+            if link.is_outdated(member_id):
+                link.is_redial_urgent = True
+                link.transport.abort()
 
     def check_tls(self) -> None:
         """Close the connections whose TLS handshake takes too long, and warn of expiring certificates."""
@@ -183,7 +199,7 @@ class ClientConnection(Connection):
         if self.is_known:
             self.hub.post(handler, self.id, *arguments)
 
-    def on_secured(self) -> None:
+    def on_secured(self, tls: Tls) -> None:
         if self.loading is not None:
             self.loading.transport = self.transport
 
@@ -250,8 +266,9 @@ class LinkConnection(Connection):
     """A peer connection, either outgoing (`member` and `channel` are set) or accepted.
 
     An accepted connection is listed in the hub's `pending_handshakes` until the node's first write, which answers the
-    handshake. With TLS, the node learns of a connection only once the certificate is verified. `is_outdated` is set if
-    a change of the TLS files or modes has closed the connection.
+    handshake. With TLS, the node learns of a connection only once the certificate is verified.
+
+    `is_redial_urgent` is set if a change of the TLS files or modes has closed the connection.
     """
 
     def __init__(self, hub: Hub, member: Member | None = None, channel: str = "") -> None:
@@ -261,8 +278,8 @@ class LinkConnection(Connection):
         self.member = member
         self.channel = channel
         self.closed = asyncio.Event()
-        self.is_outdated = False
-        self._is_announced = False
+        self.is_redial_urgent = False
+        self._issuers: tuple[bytes, ...] = ()  # those of this node's certificate, as presented on this link
         self._timeout_ms = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -283,18 +300,31 @@ class LinkConnection(Connection):
             self.hub.add_pending_handshake(self)
             if tls is None:
                 self._announce(None)
-        elif tls is not None and self.hub.tls_guard.why_plain_is_refused(DIALED):
+        elif tls is not None and tls.peers != "accept":
             self.begin_tls(tls)
             self.on_handshake_input()
         else:
             self._announce(None)
 
-    def on_secured(self) -> None:
+    def on_secured(self, tls: Tls) -> None:
+        self._issuers = tls.issuers
         self._announce(() if self.certificate is None else self.certificate.uris)
 
+    def is_outdated(self, member_id: str) -> bool:
+        """Whether this is a link with that member which the next step of a migration would close.
+
+        That is a plain link once this node dials with TLS, or a link on which it presented another CA's certificate."""
+        tls = self.hub.tls_guard.tls
+        if tls is None:
+            return False
+        if self.certificate is not None:
+            return MEMBER_URI + member_id in self.certificate.uris and self._issuers != tls.issuers
+        return self.is_plain and tls.peers != "accept" and self.member is not None and self.member.id == member_id
+
     def _announce(self, uris: tuple[str, ...] | None) -> None:
-        """Tell the node of this connection. If TLS was turned on since it was accepted, this happens a second time."""
-        self._is_announced = True
+        """Tell the node of this connection, before any of its bytes.
+
+        Without TLS, an accepted connection is also announced before its first byte, so the node can time it out."""
         if self.member is None:
             self.write = self._write_first
             self.hub.post("on_accepted", self.id, self.address, uris)
@@ -332,8 +362,7 @@ class LinkConnection(Connection):
         if self.is_new:
             if not self.accept_first_bytes(data, WRONG_PORT if data.startswith(b"*") else PLAIN_PEER_REFUSAL):
                 return
-            if not self._is_announced:
-                self._announce(None)
+            self._announce(None)
         self.hub.post("on_link_bytes", self.id, data)
 
     def eof_received(self) -> bool:

@@ -92,7 +92,7 @@ async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
     while True:
         while hub.machine is None or channel not in hub.machine.channels:  # noqa: ASYNC110 - rare and brief
             await asyncio.sleep(DIAL_AGAIN_S[0])
-        is_outdated = False
+        is_urgent = False
         for address in await name.addresses():
             connection = LinkConnection(hub, member, channel)
             protocol = cast(asyncio.Protocol, connection)
@@ -103,10 +103,10 @@ async def keep_dialing(hub: Hub, member: Member, channel: str) -> None:
                 continue
             before = loop.time()
             await connection.closed.wait()
-            is_outdated = connection.is_outdated
-            if is_outdated or loop.time() - before > 1:
+            is_urgent = connection.is_redial_urgent
+            if is_urgent or loop.time() - before > 1:
                 attempt = 0
                 break
-        if not is_outdated:  # After a change of the TLS settings, the member is there, and waits for heartbeats.
+        if not is_urgent:  # After a change of the TLS settings, the member is there, and waits for heartbeats.
             await asyncio.sleep(DIAL_AGAIN_S[min(attempt, len(DIAL_AGAIN_S) - 1)])
             attempt += 1

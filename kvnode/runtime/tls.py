@@ -23,7 +23,12 @@ NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
 INVALID_PURPOSE: Final = 26
 """OpenSSL's X509_V_ERR_INVALID_PURPOSE."""
+REMEMBERED_MAX: Final = 20 * 1024
+"""Limit on the certificates that are remembered for resumed sessions. OpenSSL keeps this many sessions."""
 TLS_1_2_CIPHERS: Final = "@SECLEVEL=2:ECDHE+AESGCM:ECDHE+CHACHA20"
+
+Chain = dict[bytes, dict[str, Any]]
+"""Maps a certificate and then each of its issuers, in DER, to its fields."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,12 +42,15 @@ class PeerCertificate:
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """The certificates and modes that are in effect. `trusted` holds the certificates of the CA file."""
+    """The certificates and modes that are in effect.
+
+    `trusted` holds the certificates of the CA file, and `issuers` those that this node's own certificate depends on."""
 
     for_clients: ssl.SSLContext
     for_accepting: ssl.SSLContext
     for_dialing: ssl.SSLContext
     trusted: frozenset[bytes]
+    issuers: tuple[bytes, ...]
     clients: str
     client_certificates: str
     peers: str
@@ -54,15 +62,22 @@ class Tls:
     def certificate_of(self, session: ssl.SSLObject) -> PeerCertificate | None:
         """Return the certificate that the other side presented in a completed handshake, if any.
 
-        A resumed session has no chain, so the result of the full handshake is remembered."""
+        A resumed session has no chain, so the result of the full handshake is remembered. Raises ValueError."""
         leaf = session.getpeercert(binary_form=True)
         if leaf is None:
             return None
-        if not session.session_reused:
-            chain = _verified_chain(session)
-            expires_s = min(_time_of(fields, "notAfter") for fields in chain.values())
-            self._verified[leaf] = PeerCertificate(uris_of(session.getpeercert()), frozenset(chain), expires_s)
-        return self._verified[leaf]
+        if session.session_reused:
+            if leaf not in self._verified:
+                raise ValueError("the resumed session is too old")
+            return self._verified[leaf]
+        chain = _verified_chain(session)
+        expires_s = min(_time_of(fields, "notAfter") for fields in chain.values())
+        certificate = PeerCertificate(uris_of(session.getpeercert()), frozenset(chain), expires_s)
+        if session.version() == "TLSv1.2":
+            self._verified[leaf] = certificate
+            if len(self._verified) > REMEMBERED_MAX:
+                del self._verified[next(iter(self._verified))]
+        return certificate
 
 
 def load_tls(config: Config) -> Tls | None:
@@ -77,12 +92,14 @@ def load_tls(config: Config) -> Tls | None:
         made.verify_mode = ssl.CERT_REQUIRED if needs_certificate else ssl.CERT_OPTIONAL
         return made
 
-    own, *issuers = _verify_own_certificate(config, context(is_server=True), context(is_server=False))
+    chain = _verify_own_certificate(config, context(is_server=True), context(is_server=False))
+    own, *issuers = chain.values()
     return Tls(
         for_clients=context(is_server=True, needs_certificate=config.tls_client_certificates == "required"),
         for_accepting=context(is_server=True),
         for_dialing=context(is_server=False),
         trusted=frozenset(trusted),
+        issuers=tuple(chain)[1:],
         clients=config.tls_clients,
         client_certificates=config.tls_client_certificates,
         peers=config.tls_peers,
@@ -133,11 +150,12 @@ def _context(pair: KeyPair | None, ca_file: str, trusted: list[bytes], *, is_ser
     return context
 
 
-def _verify_own_certificate(config: Config, accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> list[dict[str, Any]]:
-    """Verify the certificate as other members will, and return the fields of it and of each issuer."""
+def _verify_own_certificate(config: Config, accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> Chain:
+    """Verify the certificate as other members will, and return its chain."""
     cannot = f"cannot use the certificate file {config.tls_cert_file}"
     try:
-        chain = list(_verified_chain(_handshake_in_memory(accepting, dialing)).values())
+        chain = _verified_chain(_handshake_in_memory(accepting, dialing))
+        periods = [(_time_of(fields, "notBefore"), _time_of(fields, "notAfter")) for fields in chain.values()]
     except ssl.SSLCertVerificationError as error:
         if error.verify_code == INVALID_PURPOSE:
             raise TlsError(
@@ -149,17 +167,19 @@ def _verify_own_certificate(config: Config, accepting: ssl.SSLContext, dialing: 
         ) from None
     except ssl.SSLError as error:
         raise TlsError(f"{cannot}: a handshake with it fails ({error.reason})") from None
-    uris = uris_of(chain[0])
+    except ValueError:
+        raise TlsError(f"{cannot}: it or its CA has a field that cannot be decoded") from None
+    uris = uris_of(next(iter(chain.values())))
     if MEMBER_URI + config.id not in uris:
         raise TlsError(
             f"{cannot}: it does not name member {config.id}; it needs the URI {MEMBER_URI}{config.id} as a subject "
             f"alternative name, but has {', '.join(uris) or 'no URI'}"
         )
-    for fields in chain:
-        what = "it" if fields is chain[0] else "the certificate of its CA"
-        if time.time() > (end_s := _time_of(fields, "notAfter")):
+    for depth, (start_s, end_s) in enumerate(periods):
+        what = "the certificate of its CA" if depth else "it"
+        if time.time() > end_s:
             raise TlsError(f"{cannot}: {what} expired on {format_time(end_s)}")
-        if time.time() < (start_s := _time_of(fields, "notBefore")):
+        if time.time() < start_s:
             raise TlsError(f"{cannot}: {what} is not valid until {format_time(start_s)}; check this machine's clock")
     return chain
 
@@ -176,8 +196,8 @@ def _handshake_in_memory(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> 
     return client
 
 
-def _verified_chain(session: Any) -> dict[bytes, dict[str, Any]]:
-    """Map each certificate of the verified chain, in DER, to its fields. The other side's own comes first.
+def _verified_chain(session: Any) -> Chain:
+    """Return the other side's verified chain.
 
     SSLObject has a method for this only from Python 3.13 on, and that one does not return the fields."""
     chain = session._sslobj.get_verified_chain()

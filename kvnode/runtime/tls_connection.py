@@ -12,7 +12,7 @@ from kvnode.members import Address
 from kvnode.runtime.tls import PeerCertificate, Tls
 from kvnode.runtime.tls_errors import explain
 from kvnode.runtime.tls_guard import CLIENT, DIALED, HANDSHAKE_TIMEOUT_S, TlsGuard
-from kvnode.runtime.tls_transport import TlsTransport
+from kvnode.runtime.tls_transport import TlsTransport, ignore
 
 HANDSHAKE_RECORD: Final = b"\x16"
 """The first byte of every TLS connection. No RESP request and no peer handshake begins with it."""
@@ -45,7 +45,8 @@ class Connection:
 
     def attach(self, transport: asyncio.BaseTransport) -> None:
         self.raw = self.transport = cast(asyncio.Transport, transport)
-        self.write = self.transport.write
+        # A plain error, such as the one about clients_max, would make a TLS client conclude that this node has no TLS.
+        self.write = ignore if self._guard.why_plain_is_refused(self._kind) else self.transport.write
         peer = transport.get_extra_info("peername")
         if peer:
             self.address = str(Address(*peer[:2]))
@@ -57,6 +58,7 @@ class Connection:
         if not data.startswith(HANDSHAKE_RECORD):
             reason = self._guard.why_plain_is_refused(self._kind)
             if not reason:
+                self.write = self.transport.write
                 return True
             self._refuse(reason, tls_required)
         elif tls is None:
@@ -71,7 +73,7 @@ class Connection:
         context = tls.for_clients if kind == CLIENT else tls.for_dialing if kind == DIALED else tls.for_accepting
         self._tls = tls
         self._since_s = time.monotonic()
-        self.secure = secure = TlsTransport(self.raw, self, context, kind != DIALED)
+        self.secure = secure = TlsTransport(self._guard.loop, self.raw, self, context, kind != DIALED)
         self.transport = cast(asyncio.Transport, secure)
         self.write = self.transport.write
         return secure
@@ -101,9 +103,7 @@ class Connection:
             reason = self._guard.why_plain_is_refused(self._kind)
         else:
             reason = self._guard.why_certificate_is_refused(self._kind, self.certificate)
-        if reason and self._kind == DIALED and self.secure is None:
-            self.transport.abort()  # This is no refusal: the member is dialed again with TLS.
-        elif reason:
+        if reason:
             self._refuse(reason)
         return bool(reason)
 
@@ -134,9 +134,14 @@ class Connection:
 
     def on_tls_established(self) -> None:
         """Safety: The files or modes may have changed during the handshake, and resuming a session checks no dates."""
-        assert self._tls is not None
+        tls = self._tls
+        assert tls is not None
         assert self.secure is not None
-        self.certificate = certificate = self._tls.certificate_of(self.secure.session)
+        try:
+            self.certificate = certificate = tls.certificate_of(self.secure.session)
+        except (ValueError, ssl.SSLError) as error:
+            self._refuse(f"its certificate cannot be checked: {error}")
+            return
         reason = self._guard.why_certificate_is_refused(self._kind, certificate)
         if certificate is not None and certificate.expires_s < time.time():
             reason = "its certificate has expired"
@@ -144,7 +149,7 @@ class Connection:
             self._refuse(reason)
         else:
             self._end_handshake(is_failed=False)
-            self.on_secured()
+            self.on_secured(tls)
 
-    def on_secured(self) -> None:
-        """The handshake is complete and the certificate is acceptable."""
+    def on_secured(self, tls: Tls) -> None:
+        """The handshake, which began under `tls`, is complete and the certificate is acceptable."""

@@ -38,7 +38,7 @@ class TlsGuard:
     def __init__(self, loop: asyncio.AbstractEventLoop, logger: Any) -> None:
         self.tls: Tls | None = None
         self.handshakes = self.handshakes_failed = 0
-        self._loop = loop
+        self.loop = loop
         self._logger = logger
         self._waiting: tuple[dict[TlsTransport, None], ...] = ({}, {}, {})
         self._is_step_due = False
@@ -55,11 +55,8 @@ class TlsGuard:
         tls = self.tls
         if tls is None:
             return ""
-        if kind == CLIENT:
-            is_refused = tls.clients == "required"
-        else:
-            is_refused = tls.peers == "required" or (kind == DIALED and tls.peers == "dial")
-        return "it does not use TLS, which this node requires" if is_refused else ""
+        mode = tls.clients if kind == CLIENT else tls.peers
+        return "it does not use TLS, which this node requires" if mode == "required" else ""
 
     def why_certificate_is_refused(self, kind: int, certificate: PeerCertificate | None) -> str:
         """Return why the current files and modes forbid a connection that earlier ones may have verified, or ""."""
@@ -92,7 +89,7 @@ class TlsGuard:
     def _schedule_step(self) -> None:
         if not self._is_step_due and any(self._waiting):
             self._is_step_due = True
-            self._loop.call_soon(self._step)
+            self.loop.call_soon(self._step)
 
     def _step(self) -> None:
         """Continue handshakes for a short time only, so that a wave of clients does not delay the heartbeats."""
@@ -111,7 +108,7 @@ class TlsGuard:
 
     def log_refusal(self, kind: int, address: str, reason: str, member: str = "", level: str = "warning") -> None:
         """Log a refusal, or count it if it repeats a recent one. The count goes into the next such line."""
-        now_s, lines = self._loop.time(), self._lines[kind]
+        now_s, lines = self.loop.time(), self._lines[kind]
         key = (member or address.rpartition(":")[0], reason)
         if key not in lines and len(lines) >= LINES_MAX:
             for old in [old for old, (logged_s, _) in lines.items() if now_s - logged_s >= REPEAT_S]:

@@ -35,8 +35,16 @@ class TlsTransport:
     Safety: An SSL object is not thread-safe. The pulse thread writes only while it holds `links_lock` (pulse.py).
     """
 
-    def __init__(self, raw: asyncio.Transport, owner: Any, context: ssl.SSLContext, is_server: bool) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        raw: asyncio.Transport,
+        owner: Any,
+        context: ssl.SSLContext,
+        is_server: bool,
+    ) -> None:
         self.is_established = False
+        self._loop = loop
         self._raw = raw
         self._owner = owner
         self._incoming = ssl.MemoryBIO()
@@ -167,7 +175,7 @@ class TlsTransport:
         """Also break the reference cycle, so that the SSL object's buffers are freed without the garbage collector."""
         self._stop_writing()
         owner, self._owner = self._owner, None
-        self._deliver = _ignore
+        self._deliver = ignore
         owner.connection_lost(error)
 
     def pause_writing(self) -> None:
@@ -230,7 +238,7 @@ class TlsTransport:
     def _schedule_step(self) -> None:
         if self._backlog_bytes and not self._is_raw_backed_up and not self._is_step_due:
             self._is_step_due = True
-            asyncio.get_running_loop().call_soon(self._step)
+            self._loop.call_soon(self._step)
 
     def _step(self) -> None:
         self._is_step_due = False
@@ -281,5 +289,5 @@ class TlsTransport:
         return self._raw.get_extra_info(name)
 
 
-def _ignore(data: bytes) -> None:
-    """Take the place of the owner after the connection is lost."""
+def ignore(data: bytes) -> None:
+    """Drop data that has nowhere to go."""
