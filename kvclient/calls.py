@@ -89,6 +89,15 @@ class Calls:
         """The address of the node that the next call tries first, normally the node that replied last."""
         return str(self._nodes[self._current])
 
+    def _choose_nodes(self, addresses: str | Sequence[str] | None) -> tuple[Node, ...]:
+        """Return the nodes of one call, by default the configured ones. They get the client's credentials and TLS."""
+        if addresses is None:
+            return self._nodes
+        nodes = parse_nodes(addresses)
+        if nodes[0].tls and self._tls is None:
+            raise ValueError("a rediss:// address needs a client that was created with TLS")
+        return nodes
+
     async def _wait_for_one(self, openings: list[Future[str]], timeout_s: float) -> None:
         """Wait until one of the connection attempts finishes or the timeout expires."""
         raise NotImplementedError
@@ -100,7 +109,7 @@ class Calls:
     async def _execute(self, request: Request[T], only: str | None, deadline: float | None = None) -> T:
         """Execute a request with failover. If `only` is given, send it to that address only."""
         deadline = deadline or monotonic() + self.timeouts.call_s
-        nodes = self._nodes if only is None else parse_nodes(only)
+        nodes = self._choose_nodes(only)
         first = self._current if nodes is self._nodes else 0
         login = credentials_in(request.args)
         attempts = Attempts(nodes, first, is_read=request.reads or login is not None, deadline=deadline)

@@ -18,7 +18,6 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from kvclient import collection_requests, requests
 from kvclient.calls import LINKS_MAX, Calls, NodeStatus, document_method
 from kvclient.errors import NotApplied
-from kvclient.nodes import parse_nodes
 from kvclient.pipeline import Pipeline
 from kvclient.request_base import Argument, Arguments, Request
 from kvclient.subscription import AsyncSubscription, Subscription
@@ -103,7 +102,7 @@ class KVClient(Calls):
 
     def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
         """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each."""
-        asked = self._nodes if nodes is None else parse_nodes(nodes)
+        asked = self._choose_nodes(nodes)
         answers = [in_background(partial(finish, self._status(node))) for node in asked]
         return [answer.result() for answer in answers]
 
@@ -294,7 +293,7 @@ class AsyncKVClient(Calls):
 
     async def status(self, nodes: str | Sequence[str] | None = None) -> list[NodeStatus]:
         """Query the configured nodes, or else `nodes`, in parallel and return a NodeStatus for each."""
-        asked = self._nodes if nodes is None else parse_nodes(nodes)
+        asked = self._choose_nodes(nodes)
         return list(await asyncio.gather(*map(self._status, asked)))
 
     command = _async_method(requests.command)

@@ -22,6 +22,7 @@ from kvclient import (
     AuthenticationError,
     CommandError,
     KVClient,
+    NotApplied,
     PermissionDenied,
     TLSError,
     Unknown,
@@ -234,6 +235,19 @@ def test_auth_applies_to_every_connection_until_reset(site):
         with pytest.raises(AuthenticationError) as refused:
             client.get("app:k")
         assert refused.value.code == "NOAUTH"
+
+
+def test_reset_logs_out_even_after_a_lost_transaction(site):
+    with site.client(password=None) as client:
+        conversation = Conversation(client)
+        conversation.command([b"AUTH", b"hunter2"])
+        conversation.command([b"MULTI"])
+        site.disconnect_clients()
+        with pytest.raises(NotApplied, match="lost the connection"):
+            conversation.command([b"PING"])
+        conversation.command([b"RESET"])
+        with pytest.raises(AuthenticationError):
+            conversation.command([b"PING"])
 
 
 def test_a_denied_discard_does_not_leave_a_transaction_in_the_pool(site):

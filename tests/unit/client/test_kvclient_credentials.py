@@ -161,6 +161,11 @@ def test_tls_settings(tmp_path):
             choose_tls(tls, HOST, environment)
 
 
+def test_a_client_without_tls_refuses_a_rediss_address():
+    with unused_address() as address, pytest.raises(ValueError, match="created with TLS"):
+        KVClient(address).status(f"rediss://{address}")
+
+
 def test_no_repr_shows_a_password():
     url = f"redis://app:{SECRET}@a:1"
     client = KVClient(url)
