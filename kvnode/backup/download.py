@@ -9,6 +9,7 @@ record is written only after a later record, or the term and checksum of the exp
 
 from __future__ import annotations
 
+import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -43,8 +44,9 @@ class _GoneError(Exception):
 class Members:
     """A client for the members of one cluster. It uses one member until a request fails, then moves on to the next."""
 
-    def __init__(self, addresses: Sequence[Address], cluster_id: str) -> None:
+    def __init__(self, addresses: Sequence[Address], cluster_id: str, tls: ssl.SSLContext | None = None) -> None:
         self.cluster_id = cluster_id
+        self._tls = tls
         self._addresses = deque(addresses)
         self._client: RecordsClient | None = None
 
@@ -56,13 +58,14 @@ class Members:
             for _ in range(len(self._addresses)):
                 try:
                     if self._client is None:
-                        self._client = RecordsClient(self._addresses[0], self.cluster_id, "")
+                        self._client = RecordsClient(self._addresses[0], self.cluster_id, "", tls=self._tls)
                     return question(self._client)
                 except RecordsError as error:
                     problems.append(error)
                     self.skip_member()
-            if time.monotonic() >= patience_ends or all(isinstance(problem, Refused) for problem in problems):
-                raise RecordsError("; ".join(map(str, problems)))
+            refusals = sum(isinstance(problem, Refused) for problem in problems)
+            if time.monotonic() >= patience_ends or refusals == len(problems):
+                raise (Refused if refusals else RecordsError)("; ".join(map(str, problems)))
             time.sleep(PAUSE_S)
 
     def skip_member(self) -> Address:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -10,14 +11,15 @@ from pathlib import Path
 
 import click
 
-from kvclient import KVClient, KVError, Timeouts
-from kvclient.requests import command
+from kvclient import KVError
+from kvclient.requests import command, dbsize
 from kvnode.backup.build import Summary, summarize, write_backup
 from kvnode.backup.data_dir import read_copy
 from kvnode.backup.download import Members, fetch_backup
 from kvnode.backup.file import BackupWriter, read_backup
 from kvnode.cli.backup_file import describe_backup, path_of, refuse_bad_target, staging_directory
-from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, warn
+from kvnode.cli.common import Failure, Refusal, warn
+from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, client_address, is_url
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import require_data_directory
 from kvnode.config import parse_address, parse_members
@@ -27,22 +29,25 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
 from kvnode.members import Address, Member
-from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, RecordsError
+from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, RecordsError, Refused
 
 REQUEST_TIMEOUT_S = 5.0
 NICENESS = 10
+CERTIFICATE = "a backup or member certificate"
 TRIES = 3
 """The number of attempts if a running node deletes files or changes its term during a read."""
 
 
-def back_up(source: str, file: str, *, with_log: bool) -> None:
+def back_up(connect: Connect, source: str, file: str, *, with_log: bool) -> None:
     """Back up `source` to `file`. Raises Refusal if the backup cannot start, or Failure if it fails later."""
     if file == "-" or (file.endswith("/") and not Path(file).is_dir()):
         raise Refusal(f"{file}: expected a file name for the backup")
     target = path_of(file)
     refuse_bad_target(target)
     directory = path_of(source)
-    node = None if directory.exists() else _choose_node(source)
+    is_directory = os.path.exists(directory)  # noqa: PTH110 (Path.exists raises for a long URL, and quotes it)
+    connector = Connector() if is_directory else connect([source])
+    node = None if is_directory else _choose_node(connector, source)
     with suppress(OSError):  # Give priority to any nodes on this machine.
         os.nice(NICENESS)
     target = target.resolve()
@@ -62,13 +67,15 @@ def back_up(source: str, file: str, *, with_log: bool) -> None:
     except LogError as error:
         raise Refusal(str(error)) from None
     except (BadRecord, RecordsError) as error:
+        if isinstance(error, Refused) and (advice := connector.peer_advice(str(error), CERTIFICATE)):
+            raise Refusal(f"{error}. {advice}") from None
         raise Failure(f"backup failed: {error}") from None
     except OSError as error:
         raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
     click.echo(describe_backup(summary, path_of(file)))
     if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
         warn(
-            f"the backup can be restored only from seq {summary.log[0] - 1}, although {source} reported seq "
+            f"the backup can be restored only from seq {summary.log[0] - 1}, although the node reported seq "
             f"{node.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
         )
 
@@ -123,18 +130,19 @@ class Node:
     is_committed: bool
     has_all: bool
     restorable_seq: int
+    tls: ssl.SSLContext | None
 
 
-def _choose_node(text: str) -> Node:
+def _choose_node(connector: Connector, text: str) -> Node:
     """Choose the node to back up: the one at address `text`, or another member if only that one is up to date."""
     try:
-        address = parse_address(text)
+        address = client_address("SOURCE", text) if is_url(text) else parse_address(text)
     except ValueError as error:
         raise Refusal(f"SOURCE {text!r} is neither a directory nor a node address: it {error}") from None
     name = str(address)
     try:
-        fields, warning = _info_after_read(name)
-        cluster_name = _ask_cluster_name(name)
+        fields, warning = _info_after_read(connector, name)
+        cluster_name = _ask_cluster_name(connector, name)
     except (NoAnswer, KVError) as error:
         _refuse_peer_port(address)
         raise Refusal(f"{name}: {str(error).rpartition(f'{name}: ')[2]}") from None
@@ -144,7 +152,7 @@ def _choose_node(text: str) -> Node:
         version = fields.get("kvnode_version", "an earlier version")
         raise Refusal(f"{name} runs kvnode {version}, which cannot serve backups; back up its data directory")
     members = parse_members(str(fields["members"]))
-    if warning and (serving := _find_serving_member(members, fields, cluster_name)):
+    if warning and (serving := _find_serving_member(connector, members, fields, cluster_name)):
         address, fields = serving
         warning = ""
         click.echo(f"kvnode: {name} cannot confirm that it is up to date, so the backup comes from {address}", err=True)
@@ -155,10 +163,20 @@ def _choose_node(text: str) -> Node:
         )
     if warning:
         click.echo(f"kvnode: {warning}", err=True)
-    return _plan_fetch(address, fields, cluster_name, is_committed=not warning)
+    return _plan_fetch(address, fields, cluster_name, _peer_tls(connector, address, fields), is_committed=not warning)
 
 
-def _plan_fetch(address: Address, fields: dict[str, str | int], cluster_name: str, *, is_committed: bool) -> Node:
+def _peer_tls(connector: Connector, address: Address, fields: dict[str, str | int]) -> ssl.SSLContext | None:
+    """Return the TLS context for the peer ports. Raises Refusal if the node needs a certificate that was not given."""
+    if not connector.has_certificate and fields.get("tls_peers") == "required":
+        problem = f"the peer port of {address} requires TLS"
+        raise Refusal(f"{problem}. {connector.peer_advice(problem, CERTIFICATE)}")
+    return connector.peer_context()
+
+
+def _plan_fetch(
+    address: Address, fields: dict[str, str | int], cluster_name: str, tls: ssl.SSLContext | None, *, is_committed: bool
+) -> Node:
     """Use a node's INFO to decide where the backup ends and which members may supply it."""
     members = parse_members(str(fields["members"]))
     others = [Address(each.peer_host, each.peer_port) for each in members if each.id != fields["node"]]
@@ -174,57 +192,58 @@ def _plan_fetch(address: Address, fields: dict[str, str | int], cluster_name: st
         is_committed,
         fields["oldest_seq"] == 1,
         int(fields.get("earliest_restorable_seq", 0)),
+        tls,
     )
 
 
 def _find_serving_member(
-    members: Sequence[Member], asked: dict[str, str | int], cluster_name: str
+    connector: Connector, members: Sequence[Member], asked: dict[str, str | int], cluster_name: str
 ) -> tuple[Address, dict[str, str | int]] | None:
     """Return the address and INFO of another member that answers a linearizable read, if there is one."""
     for member in members:
         name = member.client_address
-        with suppress(NoAnswer, KVError):
-            if member.id == asked["node"] or not ask_info(name, "server raft", REQUEST_TIMEOUT_S).get("leader"):
+        with suppress(NoAnswer, Denied, KVError):
+            if member.id == asked["node"] or not connector.info(name, "server raft", REQUEST_TIMEOUT_S).get("leader"):
                 continue
-            fields, warning = _info_after_read(name)
-            found = fields["node"], fields.get("members"), _ask_cluster_name(name)
+            fields, warning = _info_after_read(connector, name)
+            found = fields["node"], fields.get("members"), _ask_cluster_name(connector, name)
             if not warning and found == (member.id, asked["members"], cluster_name) and "checkpoint_seq" in fields:
                 return parse_address(name), fields
     return None
 
 
-def _info_after_read(name: str) -> tuple[dict[str, str | int], str]:
+def _info_after_read(connector: Connector, name: str) -> tuple[dict[str, str | int], str]:
     """Return the node's INFO after a linearizable read, and a warning if the read failed.
 
     A leader confirms reads only after it has committed in its term. So if the term and the process are the same before
     and after the read, the last applied record has that term, and no write acknowledged earlier comes after it.
     """
-    fields = ask_info(name, "server raft", REQUEST_TIMEOUT_S)
+    fields = connector.info(name, "server raft", REQUEST_TIMEOUT_S)
     for _ in range(TRIES):
-        warning = _read_once(name)
-        before, fields = fields, ask_info(name, "server persistence raft", REQUEST_TIMEOUT_S)
+        warning = _read_once(connector, name)
+        before, fields = fields, connector.info(name, "server persistence raft security", REQUEST_TIMEOUT_S)
         if warning or all(before.get(field) == fields.get(field) for field in ("node", "process_id", "term")):
             return fields, warning
     raise NoAnswer("the leader or the node at this address keeps changing; try again")
 
 
-def _read_once(name: str) -> str:
+def _read_once(connector: Connector, name: str) -> str:
     """Send a linearizable read, after which the node has applied all earlier acknowledged writes.
 
     Return "" on success, or a warning if the read fails, for example because there is no leader.
+
+    Safety: A denied read raises Denied. As a mere warning, it would give a backup that may lack acknowledged writes.
     """
-    with KVClient(name, db=0, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
-        try:
-            client.dbsize()
-        except KVError as error:
-            reason = error.text.rpartition(f"{name}: ")[2]
-            return f"backing up the log of {name}, which may lack some acknowledged writes ({reason})"
+    try:
+        connector.execute(name, dbsize(), REQUEST_TIMEOUT_S)
+    except KVError as error:
+        reason = error.text.rpartition(f"{name}: ")[2]
+        return f"backing up the log of {name}, which may lack some acknowledged writes ({reason})"
     return ""
 
 
-def _ask_cluster_name(address: str) -> str:
-    with KVClient(address, db=0, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
-        reply = client.execute(command("CONFIG", "GET", "cluster_name"))
+def _ask_cluster_name(connector: Connector, address: str) -> str:
+    reply = connector.execute(address, command("CONFIG", "GET", "cluster_name"), REQUEST_TIMEOUT_S)
     name = reply.get(b"cluster_name", b"") if isinstance(reply, dict) else b"".join(reply[1:])
     return str(name, "utf-8", "surrogateescape")
 
@@ -248,7 +267,7 @@ def _fetch(node: Node, made: Path, fetched: Path, *, with_log: bool) -> None:
         return BackupWriter(REAL, path, fd)
 
     try:
-        with closing(Members(node.addresses, node.cluster_id)) as members, Bar("fetching", 0) as report:
+        with closing(Members(node.addresses, node.cluster_id, node.tls)) as members, Bar("fetching", 0) as report:
             about = {"from_oldest": with_log, "has_all": node.has_all, "is_committed": node.is_committed}
             fetch_backup(members, begin, node.target, restorable_seq=node.restorable_seq, report=report.of, **about)
         REAL.fsync(fd)

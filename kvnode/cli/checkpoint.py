@@ -8,11 +8,12 @@ from pathlib import Path
 
 import click
 
-from kvclient import KVClient, KVError, Timeouts
+from kvclient import KVError
 from kvclient.requests import command
 from kvclient.status import size
-from kvnode.cli.common import INTERRUPTED, Failure, NoAnswer, ask_info, cluster_option, config_option
-from kvnode.cli.status import ask_members, node_option
+from kvnode.cli.common import INTERRUPTED, Failure, cluster_option, config_option
+from kvnode.cli.connecting import Connect, Connector, NoAnswer, connection_options
+from kvnode.cli.status import ask_members, node_option, refuse_if_denied
 
 REQUEST_TIMEOUT_S = 5.0
 POLL_S = 0.2
@@ -24,7 +25,8 @@ START_TIMEOUT_S = 30.0
 @cluster_option
 @config_option
 @node_option
-def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -> None:
+@connection_options
+def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -> None:
     """Create a checkpoint (snapshot) on every member and compare the digests.
 
     The checkpoint covers all writes so far. The command waits until every member has finished. After Ctrl-C, the
@@ -34,10 +36,12 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
     Exit codes:
       0    all members have the same checkpoint
       1    the digests differ, or a member failed or did not respond
-      2    invalid usage or configuration
+      2    invalid usage or configuration, or access was denied
       130  interrupted by Ctrl-C
     """
-    statuses, _ = ask_members(cluster, file, nodes, REQUEST_TIMEOUT_S)
+    connector = connect(nodes)
+    statuses, _ = ask_members(connector, cluster, file, nodes, REQUEST_TIMEOUT_S)
+    refuse_if_denied(statuses)
     alive = {member["id"]: member["address"] for member in statuses if member["alive"]}
     silent = [member for member in statuses if not member["alive"]]
     for member in silent:
@@ -46,13 +50,12 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
         raise Failure("no member is available")
     seq = max(member["last_seq"] for member in statuses if member["alive"])
     try:
-        _request_checkpoint(
-            max(statuses, key=lambda member: (member["alive"], member.get("role") == "leader"))["address"]
-        )
-        made = {id: _wait_for(id, address, seq) for id, address in alive.items()}
+        contact = max(statuses, key=lambda member: (member["alive"], member.get("role") == "leader"))
+        _request_checkpoint(connector, contact["address"])
+        made = {id: _wait_for(connector, id, address, seq) for id, address in alive.items()}
         while len({fields["checkpoint_seq"] for fields in made.values()}) > 1:  # A newer checkpoint has begun.
             seq = max(int(fields["checkpoint_seq"]) for fields in made.values())
-            made = {id: _wait_for(id, address, seq) for id, address in alive.items()}
+            made = {id: _wait_for(connector, id, address, seq) for id, address in alive.items()}
     except KeyboardInterrupt:
         click.echo("kvnode: interrupted; the members continue in the background", err=True)
         sys.exit(INTERRUPTED)
@@ -65,20 +68,19 @@ def checkpoint(cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -
     sys.exit(1 if silent else 0)
 
 
-def _request_checkpoint(address: str) -> None:
-    with KVClient(address, db=0, timeouts=Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)) as client:
-        try:
-            client.execute(command("BGSAVE"))
-        except KVError as error:
-            raise Failure(error.text) from None
+def _request_checkpoint(connector: Connector, address: str) -> None:
+    try:
+        connector.execute(address, command("BGSAVE"), REQUEST_TIMEOUT_S)
+    except KVError as error:
+        raise Failure(error.text) from None
 
 
-def _wait_for(id: str, address: str, seq: int) -> dict[str, str | int]:
+def _wait_for(connector: Connector, id: str, address: str, seq: int) -> dict[str, str | int]:
     """Wait until the node has a checkpoint at or after `seq`, and return its INFO fields."""
     at_work_s = time.monotonic()
     while True:
         try:
-            fields = ask_info(address, "raft persistence", REQUEST_TIMEOUT_S)
+            fields = connector.info(address, "raft persistence", REQUEST_TIMEOUT_S)
         except NoAnswer as error:
             raise Failure(f"{id} at {address}: {error}") from None
         if "checkpoint_seq" not in fields:

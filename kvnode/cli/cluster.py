@@ -17,7 +17,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import cycle
 from pathlib import Path
@@ -25,23 +25,28 @@ from typing import TextIO
 
 import click
 
+from kvclient import KVError
+from kvclient.requests import command
+from kvclient.security_options import SecurityOptions
 from kvclient.streams import exit_if_output_closed
+from kvnode.cli.cluster_access import ClusterAccess, access_options, choose_access
 from kvnode.cli.common import (
     INTERRUPTED,
-    NoAnswer,
     Refusal,
-    ask_info,
     cluster_option,
     config_option,
     exit_on_signal,
     styled,
     warn,
 )
+from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.config import LOG_LEVELS, Member, load, load_members, without_ignored
 
 POLL_SECONDS = 0.05
 REPORT_INTERVAL_SECONDS = 5.0
 STOP_SECONDS_MAX = 10.0
+PROBE_SECONDS = 10.0
+"""A local node responds or refuses at once. The long timeout allows for slow DNS resolution."""
 COLORS = ("cyan", "magenta", "yellow", "green", "blue")
 
 
@@ -51,7 +56,14 @@ class Node:
     Each line of its output is copied to `file` (by default, standard output) with `prefix` in front.
     """
 
-    def __init__(self, member: Member, arguments: Sequence[str], prefix: str = "", file: TextIO | None = None) -> None:
+    def __init__(
+        self,
+        member: Member,
+        arguments: Sequence[str],
+        prefix: str = "",
+        file: TextIO | None = None,
+        environment: Mapping[str, str] = os.environ,
+    ) -> None:
         self.member = member
         self.id = member.id
         self.process = subprocess.Popen(
@@ -59,7 +71,7 @@ class Node:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            env=without_ignored(os.environ),
+            env=without_ignored(environment),
             start_new_session=True,
         )
         self._prefix = prefix
@@ -100,13 +112,24 @@ class Node:
 @config_option
 @click.option("--log-level", metavar="LEVEL", help="Server log level: " + ", ".join(LOG_LEVELS) + ".")
 @click.option("--shell", is_flag=True, help="Open a kvclient shell. Exiting the shell stops the nodes.")
+@access_options
 def cluster(
-    data: Path, cluster: str | None, cluster_name: str | None, file: Path | None, log_level: str | None, shell: bool
+    security: SecurityOptions,
+    acl_file: str | None,
+    data: Path,
+    cluster: str | None,
+    cluster_name: str | None,
+    file: Path | None,
+    log_level: str | None,
+    shell: bool,
 ) -> None:
     """Run all members of a local cluster in this terminal until Ctrl-C.
 
     A node that exits is not restarted. With --shell, the server logs go to DIR/ID.out, and the exit code is that of the
     shell (for piped input, that of the last command).
+
+    KVNODE_PASSWORD, --password-file or --ask-password sets the default user's password, and the shell logs in with it.
+    With an ACL file and --user, the last two give that user's password instead. For TLS, use `kvnode init`.
 
     \b
     Exit codes:
@@ -115,10 +138,12 @@ def cluster(
       2    invalid configuration, or a node did not start
       130  interrupted by Ctrl-C before the cluster was ready
     """
-    members = _checked(data, cluster, cluster_name, file, log_level)
+    members = load_members({"cluster": cluster}, os.environ, file, warn)
+    access = choose_access(security, acl_file, file)
+    _check(members, data, {"cluster": cluster, "cluster_name": cluster_name, "log_level": log_level}, file)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, exit_on_signal)
-    arguments = ["--cluster", ",".join(map(str, members))]
+    arguments = ["--cluster", ",".join(map(str, members)), *access.node_arguments]
     if cluster_name is not None:
         arguments += ["--cluster-name", cluster_name]
     if file is not None:
@@ -132,11 +157,16 @@ def cluster(
         for member, colour in zip(members, cycle(COLORS), strict=False):
             output = (data / f"{member.id}.out").open("a", encoding="utf-8") if shell else None
             prefix = "" if shell else styled(f"{member.id} │ ", fg=colour)
-            nodes.append(Node(member, ["--id", member.id, "--data", str(data / member.id), *arguments], prefix, output))
+            own = ["--id", member.id, "--data", str(data / member.id)]
+            nodes.append(Node(member, own + arguments, prefix, output, access.node_environment))
         say(", ".join(f"{node.id} is process {node.process.pid} on {node.member.client_address}" for node in nodes))
-        leader = wait_until_ready(nodes)
-        say(f"{leader} is the leader")
-        code = _run_shell(nodes, data) if shell else _watch(nodes)
+        try:
+            say(f"{wait_until_ready(access.connector, nodes, data)} is the leader")
+        except Denied:
+            if shell or not access.connector.is_anonymous:
+                raise
+            say("the nodes are running; to see the leader here, pass --user and --password-file")
+        code = _run_shell(nodes, data, access) if shell else _watch(nodes)
     except KeyboardInterrupt:
         code = INTERRUPTED
     finally:
@@ -165,24 +195,28 @@ def stop_all(nodes: Sequence[Node]) -> None:
         node.finish_output()
 
 
-def wait_until_ready(nodes: Sequence[Node]) -> str:
-    """Wait until all nodes respond and one is the leader, and return its id. Raises Refusal if a node exits first."""
+def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) -> str:
+    """Wait until all nodes respond and one is the leader, and return its id.
+
+    Raises Refusal if a node exits first, or Denied if all are running and one does not accept the credentials.
+    """
     started = last_report_s = time.monotonic()
     while True:
         leader = ""
         reasons = []
+        denied = None
         for node in nodes:
             if node.process.poll() is not None:
                 raise Refusal(f"{node.id} did not start: {node.last_output()}")
             try:
-                # A local node responds or refuses at once. The long timeout allows for slow DNS resolution.
-                fields = ask_info(node.member.client_address, "server raft", 10.0)
-                if fields.get("process_id") != node.process.pid:
-                    raise NoAnswer(f"another process answers on {node.member.client_address}")
-                if fields["role"] == "leader":
+                if _is_leader(connector, node, data):
                     leader = node.id
             except NoAnswer as error:
                 reasons.append(f"{node.id}: {error}")
+            except Denied as error:
+                denied = error
+        if denied and not reasons:
+            raise denied
         if leader and not reasons:
             return leader
         if time.monotonic() - last_report_s > REPORT_INTERVAL_SECONDS:
@@ -191,19 +225,38 @@ def wait_until_ready(nodes: Sequence[Node]) -> str:
         time.sleep(POLL_SECONDS)
 
 
-def _checked(
-    data: Path, cluster: str | None, cluster_name: str | None, file: Path | None, log_level: str | None
-) -> tuple[Member, ...]:
-    """Validate every node's configuration and return the members. This reports an error once instead of per node."""
-    members = load_members({"cluster": cluster}, os.environ, file, warn)
+def _is_leader(connector: Connector, node: Node, data: Path) -> bool:
+    """Raises NoAnswer until the node is ready, or Denied if it does not accept the credentials."""
+    from kvnode.log.directory import LOCK
+
+    address = node.member.client_address
+    try:
+        fields = connector.info(address, "server raft", PROBE_SECONDS)
+    except Denied:
+        # Safety: Another process may have answered. A node locks its directory only after it has bound its ports.
+        try:
+            holder = (data / node.id / LOCK).read_bytes().strip()
+        except OSError:
+            holder = b""
+        if holder != b"%d" % node.process.pid:
+            raise NoAnswer(f"it is starting, or another process answers on {address}") from None
+        try:  # Every user may send HELLO, even one who may not send INFO.
+            return bool(connector.execute(address, command("HELLO"), PROBE_SECONDS)[b"role"] == b"master")
+        except KVError as error:
+            raise NoAnswer(error.text) from None
+    if fields.get("process_id") != node.process.pid:
+        raise NoAnswer(f"another process answers on {address}")
+    return fields["role"] == "leader"
+
+
+def _check(members: Sequence[Member], data: Path, options: dict[str, object], file: Path | None) -> None:
+    """Validate every node's configuration. This reports an error once instead of per node."""
     for member in members:
-        options = {"id": member.id, "data": data / member.id, "cluster": cluster, "log_level": log_level}
-        load(options | {"cluster_name": cluster_name}, os.environ, file, warn)
+        load(options | {"id": member.id, "data": data / member.id}, os.environ, file, warn)
     try:
         data.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise Refusal(f"cannot use the data directory {data}: {error.strerror}") from None
-    return members
 
 
 def _watch(nodes: Sequence[Node]) -> int:
@@ -222,16 +275,17 @@ def _watch(nodes: Sequence[Node]) -> int:
     return 1
 
 
-def _run_shell(nodes: Sequence[Node], data: Path) -> int:
+def _run_shell(nodes: Sequence[Node], data: Path, access: ClusterAccess) -> int:
     say(f"server logs are in {data}{os.sep}{{{','.join(node.id for node in nodes)}}}.out")
     addresses = [word for node in nodes for word in ("--node", node.member.client_address)]
     client = "kvclient" if shutil.which("kvclient") else os.path.relpath(Path(sys.executable).with_name("kvclient"))
     is_default = [node.member for node in nodes] == list(load_members({}, {}, None))
-    say(f"from another terminal: {shlex.join([client, *(() if is_default else addresses[:2]), 'shell'])}")
-    command = [sys.executable, "-P", "-m", "kvclient", "shell", *addresses]
+    words = [client, *(() if is_default else addresses[:2]), *access.client_arguments, "shell"]
+    say(f"from another terminal: {shlex.join(words)}")
+    arguments = [sys.executable, "-P", "-m", "kvclient", "shell", *addresses]
     # The shell uses Ctrl-C to cancel a line. Ignore it here with a handler, because the shell would inherit SIG_IGN.
     signal.signal(signal.SIGINT, lambda number, frame: None)
-    shell = subprocess.Popen(command)
+    shell = subprocess.Popen(arguments, env=access.shell_environment)
     try:
         return_code = shell.wait()
     finally:

@@ -16,7 +16,6 @@ from typing import Any, NoReturn
 import click
 from click.decorators import FC
 
-from kvclient import KVClient, KVError, Timeouts
 from kvnode.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT, parse_address
 from kvnode.members import Address
 
@@ -82,25 +81,6 @@ def warn_if_not_owner(directory: Path) -> None:
         if (owner := directory.stat().st_uid) != os.geteuid():
             fix = f"chown -R {owner} {shlex.quote(str(directory))}"
             warn(f"the new files do not belong to the owner of {directory}. Before you start the node, run: {fix}")
-
-
-class NoAnswer(Exception):
-    """The node did not respond. The message gives a short reason."""
-
-
-def ask_info(address: str, sections: str, timeout: float) -> dict[str, str | int]:
-    """Return the fields of the given INFO sections, with node ids as strings.
-
-    `timeout` is in seconds and covers the whole call. Raises NoAnswer, also if the server is not a kvnode.
-    """
-    with KVClient(address, db=0, timeouts=Timeouts(timeout, timeout, timeout)) as client:
-        try:
-            fields = client.info(*sections.split())
-        except KVError as error:
-            raise NoAnswer(error.text.rpartition(f"{address}: ")[2]) from None
-    if "node" not in fields:
-        raise NoAnswer("is not a kvnode")
-    return fields | {name: str(fields[name]) for name in ("node", "leader") if name in fields}
 
 
 config_option = click.option(

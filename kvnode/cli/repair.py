@@ -8,7 +8,8 @@ from pathlib import Path
 
 import click
 
-from kvnode.cli.common import Failure, NoAnswer, Refusal, address_of, ask_info, warn_if_not_owner
+from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
+from kvnode.cli.connecting import Connector, Denied, NoAnswer, client_address
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import find_holder, require_data_directory
 from kvnode.cli.views import count
@@ -26,12 +27,12 @@ from kvnode.runtime.records_client import ClientPort, RecordsError
 INFO_S = 2.0
 
 
-def repair_log(data: Path, members: Sequence[str]) -> None:
+def repair_log(connector: Connector, data: Path, members: Sequence[str]) -> None:
     """Repair as many gaps as possible and print the result.
 
     Raises Refusal if the repair cannot start, or Failure after a disk error.
     """
-    addresses = [address_of("--from", text) for text in members]
+    addresses = [client_address("--from", text) for text in members]
     with ExitStack() as stack:
         try:
             require_data_directory(data)
@@ -42,7 +43,7 @@ def repair_log(data: Path, members: Sequence[str]) -> None:
                     f"{data} is in use by process {holder}: node {whose.node_id} is running. A node repairs its log "
                     "automatically; to repair it manually, stop the node first."
                 )
-            sources = _reach(addresses, whose)
+            sources = _reach(connector, addresses, whose)
             for source in sources:
                 stack.callback(source.close)
             size = sum(path.stat().st_size for _, path in segment_paths(REAL, data))
@@ -91,20 +92,22 @@ def _read_owner(data: Path) -> Identity:
         return Identity(*found.pop(), members=(), may_vote=False)
 
 
-def _reach(addresses: Sequence[Address], whose: Identity) -> list[Source]:
+def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity) -> list[Source]:
     """Connect to the members and report those that are unreachable. Raises Refusal if all are."""
+    tls = connector.peer_context()
     sources = []
     problems = []
     for address in addresses:
         try:
             try:
-                sources.append(Source(address, whose))
+                sources.append(Source(address, whose, tls))
             except ClientPort:
-                peer = Address(address.host, _peer_port(address))
+                peer = Address(address.host, _peer_port(connector, address))
                 click.echo(f"kvnode: {address} is a client port; using the peer port {peer} instead", err=True)
-                sources.append(Source(peer, whose))
+                sources.append(Source(peer, whose, tls))
         except RecordsError as error:
-            problems.append(str(error))
+            advice = connector.peer_advice(str(error), f"the certificate of member {whose.node_id}")
+            problems.append(f"{error}. {advice}" if advice else str(error))
     if not sources:
         raise Refusal("; ".join(problems))
     for problem in problems:
@@ -112,12 +115,15 @@ def _reach(addresses: Sequence[Address], whose: Identity) -> list[Source]:
     return sources
 
 
-def _peer_port(address: Address) -> int:
+def _peer_port(connector: Connector, address: Address) -> int:
     """Return the peer port of the node with this client address, or the default if the node does not report it."""
     try:
-        return int(ask_info(str(address), "server raft", INFO_S)["peer_port"])
+        return int(connector.info(str(address), "server raft", INFO_S)["peer_port"])
+    except Denied as error:
+        click.echo(f"kvnode: cannot ask for the peer port of {error.message}", err=True)
     except (NoAnswer, LookupError, ValueError):
-        return address.port + PEER_PORT_OFFSET
+        pass
+    return address.port + PEER_PORT_OFFSET
 
 
 def _print_result(work: Repair, holes: int) -> None:

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import click
 
-from kvclient import KVClient, KVError, Timeouts
+from kvclient import KVError
 from kvclient.requests import command
-from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, cluster_option, config_option, interruptible, warn
+from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible, warn
+from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.config import Member, load_members, parse_members
 
 REQUEST_TIMEOUT_S = 5.0
@@ -29,7 +30,10 @@ Fields = Mapping[str, str | int]
 @config_option
 @click.option("--timeout", type=click.FloatRange(0.01), default=600.0, show_default=True, metavar="SECONDS",
               help="Time to wait until the new member votes.")  # fmt: skip
-def replace_member(ids: tuple[str, ...], cluster: str | None, file: Path | None, timeout: float) -> None:
+@connection_options
+def replace_member(
+    connect: Connect, ids: tuple[str, ...], cluster: str | None, file: Path | None, timeout: float
+) -> None:
     """Tell the running members the new address of member ID, and wait until it has caught up and votes.
 
     First start ID on the new machine with an empty data directory and the new member list. Pass the same list to this
@@ -39,29 +43,31 @@ def replace_member(ids: tuple[str, ...], cluster: str | None, file: Path | None,
     Exit codes:
       0    the member votes
       1    a check failed, or the member does not vote yet
-      2    invalid usage or configuration
+      2    invalid usage or configuration, or access was denied
       130  interrupted by Ctrl-C
     """
     members = load_members({"cluster": cluster}, os.environ, file, warn)
     known = [member.id for member in members]
     if unknown := [id for id in ids if id not in known]:
         raise Refusal(f"{unknown[0]!r} is not a member of the cluster ({', '.join(known)})")
+    connector = connect(())
     with interruptible("run the command again to finish"):
         try:
             started_s = time.monotonic() + min(timeout, START_TIMEOUT_S)
-            infos = {member.id: _ask(member, started_s if member.id in ids else 0.0) for member in members}
+            infos = {member.id: _ask(connector, member, started_s if member.id in ids else 0.0) for member in members}
             changes = plan_changes(members, infos, ids)
         except Failure as error:
-            raise Failure(f"{error.message}. Nothing was changed.") from None
+            kind = Refusal if isinstance(error, Denied) else Failure
+            raise kind(f"{error.message}. Nothing was changed.") from None
         if not changes:
             click.echo("No address has changed.")
         for member, wanted in changes.items():
-            _set_members(member, wanted)
+            _set_members(connector, member, wanted)
             click.echo(f"{member.id} has the new member list.")
         deadline_s = time.monotonic() + timeout
         for member in members:
             if member.id in ids:
-                _wait_until_voter(member, deadline_s)
+                _wait_until_voter(connector, member, deadline_s)
                 click.echo(f"{member.id} at {member.client_address} has caught up and votes.")
 
 
@@ -99,10 +105,10 @@ def plan_changes(
     return changes
 
 
-def _ask(member: Member, retry_until_s: float = 0.0) -> Fields:
+def _ask(connector: Connector, member: Member, retry_until_s: float = 0.0) -> Fields:
     while True:
         try:
-            fields = ask_info(member.client_address, "raft", REQUEST_TIMEOUT_S)
+            fields = connector.info(member.client_address, "raft", REQUEST_TIMEOUT_S)
             break
         except NoAnswer as error:
             if time.monotonic() >= retry_until_s:
@@ -115,22 +121,23 @@ def _ask(member: Member, retry_until_s: float = 0.0) -> Fields:
     return fields
 
 
-def _set_members(member: Member, wanted: Sequence[Member]) -> None:
-    timeouts = Timeouts(REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S, REQUEST_TIMEOUT_S)
-    with KVClient(member.client_address, db=0, timeouts=timeouts) as client:
-        try:
-            client.execute(command("CONFIG", "SET", "cluster", ",".join(map(str, wanted))))
-        except KVError as error:
-            raise Failure(f"{member.id} did not accept the new member list: {error.text}") from None
+def _set_members(connector: Connector, member: Member, wanted: Sequence[Member]) -> None:
+    request = command("CONFIG", "SET", "cluster", ",".join(map(str, wanted)))
+    try:
+        connector.execute(member.client_address, request, REQUEST_TIMEOUT_S)
+    except KVError as error:
+        raise Failure(f"{member.id} did not accept the new member list: {error.text}") from None
 
 
-def _wait_until_voter(member: Member, deadline_s: float) -> None:
+def _wait_until_voter(connector: Connector, member: Member, deadline_s: float) -> None:
     while True:
         try:
-            fields = _ask(member)
+            fields = _ask(connector, member)
             if fields["may_vote"]:
                 return
             reason = str(fields["why_no_leader"] or "it is catching up, or a member cannot reach its peer port")
+        except Denied:
+            raise
         except Failure as error:  # The node answers -LOADING while it installs a checkpoint.
             reason = error.message
         if time.monotonic() >= deadline_s:

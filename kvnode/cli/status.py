@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import time
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -17,7 +18,9 @@ from typing import Any
 import click
 
 from kvclient.status import details, state_label, why_no_leader
-from kvnode.cli.common import NoAnswer, Refusal, address_of, ask_info, cluster_option, config_option, styled, warn
+from kvnode.cli.common import Refusal, cluster_option, config_option, styled, warn
+from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, client_address, connection_options
+from kvnode.cli.security_status import compare_users, security_warnings, without_own_connection
 from kvnode.config import ConfigError, load_members, parse_members
 
 COLUMNS = ("term", "last_seq", "durable_seq", "commit_seq", "applied_seq")
@@ -26,9 +29,10 @@ TEXTS = (0, 1, 2, 9)
 Target = tuple[str, str]
 """A member's id ("" if unknown) and client address."""
 Status = dict[str, Any]
-"""One member in the --json output: `id`, `address`, `alive`, `lag` and the fields of `INFO raft`.
+"""One member in the --json output: `id`, `address`, `alive`, `lag` and the fields of `INFO raft security`.
 
 If `INFO raft` is unavailable, `problem` gives the reason. A node that is loading adds its `INFO persistence` fields.
+`denied` is present if the reason is the credentials or TLS, in which case the node may well be healthy.
 """
 
 
@@ -49,49 +53,85 @@ node_option = click.option(
 @click.option("--writes", "wants_writes", is_flag=True, help="Also exit with 1 if the cluster refuses writes.")
 @click.option("--timeout", type=click.FloatRange(0.01, 60), default=1.0, show_default=True, metavar="SECONDS",
               help="Time to wait for each node.")  # fmt: skip
+@connection_options
 def status(
-    cluster: str | None, file: Path | None, nodes: tuple[str, ...], as_json: bool, wants_writes: bool, timeout: float
+    connect: Connect,
+    cluster: str | None,
+    file: Path | None,
+    nodes: tuple[str, ...],
+    as_json: bool,
+    wants_writes: bool,
+    timeout: float,
 ) -> None:
     """Show each member's role, log position and state, and any problems.
 
     The columns last, durable, commit and applied are log indexes (seqs). Lag is the number of entries by which a member
     is behind the leader.
 
+    The lines below the table warn of certificates that expire within 30 days, users that differ between members, failed
+    reloads, and ports that still accept plain or anonymous connections.
+
     \b
     Exit codes:
       0  the cluster has a leader
       1  there is no leader, or (with --writes) writes are refused
-      2  invalid usage or configuration
+      2  invalid usage or configuration, or no member granted access
     """
-    statuses, found = ask_members(cluster, file, nodes, timeout)
+    connector = connect(nodes)
+    statuses, found = ask_members(connector, cluster, file, nodes, timeout)
     leader = find_leader(statuses, found)
     add_lag(statuses, leader)
     why_no_writes = _why_no_writes(statuses, leader)
+    security = security_warnings(statuses, time.time()) + compare_users(connector, statuses, timeout)
     if as_json:
-        click.echo(json.dumps({"leader": leader, "why_no_writes": why_no_writes, "members": statuses}, indent=2))
+        about = {"leader": leader, "why_no_writes": why_no_writes, "members": statuses, "security_warnings": security}
+        click.echo(json.dumps(about, indent=2))
     else:
-        click.echo(f"{table(statuses, leader)}\n\n{summary(statuses, leader)}")
+        click.echo("\n".join([table(statuses, leader), "", summary(statuses, leader), *security]))
+    if _is_denied(statuses):
+        sys.exit(Refusal.exit_code)
     sys.exit(0 if leader and not (wants_writes and why_no_writes) else 1)
 
 
 def ask_members(
-    cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
+    connector: Connector, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
 ) -> tuple[list[Status], list[str]]:
     """Return the status of each member, and the ids of the members that were discovered through another node."""
-    statuses = _ask_all(_targets(cluster, file, nodes), timeout)
+    statuses = _ask_all(connector, _targets(cluster, file, nodes), timeout)
     if not nodes:
-        statuses = _follow_moves(statuses, timeout)
-    found = _ask_all(_others(statuses[0]), timeout) if len(nodes) == 1 else []
+        statuses = _follow_moves(connector, statuses, timeout)
+    found = _ask_all(connector, _others(statuses[0]), timeout) if len(nodes) == 1 else []
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
     return statuses, [member["id"] for member in found]
 
 
-def _follow_moves(statuses: list[Status], timeout: float) -> list[Status]:
+def _is_denied(statuses: Sequence[Status]) -> bool:
+    """Whether nothing is known about the cluster, because every member that answered denied access."""
+    return any("denied" in member for member in statuses) and not any("node" in member for member in statuses)
+
+
+def refuse_if_denied(statuses: Sequence[Status]) -> None:
+    """Raise Refusal if every member that answered denied access."""
+    if _is_denied(statuses):
+        raise Refusal("\nkvnode: ".join(_problems(statuses)))
+
+
+def _problems(statuses: Sequence[Status]) -> list[str]:
+    """Return a line for each member that is not up. Members that denied access for the same reason share one."""
+    groups: dict[tuple[str, str], list[str]] = {}
+    for member in statuses:
+        if not member["alive"]:
+            key = member["problem"], "" if "denied" in member else member["address"]
+            groups.setdefault(key, []).append(f"{member['id']} at {member['address']}")
+    return [f"{', '.join(names)}: {problem}" for (problem, _), names in groups.items()]
+
+
+def _follow_moves(connector: Connector, statuses: list[Status], timeout: float) -> list[Status]:
     """Ask each silent member again if the others list it at another address, as they do after `replace-member`."""
     silent = {member["id"]: member["address"] for member in statuses if "node" not in member}
     listed = sorted({target for member in statuses for target in _others(member)})
     targets = [(id, address) for id, address in listed if silent.get(id, address) != address]
-    moved = {member["id"]: member for member in _ask_all(targets, timeout) if "node" in member}
+    moved = {member["id"]: member for member in _ask_all(connector, targets, timeout) if "node" in member}
     for id, member in moved.items():
         warn(f"{id} answers at {member['address']}, not at {silent[id]}; update the member list")
     return [moved.get(member["id"], member) for member in statuses]
@@ -101,7 +141,8 @@ def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str 
     """Return the id of the leader according to the member with the highest term.
 
     A member that did not respond is not reported as the leader, even if the others still follow it. The members in
-    `found` are exempt, because a discovered address may be unreachable only from this machine.
+    `found` are exempt, because a discovered address may be unreachable only from this machine. So are those that
+    denied access.
     """
     alive = [member for member in statuses if member["alive"]]
     if not alive:
@@ -111,9 +152,10 @@ def find_leader(statuses: Sequence[Status], found: Collection[str] = ()) -> str 
     newest = max(accepted or alive, key=lambda member: (member["term"], member["role"] == "leader"))
     leader: str = newest["id"] if newest["role"] == "leader" else newest.get("leader", "")
     asked = next((member for member in statuses if member["id"] == leader), None)
-    if asked is not None and not (asked["role"] == "leader" if asked["alive"] else leader in found):
-        return None
-    return leader or None
+    if asked is None:
+        return leader or None
+    is_plausible = asked["role"] == "leader" if asked["alive"] else leader in found or "denied" in asked
+    return leader if is_plausible else None
 
 
 def add_lag(statuses: Sequence[Status], leader: str | None) -> None:
@@ -127,7 +169,7 @@ def add_lag(statuses: Sequence[Status], leader: str | None) -> None:
 def _why_no_writes(statuses: Sequence[Status], leader: str | None) -> str:
     """Return why writes are refused, or "" if they are accepted. Use the leader's answer if it is reachable."""
     if leader is None:
-        return "there is no leader"
+        return "unknown, because access was denied" if _is_denied(statuses) else "there is no leader"
     alive = [member for member in statuses if member["alive"]]
     best = next((member for member in alive if member["id"] == leader), alive[0])
     return str(best.get("why_no_writes", ""))
@@ -141,7 +183,8 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
             role, numbers = member["role"], [member[name] for name in COLUMNS]
             numbers.append("-" if member["lag"] is None else member["lag"])
         else:
-            role, numbers = "-" if "node" in member else "no answer", [""] * (len(COLUMNS) + 1)
+            role = "no access" if "denied" in member else "-" if "node" in member else "no answer"
+            numbers = [""] * (len(COLUMNS) + 1)
         state = state_label(member.get("state", "-"))
         rows.append([member["id"], member["address"], role, *map(str, numbers), state or "ok"])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -161,15 +204,19 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
 def summary(statuses: Sequence[Status], leader: str | None) -> str:
     """Format the lines below the table: the leader, any problems, and the size of the data."""
     alive = [member for member in statuses if member["alive"]]
+    denied = sum("denied" in member for member in statuses)
+    if _is_denied(statuses):
+        return "\n".join(
+            ["The state of the cluster is unknown, because no member granted access.", *_problems(statuses)]
+        )
     who = f"{leader} is the leader" if leader else "There is no leader"
-    lines = [f"{who}; {len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up."]
+    count = f"{len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up"
+    lines = [f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."]
     lines += why_no_leader(alive, has_leader=leader is not None)
     if leader and (why := _why_no_writes(statuses, leader)):
         lines.append(f"Writes are refused: {why}")
-    lines += [
-        f"{member['id']} at {member['address']}: {member['problem']}" for member in statuses if not member["alive"]
-    ]
-    silent = [member["id"] for member in statuses if "node" not in member]
+    lines += _problems(statuses)
+    silent = [member["id"] for member in statuses if "node" not in member and "denied" not in member]
     if len(silent) == len(statuses):
         lines.append("Start the nodes with `kvnode start`, or pass their addresses with --cluster or --node.")
     elif not alive:
@@ -179,9 +226,9 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
     return "\n".join(lines + details(alive, leading or largest))
 
 
-def _ask_all(targets: Sequence[Target], timeout: float) -> list[Status]:
+def _ask_all(connector: Connector, targets: Sequence[Target], timeout: float) -> list[Status]:
     with ThreadPoolExecutor(max(1, len(targets))) as pool:
-        return list(pool.map(lambda target: _ask(target, timeout), targets))
+        return list(pool.map(lambda target: _ask(connector, target, timeout), targets))
 
 
 def _others(member: Status) -> list[Target]:
@@ -198,25 +245,27 @@ def _targets(cluster: str | None, file: Path | None, nodes: Sequence[str]) -> li
     if nodes and cluster:
         raise Refusal("--node and --cluster are mutually exclusive")
     if nodes:
-        return [("", str(address_of("--node", node))) for node in nodes]
+        return [("", str(client_address("--node", node))) for node in nodes]
     members = load_members({"cluster": cluster}, os.environ, file, warn)
     return [(member.id, member.client_address) for member in members]
 
 
-def _ask(target: Target, timeout: float) -> Status:
+def _ask(connector: Connector, target: Target, timeout: float) -> Status:
     id, address = target
     fields: Status = {}
     problem = ""
     try:
-        fields = ask_info(address, "raft", timeout)
+        fields = connector.info(address, "raft security", timeout)
         if id and fields["node"] != id:
             fields, problem = {}, f"is {fields['node']}, not {id}"
         elif "role" not in fields or not all(isinstance(fields.get(name), int) for name in COLUMNS):
             fields, problem = {}, "is not a kvnode"
+    except Denied as error:
+        return {"id": id or "?", "address": address, "alive": False, "problem": error.reason, "denied": True}
     except NoAnswer as error:
         problem = str(error)
         if problem.startswith("LOADING"):  # INFO raft is unavailable during recovery and in repair mode.
-            with suppress(NoAnswer):
-                fields = ask_info(address, "persistence", timeout)
+            with suppress(NoAnswer, Denied):
+                fields = connector.info(address, "persistence security", timeout)
     about: Status = {"id": id or fields.get("node", "?"), "address": address, "alive": not problem}
-    return about | ({"problem": problem} if problem else {}) | fields
+    return about | ({"problem": problem} if problem else {}) | without_own_connection(connector, fields)

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import click
 
-from kvclient import KVClient, KVError, Timeouts
+from kvclient import KVError
 from kvclient.requests import command
 from kvclient.status import why_no_leader
-from kvnode.cli.common import Failure, NoAnswer, Refusal, ask_info, cluster_option, config_option, interruptible
-from kvnode.cli.status import Status, ask_members, find_leader, node_option
+from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible
+from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
+from kvnode.cli.status import Status, ask_members, find_leader, node_option, refuse_if_denied
 from kvnode.config import parse_members
 
 INFO_TIMEOUT_S = 1.0
@@ -26,8 +27,9 @@ POLL_S = 0.02
 @node_option
 @click.option("--timeout", type=click.FloatRange(0.01, 3600), default=10.0, show_default=True, metavar="SECONDS",
               help="Time to wait for the new leader.")  # fmt: skip
+@connection_options
 def transfer_leader(
-    target: str | None, cluster: str | None, file: Path | None, nodes: tuple[str, ...], timeout: float
+    connect: Connect, target: str | None, cluster: str | None, file: Path | None, nodes: tuple[str, ...], timeout: float
 ) -> None:
     """Transfer leadership to member ID, or to the most up-to-date follower, and wait until it serves requests.
 
@@ -37,11 +39,13 @@ def transfer_leader(
     Exit codes:
       0    leadership was transferred, or ID is already the leader
       1    the transfer was refused, failed or timed out
-      2    invalid usage or configuration, or ID is not a member
+      2    invalid usage or configuration, access was denied, or ID is not a member
       130  interrupted by Ctrl-C
     """
+    connector = connect(nodes)
     with interruptible("a transfer that has started continues; check `kvnode status`"):
-        statuses, found = ask_members(cluster, file, nodes, INFO_TIMEOUT_S)
+        statuses, found = ask_members(connector, cluster, file, nodes, INFO_TIMEOUT_S)
+        refuse_if_denied(statuses)
         alive = [member for member in statuses if member["alive"]]
         if not alive:
             problems = "; ".join(f"{member['address']}: {member['problem']}" for member in statuses)
@@ -55,9 +59,9 @@ def transfer_leader(
         if leader is None:
             raise Failure(" ".join(["there is no leader.", *why_no_leader(alive, has_leader=False)]))
         deadline_s = time.monotonic() + timeout
-        _request(contact, options, timeout)
+        _request(connector, contact, options, timeout)
         addresses = {member["id"]: member["address"] for member in alive}
-        successor = _wait_for_successor(addresses, contact, leader, deadline_s)
+        successor = _wait_for_successor(connector, addresses, contact, leader, deadline_s)
     if successor != target if target else successor == leader:
         raise Failure(f"{target or 'the successor'} did not take over, and {successor} is the leader")
     click.echo(f"Transferred leadership from {leader} to {successor}.")
@@ -78,14 +82,13 @@ def _is_transferring(member: Status) -> bool:
     return str(member.get("why_no_writes")).endswith("is transferring leadership")
 
 
-def _request(contact: Status, options: Sequence[str], timeout: float) -> None:
-    with KVClient(contact["address"], db=0, timeouts=Timeouts(timeout, timeout, timeout)) as client:
-        try:
-            client.execute(command("FAILOVER", *options))
-        except KVError as error:
-            is_old = error.text.startswith("ERR unknown command")
-            reason = _old_release(contact) if is_old else error.text.removeprefix("ERR ")
-            raise Failure(f"cannot transfer leadership: {reason}") from None
+def _request(connector: Connector, contact: Status, options: Sequence[str], timeout: float) -> None:
+    try:
+        connector.execute(contact["address"], command("FAILOVER", *options), timeout)
+    except KVError as error:
+        is_old = error.text.startswith("ERR unknown command")
+        reason = _old_release(contact) if is_old else error.text.removeprefix("ERR ")
+        raise Failure(f"cannot transfer leadership: {reason}") from None
 
 
 def _old_release(member: Status) -> str:
@@ -93,15 +96,17 @@ def _old_release(member: Status) -> str:
     return f"{who} runs release 0.2.0 or earlier, which transfers leadership only on SIGTERM"
 
 
-def _wait_for_successor(addresses: dict[str, str], contact: Status, leader: str, deadline_s: float) -> str:
+def _wait_for_successor(
+    connector: Connector, addresses: dict[str, str], contact: Status, leader: str, deadline_s: float
+) -> str:
     """Return the leader once one serves requests again. That is `leader` itself if it has given up the transfer.
 
     Only a leader knows whether it serves. If it is not among `addresses`, its followers' word has to do."""
     asked: str = contact["id"]
     while time.monotonic() < deadline_s:
         try:
-            fields = ask_info(addresses[asked], "raft replication", INFO_TIMEOUT_S)  # `role` is Redis's.
-        except NoAnswer:
+            fields = connector.info(addresses[asked], "raft replication", INFO_TIMEOUT_S)  # `role` is Redis's.
+        except (NoAnswer, Denied):
             ids = list(addresses)
             asked = ids[(ids.index(asked) + 1) % len(ids)]
         else:

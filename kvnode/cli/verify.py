@@ -14,7 +14,8 @@ from typing import Any, NoReturn
 
 import click
 
-from kvnode.cli.common import INTERRUPTED, Refusal
+from kvnode.cli.common import INTERRUPTED, Refusal, config_option
+from kvnode.cli.connecting import Connect, connection_options
 
 
 @click.command(short_help="Check a data directory or a backup for corruption.")
@@ -47,7 +48,9 @@ def verify(data: Path, as_json: bool) -> None:
 @click.argument("data", type=click.Path(path_type=Path, readable=False))
 @click.option("--from", "members", metavar="HOST:PORT", multiple=True, required=True,
               help="Peer address of a running member. May be repeated.")  # fmt: skip
-def repair(data: Path, members: tuple[str, ...]) -> None:
+@config_option
+@connection_options
+def repair(connect: Connect, data: Path, members: tuple[str, ...], file: Path | None) -> None:
     """Repair the log in DATA with entries fetched from running members.
 
     The node that owns DATA must be stopped. Fetched entries must match the checksums on both sides of the corrupt or
@@ -56,17 +59,20 @@ def repair(data: Path, members: tuple[str, ...]) -> None:
     `kvnode start` does the same repair automatically. Only `kvnode start` can repair the end of the log, the metadata
     files (ballot, mark, identity) and checkpoints.
 
+    If the members require TLS, pass the --config of the node that owns DATA, or its certificate with the --tls options.
+    No user is needed, unless --from is a client port.
+
     \b
     Exit codes:
       0    no corruption remains
       1    some corruption remains, or a disk I/O error occurred
-      2    invalid usage, the node is running, or no member is reachable
+      2    invalid usage, the node is running, or no member is reachable and grants access
       130  interrupted by Ctrl-C
     """
     from kvnode.cli.repair import repair_log
 
     try:
-        repair_log(data, members)
+        repair_log(connect(members), data, members)
         verdict = verify_directory(data)
     except KeyboardInterrupt:
         click.echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)

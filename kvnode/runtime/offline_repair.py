@@ -13,6 +13,7 @@ committed, because that node also stays a non-voter until a leader has brought i
 
 from __future__ import annotations
 
+import ssl
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
@@ -53,14 +54,15 @@ class RecordsUnavailableError(Exception):
 class Source:
     """A member to fetch records from. A lost connection is retried for up to PATIENCE_S."""
 
-    def __init__(self, address: Address, whose: Identity) -> None:
+    def __init__(self, address: Address, whose: Identity, tls: ssl.SSLContext | None = None) -> None:
         """Connect under the identity of the node that is being repaired. Raises RecordsError."""
         self.address = address
         self._whose = whose
+        self._tls = tls
         self._client: RecordsClient | None = self._dial()
 
     def _dial(self) -> RecordsClient:
-        return RecordsClient(self.address, self._whose.cluster_id, self._whose.node_id)
+        return RecordsClient(self.address, self._whose.cluster_id, self._whose.node_id, tls=self._tls)
 
     def fetch(self, after_seq: int, after_checksum: int) -> Fetched:
         """Fetch the records that follow (after_seq, after_checksum), reconnecting if needed. Raises RecordsError."""

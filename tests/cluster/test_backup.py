@@ -16,6 +16,7 @@ from click.testing import CliRunner
 
 from kvnode.backup import download
 from kvnode.cli import backing_up, main
+from kvnode.cli.connecting import Connector
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import Cluster, eventually, node_environment, program
 
@@ -164,7 +165,8 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     assert run.returncode == 0, run.stderr
     assert "may lack some acknowledged writes (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
-    assert len(backing_up._choose_node(address(cluster, "C")).addresses) == 1, "no other member may supply its log"
+    node = backing_up._choose_node(Connector(), address(cluster, "C"))
+    assert len(node.addresses) == 1, "no other member may supply its log"
 
 
 def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:

@@ -108,7 +108,7 @@ def test_what_is_no_source_of_a_backup() -> None:
     Path("empty").mkdir()
     assert "'nowhere' is neither a directory nor a node address: it has no port" in refused("backup", "nowhere", "one")
     assert "it is empty" in refused("backup", "empty", "one")
-    assert "has a scheme" in refused("backup", "redis://127.0.0.1:3000", "one")
+    assert "only supported URL schemes" in refused("backup", "http://127.0.0.1:3000", "one")
 
 
 def test_where_no_backup_belongs() -> None:

@@ -88,7 +88,7 @@ def fetch(
     """Where the state of the backup stands, and the records after it."""
     by_port = dict(enumerate(givers))
 
-    def dial(address: Address, cluster: str, node_id: str) -> Giver:
+    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Giver:
         assert (cluster, node_id) == (CLUSTER, "")
         if by_port[address.port].answers == by_port[address.port].asked:
             raise Unreachable("gone")
@@ -190,7 +190,7 @@ def test_uncommitted_records_are_never_saved(monkeypatch: pytest.MonkeyPatch, en
 def test_who_refuses_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download, "PATIENCE_S", 1000)
 
-    def dial(address: Address, cluster: str, node_id: str) -> Giver:
+    def dial(address: Address, cluster: str, node_id: str, tls: None) -> Giver:
         raise Refused("another cluster")
 
     monkeypatch.setattr(download, "RecordsClient", dial)

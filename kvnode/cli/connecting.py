@@ -1,0 +1,246 @@
+"""How the tools connect to nodes: the options for credentials and TLS, and the requests that use them.
+
+The options, URLs and variables are those of `kvclient`. What they leave open comes from a node's own settings
+(--config, KVNODE_CONFIG and variables such as KVNODE_TLS_CA_FILE).
+
+Safety: Only local settings decide whether TLS is used. No reply or failure makes a tool try a plain connection.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial, wraps
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from kvclient import TLS, AuthenticationError, KVClient, KVError, PermissionDenied, Timeouts, TLSError, requests
+from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, read_password_file
+from kvclient.nodes import DEFAULT_NODES, Node, clean, parse_node, parse_nodes
+from kvclient.request_base import Request
+from kvclient.security_options import SecurityOptions, security_options
+from kvclient.tls import OMIT_TLS, TLS_VARIABLE, choose_tls
+from kvnode.cli.common import Refusal, address_of, warn
+from kvnode.config import ConfigError, load_access_files, load_members
+from kvnode.members import Address
+
+T = TypeVar("T")
+
+NO_TLS_ADVICE = "if it has no certificate yet, pass --no-tls"
+_PYTHON_HINT = re.compile(r" \([^()]* in Python\)")
+
+
+class NoAnswer(Exception):
+    """The node did not respond. The message gives a short reason."""
+
+
+class Denied(Refusal):
+    """The node is running, but the credentials, the permissions or TLS do not fit. `reason` says what to do."""
+
+    def __init__(self, address: str, reason: str) -> None:
+        super().__init__(f"{address}: {reason}")
+        self.reason = reason
+
+
+@dataclass(frozen=True, slots=True)
+class Connector:
+    """Sends each request on a new connection. `context` is made from `tls`; without TLS, both are None."""
+
+    credentials: Credentials = ANONYMOUS
+    tls: TLS | None = None
+    context: ssl.SSLContext | None = None
+
+    @property
+    def is_anonymous(self) -> bool:
+        return self.credentials == ANONYMOUS
+
+    @property
+    def uses_tls(self) -> bool:
+        return self.tls is not None
+
+    @property
+    def has_certificate(self) -> bool:
+        return self.tls is not None and self.tls.cert_file is not None
+
+    def execute(self, address: str, request: Request[T], timeout: float) -> T:
+        """`timeout` is in seconds and covers the whole call. Raises Denied, or KVError for any other failure."""
+        with KVClient(
+            address,
+            db=0,
+            timeouts=Timeouts(timeout, timeout, timeout),
+            username=self.credentials.username,
+            password=self.credentials.password,
+            tls=self.context or False,
+        ) as client:
+            try:
+                return client.execute(request)
+            except PermissionDenied as error:
+                raise Denied(address, f"{error.text}; pass another --user, or change this one's rules") from None
+            except AuthenticationError as error:
+                raise Denied(address, _advise_on_login(_reason(address, error), self.credentials)) from None
+            except TLSError as error:
+                raise Denied(address, _reason(address, error)) from None
+
+    def info(self, address: str, sections: str, timeout: float) -> dict[str, str | int]:
+        """Return the fields of the given INFO sections, with node ids as strings.
+
+        Raises Denied, or NoAnswer, also if the server is not a kvnode.
+        """
+        try:
+            fields = self.execute(address, requests.info(*sections.split()), timeout)
+        except KVError as error:
+            raise NoAnswer(_reason(address, error)) from None
+        if "node" not in fields:
+            raise NoAnswer("is not a kvnode")
+        return fields | {name: str(fields[name]) for name in ("node", "leader") if name in fields}
+
+    def peer_context(self) -> ssl.SSLContext | None:
+        """Return the TLS context for peer ports, or None for plain connections. Raises Refusal.
+
+        A peer port has TLS only for those who present a certificate.
+        """
+        from kvnode.runtime.tls import TlsError, peer_client_context
+
+        tls = self.tls
+        if tls is None:
+            return None
+        if tls.cert_file is None:
+            warn("no --tls-cert-file was given, so the connection to the peer port is made without TLS")
+            return None
+        if not tls.verify:
+            return self.context
+        files = tls.cert_file, tls.key_file, tls.ca_file
+        cert, key, ca = (None if file is None else Path(file).expanduser() for file in files)
+        try:
+            return peer_client_context(cert, key, ca)
+        except TlsError as error:
+            raise Refusal(str(error)) from None
+
+    def peer_advice(self, problem: str, certificate: str) -> str:
+        """Return what to do if a peer port's `problem` concerns TLS, or else "". `certificate` is the one it needs."""
+        if "TLS" not in problem and "certificate" not in problem:
+            return ""
+        advice = f"Pass {certificate} with --tls-cert-file, --tls-key-file and --tls-ca-file, or with a --config"
+        return f"{advice}; for a member without a certificate, pass --no-tls" if self.has_certificate else advice
+
+
+def _reason(address: str, error: KVError) -> str:
+    """Return the client's explanation with only the advice that applies to a tool."""
+    text = error.text.rpartition(f"{address}: ")[2].replace(OMIT_TLS, NO_TLS_ADVICE)
+    return _PYTHON_HINT.sub("", text).replace("or use a rediss:// URL", "or a node's --config")
+
+
+def _advise_on_login(reason: str, credentials: Credentials) -> str:
+    """Complete the client's advice. Only the tool knows where the password came from."""
+    if reason.startswith("NOAUTH"):
+        return f"{reason}, with --user unless it is the default user's"
+    if not reason.startswith("WRONGPASS") or not credentials.password:
+        return reason
+    return f"{reason.partition(' Check ')[0]} Check --user and {credentials.source}"
+
+
+def client_address(option: str, text: str) -> Address:
+    """Parse the value of `option` as HOST:PORT or as a URL. Raises Refusal, which never quotes a password."""
+    if not is_url(text):
+        return address_of(option, text)
+    try:
+        node = parse_node(text)
+    except ValueError as error:
+        raise Refusal(f"{option}: {error}") from None
+    return Address(node.host, node.port)
+
+
+def is_url(text: str) -> bool:
+    """Whether `text` is meant as a URL, and so may contain a password."""
+    return "://" in text or "@" in text
+
+
+Connect = Callable[[Sequence[str]], Connector]
+"""Reads the credentials and TLS files. The argument is the addresses on the command line, which may be URLs."""
+
+
+def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options for credentials and TLS to a command that has --config. It gets the argument `connect`."""
+
+    @security_options
+    @click.option("--no-tls", is_flag=True, help="Connect without TLS, even if --config or a variable turns it on.")
+    @wraps(command)
+    def run(security: SecurityOptions, no_tls: bool, **given: Any) -> Any:
+        return command(connect=partial(_connect, security, no_tls, given["file"], given.get("cluster")), **given)
+
+    return run
+
+
+def _connect(
+    security: SecurityOptions, no_tls: bool, file: Path | None, cluster: str | None, addresses: Sequence[str]
+) -> Connector:
+    if not addresses:  # This reports the errors in the member list together with those in the other settings.
+        load_members({"cluster": cluster}, os.environ, file, warn)
+    try:
+        urls = [text for text in addresses if is_url(text)]
+        url = parse_nodes(urls)[0] if urls else DEFAULT_NODES[0]
+        credentials = given_credentials(security, url)
+        try:
+            files = load_access_files(os.environ, file)
+        except ConfigError as error:
+            if not addresses or credentials != ANONYMOUS:  # The settings may be what keeps the password encrypted.
+                raise
+            warn(f"ignoring the node's settings: {error}")
+            files = {}
+        tls = _choose_tls(security, no_tls, url, files)
+        credentials = or_node_password(credentials, files.get("password_file", ""))
+        return Connector(credentials, tls, None if tls is None else tls.context())
+    except ValueError as error:
+        raise Refusal(_PYTHON_HINT.sub("", str(error))) from None
+
+
+def given_credentials(security: SecurityOptions, url: Node = DEFAULT_NODES[0]) -> Credentials:
+    """Return the credentials in the options, the URL and the variables. Raises ValueError or click.UsageError."""
+    password = security.password()
+    credentials = choose_credentials(security.user, password, url, os.environ)
+    if password is None:
+        return credentials
+    return replace(credentials, source="the password" if security.ask_password else "--password-file")
+
+
+def or_node_password(credentials: Credentials, password_file: str) -> Credentials:
+    """Use the node's `password_file` if no credentials were given. Raises ValueError.
+
+    Safety: That is the default user's password, so it is never sent in the name of another user.
+    """
+    if credentials != ANONYMOUS or not password_file or is_stream(password_file):
+        return credentials
+    source = "the node's password_file"
+    return replace(credentials, password=read_password_file(password_file, source), source=source)
+
+
+def is_stream(path: str) -> bool:
+    """Whether only one process can read the file, as with a pipe or standard input."""
+    return path.startswith(("/dev/stdin", "/dev/fd/", "/proc/self/")) or Path(path).is_fifo()
+
+
+def asks_for_tls(security: SecurityOptions) -> bool:
+    files = security.tls_ca_file, security.tls_cert_file, security.tls_key_file
+    return security.tls or security.tls_insecure or any(file is not None for file in files)
+
+
+def _choose_tls(security: SecurityOptions, no_tls: bool, url: Node, files: Mapping[str, str]) -> TLS | None:
+    """Options override the URL, which overrides the KVCLIENT variables, which override the node's `files`."""
+    if no_tls:
+        if asks_for_tls(security) or url.tls:
+            raise ValueError("--no-tls cannot be combined with other TLS options or a rediss:// URL")
+        return None
+    ca_file, cert_file, key_file = (files.get(f"tls_{name}_file") or None for name in ("ca", "cert", "key"))
+    if not asks_for_tls(security) and choose_tls(None, url, os.environ) is None:
+        is_turned_off = url.tls is False or clean(os.environ.get(TLS_VARIABLE, ""))
+        if is_turned_off or not (ca_file or cert_file):
+            return None
+    tls = security.tls_files()
+    if tls.cert_file is None and tls.key_file is None:
+        tls = replace(tls, cert_file=cert_file, key_file=key_file)
+    return tls if tls.ca_file is not None else replace(tls, ca_file=ca_file)
