@@ -257,6 +257,7 @@ def running(tmp_path_factory):
 def test_the_printed_commands_start_and_reach_a_cluster(running):
     assert "leader" in running.shell(running.status)
     assert running.shell(running.connect, "SET greeting hello\nGET greeting\n").split() == ["OK", "hello"]
+    running.shell(f"kvnode backup 127.0.0.1:{running.client_ports['A']} first.backup; test -s first.backup")
     assert (running.directory / "kvnode-data/A/identity").exists()
 
 
