@@ -13,7 +13,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from kvclient.security_options import SecurityOptions
 from kvnode.cli import backing_up, main
+from kvnode.cli.cluster_access import choose_access
 from kvnode.cli.common import warn
 from tests.certificates import Authority
 from tests.cluster.conftest import started
@@ -341,3 +343,19 @@ def test_a_local_cluster_refuses_tls():
     variables = {f"KVNODE_{name.upper()}": value for name, value in options.items()}
     for code, text in (kvnode("cluster", "--tls-cert-file", "file"), kvnode("cluster", **variables)):
         assert (code, "kvnode init" in text) == (2, True), text
+
+
+def test_a_local_cluster_does_not_take_another_node_for_its_own(secured):
+    member = f"A={address(secured, 'A')}/{free_ports(1)[0]}"
+    code, _, errors = local_cluster("--cluster", member)
+    assert (code, "A did not start" in errors) == (2, True), errors
+
+
+def test_a_piped_password_reaches_the_nodes_through_their_environment():
+    read, write = os.pipe()
+    os.write(write, PASSWORD.encode())
+    os.close(write)
+    access = choose_access(SecurityOptions(password_file=f"/dev/fd/{read}"), None, None)
+    os.close(read)
+    assert (access.node_arguments, access.client_arguments) == ([], ["--ask-password"])
+    assert access.node_environment["KVNODE_PASSWORD"] == access.shell_environment["KVCLIENT_PASSWORD"] == PASSWORD
