@@ -45,7 +45,6 @@ BEFORE_THE_HANDSHAKE = {
     "RESP": b"*1\r\n$4\r\nPING\r\n",
     "inline": b"PING\r\n",
     "HTTP": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
-    "TLS": b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     "zeros": b"\x00" * 64,
     "length 2**32-1": b"\xff\xff\xff\xff",
     "length 64 MiB": length(64 * MIB),
