@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -27,14 +28,18 @@ METRICS_MIN = 45
 class Exporter:
     """`series()`: name, with its labels, and value of all that it tells of the node now."""
 
-    def __init__(self, node: tuple[str, int], output: Path) -> None:
+    def __init__(self, node: tuple[str, int], output: Path, scheme: str = "redis", **variables: str) -> None:
         self.output = output
         (port,) = free_ports(1)
         self._url = f"http://127.0.0.1:{port}/metrics"
-        addresses = [f"-redis.addr=redis://{node[0]}:{node[1]}", f"-web.listen-address=127.0.0.1:{port}"]
+        addresses = [f"-redis.addr={scheme}://{node[0]}:{node[1]}", f"-web.listen-address=127.0.0.1:{port}"]
         with output.open("wb") as file:
             command = [str(EXPORTER), "-redis-only-metrics", *addresses]
-            self.process = subprocess.Popen(command, stdout=file, stderr=file)
+            self.process = subprocess.Popen(command, stdout=file, stderr=file, env=os.environ | variables)
+
+    def close(self) -> None:
+        self.process.terminate()
+        self.process.wait(10)
 
     def series(self) -> dict[str, float]:
         with urllib.request.urlopen(self._url, timeout=10) as reply:
@@ -59,8 +64,7 @@ def node(request: pytest.FixtureRequest, shared: Cluster) -> str:
 def exporter(node: str, shared: Cluster, tmp_path: Path) -> Iterator[Exporter]:
     exporter = Exporter(shared.address(node), tmp_path / "exporter.out")
     yield exporter
-    exporter.process.terminate()
-    exporter.process.wait(10)
+    exporter.close()
 
 
 def test_it_finds_a_healthy_redis(shared: Cluster, node: str, exporter: Exporter) -> None:

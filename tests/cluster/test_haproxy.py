@@ -29,7 +29,7 @@ needs_haproxy = pytest.mark.skipif(HAPROXY is None, reason="haproxy is not insta
 class Proxy:
     """An HAProxy process in front of a cluster."""
 
-    def __init__(self, cluster: Cluster, configuration: str = CONFIGURATION) -> None:
+    def __init__(self, cluster: Cluster, configuration: str = CONFIGURATION, **variables: str) -> None:
         (self.port,) = free_ports(1)
         text = configuration.replace(":6379", f":{self.port}")
         for number, id in enumerate(cluster.ids, 1):
@@ -41,7 +41,8 @@ class Proxy:
         self._output = cluster.directory / "haproxy.out"
         self._clients: list[redis.Redis] = []
         with self._output.open("wb") as output:
-            self._process = subprocess.Popen([str(HAPROXY), "-db", "-f", file], stdout=output, stderr=output)
+            command = [str(HAPROXY), "-db", "-f", str(file)]
+            self._process = subprocess.Popen(command, stdout=output, stderr=output, env=os.environ | variables)
 
     def close(self) -> None:
         for client in self._clients:
