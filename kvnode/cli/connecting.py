@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import click
 
@@ -160,8 +160,11 @@ def is_url(text: str) -> bool:
     return "://" in text or "@" in text
 
 
-Connect = Callable[[Sequence[str]], Connector]
-"""Reads the credentials and TLS files. The argument is the addresses on the command line, which may be URLs."""
+class Connect(Protocol):
+    def __call__(self, addresses: Sequence[str], *, as_member: bool = False) -> Connector:
+        """Read the credentials and TLS files. `addresses` are those on the command line, which may be URLs.
+
+        With `as_member`, the node's certificate overrides one in the KVCLIENT variables."""
 
 
 def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -177,7 +180,13 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _connect(
-    security: SecurityOptions, no_tls: bool, file: Path | None, cluster: str | None, addresses: Sequence[str]
+    security: SecurityOptions,
+    no_tls: bool,
+    file: Path | None,
+    cluster: str | None,
+    addresses: Sequence[str],
+    *,
+    as_member: bool = False,
 ) -> Connector:
     if not addresses:  # This reports the errors in the member list together with those in the other settings.
         load_members({"cluster": cluster}, os.environ, file, warn)
@@ -192,7 +201,7 @@ def _connect(
                 raise
             warn(f"ignoring the node's settings: {error}")
             files = {}
-        tls = _choose_tls(security, no_tls, url, files)
+        tls = _choose_tls(security, no_tls, url, files, as_member)
         credentials = or_node_password(credentials, files.get("password_file", ""))
         return Connector(credentials, tls, None if tls is None else tls.context())
     except ValueError as error:
@@ -229,7 +238,9 @@ def asks_for_tls(security: SecurityOptions) -> bool:
     return security.tls or security.tls_insecure or any(file is not None for file in files)
 
 
-def _choose_tls(security: SecurityOptions, no_tls: bool, url: Node, files: Mapping[str, str]) -> TLS | None:
+def _choose_tls(
+    security: SecurityOptions, no_tls: bool, url: Node, files: Mapping[str, str], as_member: bool
+) -> TLS | None:
     """Options override the URL, which overrides the KVCLIENT variables, which override the node's `files`."""
     if no_tls:
         if asks_for_tls(security) or url.tls:
@@ -241,6 +252,9 @@ def _choose_tls(security: SecurityOptions, no_tls: bool, url: Node, files: Mappi
         if is_turned_off or not (ca_file or cert_file):
             return None
     tls = security.tls_files()
-    if tls.cert_file is None and tls.key_file is None:
+    given = (
+        (security.tls_cert_file, security.tls_key_file) if as_member and cert_file else (tls.cert_file, tls.key_file)
+    )
+    if given == (None, None):
         tls = replace(tls, cert_file=cert_file, key_file=key_file)
     return tls if tls.ca_file is not None else replace(tls, ca_file=ca_file)

@@ -72,7 +72,7 @@ def repair(connect: Connect, data: Path, members: tuple[str, ...], file: Path | 
     from kvnode.cli.repair import repair_log
 
     try:
-        repair_log(connect(members), data, members)
+        repair_log(connect(members, as_member=True), data, members)
         verdict = verify_directory(data)
     except KeyboardInterrupt:
         click.echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)

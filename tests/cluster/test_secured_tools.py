@@ -212,7 +212,9 @@ def test_repair_uses_the_certificate_of_the_member(secured):
     for options in ((), (*secured.ca, *certificate(secured.authority.client("app")))):
         code, text = kvnode(*words, *options)
         assert (code, "--config" in text) == (2, True), text
-    code, text = kvnode("repair", secured.data("C"), "--from", address(secured, "A"), *secured.config("C"))
+    backup = secured.authority.backup()
+    operator = {"KVCLIENT_TLS_CERT_FILE": str(backup.cert), "KVCLIENT_TLS_KEY_FILE": str(backup.key)}
+    code, text = kvnode("repair", secured.data("C"), "--from", address(secured, "A"), *secured.config("C"), **operator)
     assert (code, "repaired 1 of 1 range" in text) == (0, True), text
 
 
