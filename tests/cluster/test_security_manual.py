@@ -103,7 +103,7 @@ class Load:
                 try:
                     self.acknowledged.append(client.incr("counter"))
                 except redis.RedisError as error:
-                    self.errors.append(error)
+                    self.errors.append(f"{id}, {len(self._cluster.blocks)} blocks left: {error}")
                 if reconnects:
                     client.connection_pool.disconnect()
 
@@ -184,5 +184,7 @@ def test_a_running_cluster_is_secured_and_its_credentials_are_rotated_without_a_
             operator.client("A", **current | change).get("counter")
     with pytest.raises(redis.exceptions.NoPermissionError):
         operator.client("A", **current).flushall()
-    status = operator.run("kvnode status --config node-A/kvnode.toml --user admin --password-file operator/admin.password")
+    status = operator.run(
+        "kvnode status --config node-A/kvnode.toml --user admin --password-file operator/admin.password"
+    )
     assert (status.count(" ok\n"), "plain" in status) == (3, False), status
