@@ -130,6 +130,7 @@ class LoadingClient(Host):
             left -= COMMAND_BYTES + len(replies[-1])
             if session.is_ending:
                 break
+        session.done += len(replies)
         self._is_answering = False
         if session.permissions is None and session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
             session.requests.fail(TOO_MUCH_INPUT)

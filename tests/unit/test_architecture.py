@@ -245,6 +245,7 @@ def test_commands_in_the_manual_exist(program: str, group: click.Group) -> None:
         assert position is not None or words[0] in known, f"{program} {' '.join(words)}"
         if position is not None:
             command = group.commands[words[position]]
+            command = getattr(command, "commands", {}).get("".join(words[position + 1 : position + 2]), command)
             known |= {option for parameter in command.params for option in parameter.opts}
         unknown = [word for word in words if word.startswith("--") and word.split("=")[0] not in known]
         assert not unknown, f"{program} {' '.join(words)}"

@@ -140,6 +140,8 @@ class Gate:
         now denied and not finished, such as a blocking command or a subscription."""
         before = session.permissions
         user = self.access.users.find(session.username, session.password_hash)
+        if user is None and _is_about_to_authenticate(session):
+            before = session.permissions = None
         if user is None:
             return before is None
         session.permissions = user.permissions
@@ -169,6 +171,12 @@ def _check_unauthenticated(session: Session, command: Command) -> Command:
     if isinstance(command, Refused) or changes_user(name) or (len(name) == 4 and name.upper() == b"QUIT"):
         return command
     return Refused(NO_AUTH)
+
+
+def _is_about_to_authenticate(session: Session) -> bool:
+    """Whether the session is the open default user only because it has just connected."""
+    is_new = not session.password_hash and not session.done and session.queue is None
+    return is_new and all([changes_user(command[0]) for command in _unfinished(session)])
 
 
 def _unfinished(session: Session) -> Iterator[Command]:

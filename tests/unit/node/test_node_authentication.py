@@ -229,10 +229,13 @@ def test_protecting_the_default_user_closes_anonymous_connections(default):
     cluster = led_by("A")
     load_users(cluster, APP)
     anonymous, named = cluster.client("A"), log_in(cluster, "A", "app")
-    assert b"default_user:open\r\nanonymous_clients:1\r\n" in named.ask("INFO security")
+    assert b"default_user:open\r\nanonymous_clients:1\r\n" in anonymous.ask("INFO security")
+    connecting = cluster.client("A")
+    cluster.settle()
     load_users(cluster, APP + b"user default " + default)
     assert (anonymous.is_closed, named.is_closed) == (True, False)
     assert b"anonymous_clients:0" in named.ask("INFO security")
+    assert pipeline(connecting, "PING", "AUTH app app-pw", "PING") == [NO_AUTH, b"OK", b"PONG"]
 
 
 def test_client_kill_finds_the_connections_of_a_user():
