@@ -107,7 +107,10 @@ def parse_address(text: str) -> Address:
 
 def split_members(text: str, faults: list[str]) -> list[tuple[str, str]]:
     """Split `A=address,B=address` into (id, address) pairs. A trailing comma is allowed."""
-    pairs = []
+    pairs: list[tuple[str, str]] = []
+    if "@" in text:  # Quoting any part of it could show a password.
+        faults.append("a member is ID=host:port, without a user or a password")
+        return pairs
     parts = [clean(part) for part in clean(text).split(",")]
     for part in parts if len(parts) == 1 else filter(None, parts):
         member_id, equals, address = part.partition("=")

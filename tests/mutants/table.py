@@ -842,4 +842,222 @@ TABLE = {
         _in("unit/node/test_node_cluster_version", "test_collections_and_messages_wait_for_version_2"),
         unseen=TESTS_ONLY,
     ),
+    "M326": Row(_in("unit/access/test_access_permissions", "test_every_key_of_a_list_is_checked"), unseen=TESTS_ONLY),
+    "M327": Row(
+        _in("unit/access/test_access_permissions", "test_one_pattern_must_grant_all_of_the_access"), unseen=TESTS_ONLY
+    ),
+    "M328": Row(
+        _in("unit/access/test_access_permissions", "test_a_subscribed_pattern_must_be_granted_literally"),
+        unseen=TESTS_ONLY,
+    ),
+    "M329": Row(
+        _in("unit/access/test_access_permissions", "test_only_a_user_without_any_restriction_is_unrestricted"),
+        unseen=TESTS_ONLY,
+    ),
+    "M330": Row(
+        _in("unit/access/test_access_permissions", "test_a_command_that_names_no_key_needs_the_pattern_star"),
+        unseen=TESTS_ONLY,
+    ),
+    "M331": Row(
+        _in("unit/access/test_access_permissions", "test_the_last_rule_wins_when_a_name_is_repeated"), unseen=TESTS_ONLY
+    ),
+    "M332": Row(
+        _in("unit/access/test_access_targets_property", "test_a_command_uses_only_the_keys_that_it_declares[SORT]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M333": Row(
+        _in("unit/access/test_access_targets_property", "test_a_command_uses_only_the_keys_that_it_declares[SORT]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M334": Row(
+        _in("unit/access/test_access_targets_property", "test_a_command_uses_only_the_keys_that_it_declares[SET]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M335": Row(
+        _in("unit/access/test_access_targets_property", "test_a_command_uses_only_the_keys_that_it_declares[FLUSHALL]"),
+        unseen=TESTS_ONLY,
+    ),
+    "M336": Row(
+        _in("unit/access/test_access_categories", "test_an_application_may_find_the_leader_but_not_replace_it"),
+        unseen=TESTS_ONLY,
+    ),
+    "M337": Row(_in("cluster/test_tls", "test_a_certificate_opens_only_what_it_names"), unseen=TESTS_ONLY),
+    "M338": Row(_in("cluster/test_tls", "test_a_certificate_opens_only_what_it_names"), unseen=TESTS_ONLY),
+    "M339": Row(_in("cluster/test_tls", "test_a_dialing_node_greets_only_the_right_certificate"), unseen=TESTS_ONLY),
+    "M340": Row(
+        _in("cluster/test_tls", "test_without_a_verified_certificate_the_peer_port_reveals_nothing"), unseen=TESTS_ONLY
+    ),
+    "M341": Row(
+        _in(
+            "unit/runtime/test_runtime_tls_connections",
+            "test_a_renewal_closes_nothing_but_removing_a_ca_closes_its_connections",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M342": Row(
+        _in(
+            "unit/runtime/test_runtime_tls_connections",
+            "test_a_renewal_closes_nothing_but_removing_a_ca_closes_its_connections",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M343": Row(
+        _in(
+            "unit/runtime/test_runtime_tls_connections",
+            "test_a_resumed_session_ends_with_its_certificate_and_with_a_reload",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M344": Row(
+        _in(
+            "unit/runtime/test_runtime_tls_connections",
+            "test_a_large_reply_waits_as_plaintext_counts_as_unread_and_keeps_its_order",
+        ),
+        unseen=TESTS_ONLY,
+    ),
+    "M345": Row(_in("cluster/test_tls", "test_the_records_client_greets_only_a_member"), unseen=TESTS_ONLY),
+    "M346": Row(
+        _in("unit/runtime/test_runtime_tls_files", "test_each_mistake_is_reported_with_its_file"), unseen=TESTS_ONLY
+    ),
+    "M347": Row(_in("unit/cli/test_cli_cert", "test_only_members_and_backups_have_a_uri"), unseen=TESTS_ONLY),
+    "M348": Row(
+        _in("unit/cli/test_cli_cert", "test_a_certificate_is_backdated_and_never_outlives_its_ca"), unseen=TESTS_ONLY
+    ),
+    "M349": Row(
+        _in("unit/cli/test_cli_cert", "test_one_unsuitable_file_stops_the_whole_renewal[combined]"), unseen=TESTS_ONLY
+    ),
+    "M350": Row(_in("unit/cli/test_cli_cert", "test_a_new_ca_must_be_trusted_first"), unseen=TESTS_ONLY),
+    "M351": Row(
+        _in("unit/cli/test_cli_init", "test_permissions_are_private_from_creation_with_any_umask[0]"), unseen=TESTS_ONLY
+    ),
+    "M352": Row(_in("unit/cli/test_cli_init", "test_an_existing_folder_is_refused[operator]"), unseen=TESTS_ONLY),
+    "M353": Row(_in("unit/cli/test_cli_init", "test_invalid_input_is_refused"), unseen=TESTS_ONLY),
+    "M354": Row(_in("unit/cli/test_cli_init", "test_only_the_operator_gets_the_key_of_the_ca"), unseen=TESTS_ONLY),
+    "M355": Row(_in("unit/node/test_node_gate", "test_every_command_is_denied"), unseen=TESTS_ONLY),
+    "M356": Row(_in("cluster/test_access", "test_every_command_is_denied_during_repair"), unseen=TESTS_ONLY),
+    "M357": Row(
+        _in("unit/node/test_node_authentication", "test_each_command_of_a_pipeline_has_the_user_that_precedes_it"),
+        unseen=TESTS_ONLY,
+    ),
+    "M358": Row(
+        _in("unit/node/test_node_authentication", "test_input_that_arrives_while_auth_waits_is_checked_afterward"),
+        unseen=TESTS_ONLY,
+    ),
+    "M359": Row(
+        _in("unit/node/test_node_authentication", "test_a_script_that_is_retried_keeps_the_user_that_sent_it"),
+        unseen=TESTS_ONLY,
+    ),
+    "M360": Row(
+        _in("unit/node/test_node_authentication", "test_a_password_protects_the_default_user"), unseen=TESTS_ONLY
+    ),
+    "M361": Row(
+        _in("unit/node/test_node_gate", "test_every_command_with_a_forbidden_key_is_denied_in_a_script"),
+        unseen=TESTS_ONLY,
+    ),
+    "M362": Row(
+        _in("unit/node/test_node_gate", "test_the_leader_applies_the_rules_of_the_clients_node_after_a_failover"),
+        unseen=TESTS_ONLY,
+    ),
+    "M363": Row(
+        _in("unit/node/test_node_gate", "test_a_script_keeps_its_own_user_when_it_runs_in_slices"), unseen=TESTS_ONLY
+    ),
+    "M364": Row(
+        _in("unit/node/test_node_gate", "test_a_restricted_script_is_not_forwarded_to_a_leader_that_may_be_older"),
+        unseen=TESTS_ONLY,
+    ),
+    "M365": Row(_in("unit/node/test_node_gate", "test_clients_cannot_send_internal_commands"), unseen=TESTS_ONLY),
+    "M366": Row(_in("unit/node/test_node_gate", "test_a_denied_exec_discards_its_queue"), unseen=TESTS_ONLY),
+    "M367": Row(
+        _in("unit/node/test_node_authentication", "test_revoking_a_user_ends_its_blocked_reads_and_subscriptions"),
+        unseen=TESTS_ONLY,
+    ),
+    "M368": Row(
+        _in("unit/node/test_node_authentication", "test_revoking_a_user_ends_its_blocked_reads_and_subscriptions"),
+        unseen=TESTS_ONLY,
+    ),
+    "M369": Row(
+        _in("unit/node/test_node_authentication", "test_failures_slow_down_further_attempts_from_the_address"),
+        unseen=TESTS_ONLY,
+    ),
+    "M370": Row(_in("cluster/test_access", "test_bad_credentials_refuse_a_start"), unseen=TESTS_ONLY),
+    "M371": Row(_in("cluster/test_access", "test_a_bad_reload_keeps_the_old_users"), unseen=TESTS_ONLY),
+    "M372": Row(
+        _in("unit/runtime/test_runtime_access_files", "test_a_file_is_not_loaded_while_it_is_being_written"),
+        unseen=TESTS_ONLY,
+    ),
+    "M373": Row(
+        _in("unit/runtime/test_runtime_access_files", "test_a_reload_cannot_open_a_port_of_a_protected_node"),
+        unseen=TESTS_ONLY,
+    ),
+    "M374": Row(
+        _in("unit/node/test_node_acl_commands", "test_secrets_cannot_travel_with_a_transaction"), unseen=TESTS_ONLY
+    ),
+    "M375": Row(
+        _in("unit/node/test_node_acl_commands", "test_genpass_does_not_repeat_on_nodes_with_the_same_seed"),
+        unseen=TESTS_ONLY,
+    ),
+    "M376": Row(
+        _in("unit/node/test_node_acl_commands", "test_changes_point_to_the_tool_and_repeat_no_argument"),
+        unseen=TESTS_ONLY,
+    ),
+    "M377": Row(_in("unit/cli/test_cli_user", "test_an_invalid_file_is_never_written"), unseen=TESTS_ONLY),
+    "M378": Row(_in("unit/cli/test_cli_user", "test_a_held_lock_is_not_waited_for_indefinitely"), unseen=TESTS_ONLY),
+    "M379": Row(_in("unit/cli/test_cli_user", "test_a_change_by_an_editor_is_not_overwritten"), unseen=TESTS_ONLY),
+    "M380": Row(
+        _in("unit/cli/test_cli_user", "test_the_new_file_is_synced_before_the_rename_and_the_directory_after_it"),
+        unseen=TESTS_ONLY,
+    ),
+    "M381": Row(
+        _in("unit/cli/test_cli_user", "test_refusals_create_nothing_and_repeat_no_password"), unseen=TESTS_ONLY
+    ),
+    "M382": Row(_in("unit/cli/test_cli_user", "test_replacing_never_grants_the_defaults"), unseen=TESTS_ONLY),
+    "M383": Row(_in("unit/client/test_kvclient_credentials", "test_tls_settings"), unseen=TESTS_ONLY),
+    "M384": Row(
+        _in("unit/client/test_kvclient_credentials", "test_an_invalid_url_is_explained_but_not_quoted"),
+        unseen=TESTS_ONLY,
+    ),
+    "M385": Row(
+        _in("unit/client/test_kvclient_credentials", "test_an_invalid_url_is_explained_but_not_quoted"),
+        unseen=TESTS_ONLY,
+    ),
+    "M386": Row(
+        _in("unit/client/test_kvclient_credentials", "test_arguments_override_urls_which_override_variables"),
+        unseen=TESTS_ONLY,
+    ),
+    "M387": Row(_in("unit/client/test_kvclient_credentials", "test_tls_settings"), unseen=TESTS_ONLY),
+    "M388": Row(
+        _in("unit/client/test_kvclient_credentials", "test_a_server_that_repeats_the_password_is_not_quoted"),
+        unseen=TESTS_ONLY,
+    ),
+    "M389": Row(
+        _in("unit/client/test_kvclient_history", "test_the_history_is_private_and_holds_no_secret"), unseen=TESTS_ONLY
+    ),
+    "M390": Row(
+        _in("cluster/test_client_security", "test_auth_applies_to_every_connection_until_reset"), unseen=TESTS_ONLY
+    ),
+    "M391": Row(
+        _in("cluster/test_client_security", "test_a_script_without_permission_for_multi_runs_exactly_once"),
+        unseen=TESTS_ONLY,
+    ),
+    "M392": Row(
+        _in("cluster/test_client_security", "test_reset_logs_out_even_after_a_lost_transaction"), unseen=TESTS_ONLY
+    ),
+    "M393": Row(
+        _in("cluster/test_secured_tools", "test_status_never_falls_back_to_a_plain_connection"), unseen=TESTS_ONLY
+    ),
+    "M394": Row(
+        _in("cluster/test_secured_tools", "test_the_default_password_is_not_sent_for_another_user"), unseen=TESTS_ONLY
+    ),
+    "M395": Row(_in("cluster/test_secured_tools", "test_a_backup_fails_if_its_read_is_denied"), unseen=TESTS_ONLY),
+    "M396": Row(
+        _in("cluster/test_secured_tools", "test_status_reports_different_users_and_a_failed_reload"), unseen=TESTS_ONLY
+    ),
+    "M397": Row(
+        _in("cluster/test_secured_tools", "test_a_local_cluster_does_not_take_another_node_for_its_own"),
+        unseen=TESTS_ONLY,
+    ),
+    "M398": Row(
+        _in("cluster/test_secured_tools", "test_a_piped_password_reaches_the_nodes_through_their_environment"),
+        unseen=TESTS_ONLY,
+    ),
 }

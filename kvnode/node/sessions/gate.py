@@ -176,7 +176,7 @@ def _check_unauthenticated(session: Session, command: Command) -> Command:
 def _is_about_to_authenticate(session: Session) -> bool:
     """Whether the session is the open default user only because it has just connected."""
     is_new = not session.password_hash and not session.done and session.queue is None
-    return is_new and all([changes_user(command[0]) for command in _unfinished(session)])
+    return is_new and all(changes_user(command[0]) for command in _unfinished(session))
 
 
 def _unfinished(session: Session) -> Iterator[Command]:
