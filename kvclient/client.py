@@ -48,7 +48,7 @@ class KVClient(Calls):
     `username` and `password` default to those in an address such as redis://user:password@host, then to KVCLIENT_USER
     and KVCLIENT_PASSWORD or KVCLIENT_PASSWORD_FILE. The default user's password also defaults to KVNODE_PASSWORD.
 
-    `tls` is a bool, a TLS or an ssl.SSLContext. It defaults to the scheme of a URL (rediss:// or redis://), then to
+    `tls` is a bool, a TLS or an ssl.SSLContext. By default, TLS is turned on by a rediss:// URL, or by
     KVCLIENT_TLS and the variables that TLS describes. The node's certificate and hostname are verified.
 
     Keys and values can be bytes, str (encoded as UTF-8) or int, and other types raise TypeError. They are returned as

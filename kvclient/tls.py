@@ -114,10 +114,12 @@ def choose_tls(
 ) -> ssl.SSLContext | None:
     """Combine the argument, the URL of `node` and the environment. None means no TLS. Raises ValueError."""
     if tls is None:
-        tls = _is_on(environment) if node.tls is None else node.tls
+        tls = node.tls or _is_on(environment)  # Safety: A password in the environment is meant for its TLS settings.
     if isinstance(tls, ssl.SSLContext):
         return tls
     if tls is False:
+        if node.tls:
+            raise ValueError("a rediss:// address needs TLS, but TLS is turned off")
         return None
     if tls is not True and not isinstance(tls, TLS):
         raise TypeError(f"tls: expected a bool, a TLS or an SSLContext, not {tls.__class__.__name__}")

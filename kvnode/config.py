@@ -254,7 +254,11 @@ class _Sources:
         if "\0" in text:
             self.faults.append(f"{source}: a path cannot contain a NUL character")
             return Path()
-        path = Path(text or f"data/{node_id}").expanduser()
+        try:
+            path = Path(text or f"data/{node_id}").expanduser()
+        except RuntimeError:
+            self.faults.append(f"{source}: {text!r} names the home of an unknown user; did you mean ~/{text[1:]}?")
+            return Path()
         as_given = Path(str(self.given["data"][0])) if text else path
         if as_given == path or not _has_log(as_given):
             return path

@@ -105,11 +105,14 @@ def parse_address(text: str) -> Address:
     return Address(parse_host(host), _port(port))
 
 
+_NO_CREDENTIALS = "an address is host:port, without a user or a password"
+
+
 def split_members(text: str, faults: list[str]) -> list[tuple[str, str]]:
     """Split `A=address,B=address` into (id, address) pairs. A trailing comma is allowed."""
     pairs: list[tuple[str, str]] = []
     if "@" in text:  # Quoting any part of it could show a password.
-        faults.append("a member is ID=host:port, without a user or a password")
+        faults.append(_NO_CREDENTIALS)
         return pairs
     parts = [clean(part) for part in clean(text).split(",")]
     for part in parts if len(parts) == 1 else filter(None, parts):
@@ -129,6 +132,9 @@ def make_members(pairs: list[tuple[str, str]], faults: list[str]) -> tuple[Membe
     for member_id, address in pairs:
         if fault := why_invalid_id(member_id):
             faults.append(fault)
+            continue
+        if "@" in address:
+            faults.append(f"member {member_id}: {_NO_CREDENTIALS}")
             continue
         try:
             members.append(_member(member_id, address))

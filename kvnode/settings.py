@@ -47,7 +47,7 @@ class Config:
         versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
     )
     listen: str = _setting("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
-    protected: int = _setting(0, "refuse to run with an unprotected port that is not on loopback; 1 or 0", 0, 1)
+    protected: int = _setting(0, "refuse to run with an unprotected port that is not on loopback", 0, 1)
     password_file: str = _setting("", "file with the password of the default user; or set KVNODE_PASSWORD")
     acl_file: str = _setting("", "file with users and their permissions, in Redis's ACL syntax")
     tls_cert_file: str = _setting("", "this node's certificate (PEM), which turns on TLS for both ports")

@@ -1,5 +1,6 @@
 """One request for each command and subcommand in the table, built from its syntax."""
 
+from kvnode.access.targets import keys_by_access
 from kvnode.node.commands.table import COMMANDS
 
 SPECS = [leaf for command in COMMANDS for leaf in command.subcommands or (command,)]
@@ -24,6 +25,10 @@ def _words(argument, key):
             yield from _words(part, key)
     elif argument.type != "pure-token":
         yield key if argument.type == "key" else b"1"
+
+
+def keys_used(spec, args):
+    return [(key, access) for keys, access in keys_by_access(spec, args) for key in keys]
 
 
 def as_array(request):

@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
 STEPS_MAX: Final = 8_000_000
 """Bounds the time of one match: the length of a name times that of a pattern with inner wildcards."""
+REQUEST_STEPS_MAX: Final = 100_000_000
+"""Bounds all such matches of a request together. Each counts CALL_STEPS more."""
+CALL_STEPS: Final = 100
 _PREFIXES_SCANNED_MAX: Final = 8
 """Further prefixes are looked up by their length, which is slower for a few but does not grow with their number."""
 _WILDCARD: Final = re.compile(rb"[*?\[\\]")
@@ -43,6 +46,7 @@ class PatternSet:
         self._prefixes_by_length: dict[int, set[bytes]] = {}
         self._literals: set[bytes] = set()
         self._globs: list[_Glob] = []
+        self._glob_bytes = 0
         self.matches_all = False
         for pattern in patterns:
             wildcard = _WILDCARD.search(pattern)
@@ -52,12 +56,16 @@ class PatternSet:
                 self.matches_all = True
             elif pattern[wildcard.start() :] != b"*":
                 self._globs.append(_Glob(pattern, pattern[: wildcard.start()]))
+                self._glob_bytes += len(pattern)
             elif len(self._prefixes) < _PREFIXES_SCANNED_MAX:
                 self._prefixes.append(pattern[:-1])
             else:
                 self._prefixes_by_length.setdefault(len(pattern) - 1, set()).add(pattern[:-1])
 
     def matches(self, name: bytes) -> bool:
+        return self._matches_plainly(name) or (self._steps(name) <= REQUEST_STEPS_MAX and self._matches_glob(name))
+
+    def _matches_plainly(self, name: bytes) -> bool:
         if self.matches_all:
             return True
         first: i64 = name[0] if len(name) > 0 else -1
@@ -65,21 +73,24 @@ class PatternSet:
             expected: i64 = prefix[0]
             if expected == first and name.startswith(prefix):  # The first test saves most of the calls.
                 return True
-        return self._matches_other(name)
-
-    def _matches_other(self, name: bytes) -> bool:
         if self._literals and name in self._literals:
             return True
-        for length, prefixes in self._prefixes_by_length.items():
-            if name[:length] in prefixes:
-                return True
+        return any(name[:length] in prefixes for length, prefixes in self._prefixes_by_length.items())
+
+    def _steps(self, name: bytes) -> int:
+        return len(name) * self._glob_bytes + CALL_STEPS * len(self._globs)
+
+    def _matches_glob(self, name: bytes) -> bool:
         return any(glob.matches(name) for glob in self._globs)
 
     def first_mismatch(self, names: list[bytes]) -> int:
-        """Return the index of the first name that no pattern matches, or -1."""
+        """Return the index of the first name that no pattern matches or that would take too long, or -1."""
         if self.matches_all:
             return -1
+        steps = 0
         for index, name in enumerate(names):
-            if not self.matches(name):
-                return index
+            if not self._matches_plainly(name):
+                steps += self._steps(name)
+                if steps > REQUEST_STEPS_MAX or not self._matches_glob(name):
+                    return index
         return -1

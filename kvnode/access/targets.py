@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import cache
-from itertools import repeat
 from typing import Final
 
 from kvnode.access.key_flags import flagged_keys, widest_flags
@@ -33,16 +32,8 @@ def sole_key_access(spec: CommandSpec) -> int:
     return _access_of(widest_flags(spec)[0])
 
 
-def keys_used(spec: CommandSpec, args: list[bytes]) -> list[tuple[bytes, int]]:
-    """Return each key that the request names, with its access. `args` matches the arity. This never raises."""
-    used: list[tuple[bytes, int]] = []
-    for keys, access in keys_by_access(spec, args):
-        used += zip(keys, repeat(access))
-    return used
-
-
 def keys_by_access(spec: CommandSpec, args: list[bytes]) -> list[tuple[list[bytes], int]]:
-    """Return `keys_used` as at most two runs of keys with the same access, which is much faster for many keys."""
+    """Return the request's keys, as at most two runs with the same access. `args` matches the arity."""
     return [(keys, _access_of(flags)) for keys, flags in flagged_keys(spec, args)]
 
 

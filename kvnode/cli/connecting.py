@@ -248,7 +248,7 @@ def _choose_tls(
         return None
     ca_file, cert_file, key_file = (files.get(f"tls_{name}_file") or None for name in ("ca", "cert", "key"))
     if not asks_for_tls(security) and choose_tls(None, url, os.environ) is None:
-        is_turned_off = url.tls is False or clean(os.environ.get(TLS_VARIABLE, ""))
+        is_turned_off = clean(os.environ.get(TLS_VARIABLE, ""))
         if is_turned_off or not (ca_file or cert_file):
             return None
     tls = security.tls_files()

@@ -20,7 +20,7 @@ from kvnode.access.permissions import UNRESTRICTED
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, parse_users
 from kvnode.access.state import Access
 from kvnode.access.users import DEFAULT, OPEN, User, Users, hash_password
-from kvnode.config import PASSWORD_VARIABLE, SETTINGS, Config, ConfigError
+from kvnode.config import PASSWORD_VARIABLE, SETTINGS, Config
 from kvnode.parsing import decode_file, parse_password
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.opening import StartError
@@ -29,6 +29,7 @@ from kvnode.settings import ACCESS_SETTINGS
 
 POLL_S: Final = 0.4
 """A change takes effect after two polls."""
+POLLS_PER_RETRY: Final = 25
 TLS_SETTINGS: Final = tuple(name for name in ACCESS_SETTINGS if name.startswith("tls_"))
 USER_SETTINGS: Final = tuple(name for name in ACCESS_SETTINGS if name not in TLS_SETTINGS)
 
@@ -76,6 +77,8 @@ class AccessFiles:
         self._wanted = self._started_with = replace(config)  # CONFIG SET does not change this copy.
         self._exposure = Exposure()
         self._pipes: dict[str, bytes] = {}
+        self._has_started = False
+        self._polls = 0
         self._hub: Hub
         self._logger: Any
         self._loaded = self._polled = self._signatures()
@@ -84,6 +87,7 @@ class AccessFiles:
             self.tls = load_tls(config)
         except (AclError, TlsError) as error:
             raise StartError(str(error)) from None
+        self._has_started = True
 
     def check_exposure(self, exposure: Exposure) -> None:
         """Refuse to start a protected node that has an open port. Raises StartError."""
@@ -125,9 +129,11 @@ class AccessFiles:
         return {"config": _signature(self._origin.file or ""), "users": of(USER_SETTINGS), "tls": of(TLS_SETTINGS)}
 
     def _read(self, path: str, what: str) -> bytes:
-        """A pipe, such as /dev/stdin, can be read only once."""
-        if path in self._pipes:
+        """A pipe, such as /dev/stdin, is read only at the start."""
+        if path in self._pipes and not os.path.isfile(path):  # noqa: PTH113 - Path raises for some errors
             return self._pipes[path]
+        if self._has_started:
+            _refuse_special_files(path)
         try:
             with Path(path).open("rb") as file:
                 data = file.read(FILE_BYTES_MAX + 1)
@@ -180,12 +186,14 @@ class AccessFiles:
         current = self._polled
         stable = [part for part in current if current[part] == previous[part]]
         changed = [part for part in stable if current[part] != self._loaded[part]]
-        # With `protected`, one part may have been refused because of another.
-        for part in [part for part in stable if part in changed or (changed and part in self.errors)]:
+        self._polls += 1
+        # A part may have failed because of another one, or of a certificate that was not valid yet.
+        retries = bool(changed) or self._polls % POLLS_PER_RETRY == 0
+        for part in [part for part in stable if part in changed or (retries and part in self.errors)]:
             self._loaded = self._loaded | {part: current[part]}
             try:
                 await self._reload(part)
-            except (ConfigError, AclError, TlsError) as error:
+            except Exception as error:  # Whatever a file contains, it must not stop the node.
                 self._report_failure(part, error)
             if part == "config" and part not in self.errors:
                 return  # The other parts may name different files now.
@@ -193,6 +201,7 @@ class AccessFiles:
     async def _reload(self, part: str) -> None:
         config = self._wanted
         if part == "config":
+            await asyncio.to_thread(_refuse_special_files, str(self._origin.file))
             self._use_config(await asyncio.to_thread(self._origin.load))
         elif part == "users":
             before = self.access.users
@@ -200,6 +209,8 @@ class AccessFiles:
             if self.access.users is before:  # Otherwise ACL LOAD has read the files more recently.
                 self._use_users(config, users)
         else:
+            paths = config.tls_cert_file, config.tls_key_file, config.tls_ca_file
+            await asyncio.to_thread(_refuse_special_files, *filter(None, paths))
             self._use_tls(config, await asyncio.to_thread(load_tls, config))
 
     def _report_failure(self, part: str, error: Exception) -> None:
@@ -218,7 +229,9 @@ class AccessFiles:
             raise
 
     def _use_config(self, config: Config) -> None:
-        names = [name for name in ("id", "data", "members", *SETTINGS) if name not in ACCESS_SETTINGS]
+        if config.id != self._started_with.id:
+            raise ValueError(f"the config file is that of member {config.id}, but this is {self._started_with.id}")
+        names = [name for name in ("data", "members", *SETTINGS) if name not in ACCESS_SETTINGS]
         if others := [name for name in names if getattr(config, name) != getattr(self._started_with, name)]:
             shown = ",".join(others).replace("members", "cluster")
             self._logger.info("some changed settings take effect only after a restart", settings=shown)
@@ -259,8 +272,17 @@ def _with(config: Config, source: Config, names: tuple[str, ...]) -> Config:
     return replace(config, **{name: getattr(source, name) for name in names})
 
 
+def _refuse_special_files(*paths: str) -> None:
+    """Safety: Opening a FIFO could block forever, and no later reload would revoke anyone. Raises AclError."""
+    for path in paths:
+        if _signature(path) == ():
+            raise AclError(f"cannot reload {path}: it is not a regular file")
+
+
 def _signature(path: str | Path) -> Signature:
-    """Symbolic links are followed, because Kubernetes and certbot renew a file by replacing a link."""
+    """Return () for a file that is not regular.
+
+    Symbolic links are followed, because Kubernetes and certbot renew a file by replacing a link."""
     try:
         found = Path(path).stat()
     except OSError as error:

@@ -1060,4 +1060,11 @@ TABLE = {
         _in("cluster/test_secured_tools", "test_a_piped_password_reaches_the_nodes_through_their_environment"),
         unseen=TESTS_ONLY,
     ),
+    "M399": Row(
+        _in("unit/node/test_node_gate", "test_no_connection_mode_frees_a_script_from_its_rules"), unseen=TESTS_ONLY
+    ),
+    "M400": Row(
+        _in("unit/runtime/test_runtime_access_files", "test_a_wrong_config_file_only_fails_the_reload"),
+        unseen=TESTS_ONLY,
+    ),
 }

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kvnode import versions
+from kvnode.invariant import invariant
 from kvnode.log.record import Record
 from kvnode.net.frames import FrameError
 from kvnode.node.forwarding import outcomes
@@ -27,6 +28,7 @@ from kvnode.node.peers import Peers
 from kvnode.node.sessions.session import Command, PendingReply, RequestBatch
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.store.commands.scripts import LOAD
+from kvnode.store.commands.transactions import has_script
 
 FORWARD_BYTES_MAX = 1024 * 1024
 """A Forward message is sent once it reaches this size. A single request may exceed it."""
@@ -86,7 +88,9 @@ class ForwardSender:
         for sha, source in listed:
             size += len(sha) + 2 * WORD_BYTES + (len(source) if type(source) is bytes else 0)
         user: list[bytes] = []
-        if may_run_scripts and session.is_restricted and self._keyspace.level >= versions.SCRIPT_PERMISSIONS:
+        if session.is_restricted and any(map(has_script, commands)):
+            # Safety: Without the user's rules, the leader would allow every call of the script.
+            invariant(self._keyspace.level >= versions.SCRIPT_PERMISSIONS, "the leader may ignore a script's rules")
             user = [session.username, b"" if session.permissions is None else session.permissions.text]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
         if size >= FORWARD_BYTES_MAX:

@@ -30,7 +30,7 @@ from kvnode.reply import CommandError
 from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import CommandSpec, Kind
 from kvnode.store.commands.table import resolve
-from kvnode.store.commands.transactions import commands_in
+from kvnode.store.commands.transactions import has_script
 
 NOT_APPLIED: Final = "The command was not applied"
 
@@ -142,8 +142,7 @@ class FollowerService:
         if session.database and level < versions.DATABASES:
             return versions.DATABASES
         if level < versions.SCRIPT_PERMISSIONS and session.is_restricted:
-            has_script = any(scripts.is_eval(each) or scripts.sha_in(each) for each in commands_in(command))
-            return versions.SCRIPT_PERMISSIONS if has_script else 0
+            return versions.SCRIPT_PERMISSIONS if has_script(command) else 0
         return 0
 
     def _refuse_below_version(self, session: Session, batch: RequestBatch, version: int) -> bool:
@@ -224,10 +223,9 @@ class FollowerService:
 
 def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, Command], bool]) -> int:
     """Return how many consecutive commands, starting at the batch's position, satisfy `fits` and can run together."""
-    if session.skips_reply:
-        return 1
     commands = batch.commands
-    for end in range(batch.position, len(commands)):
+    stop = batch.position + 1 if session.skips_reply else len(commands)
+    for end in range(batch.position, stop):
         try:
             spec = resolve(commands[end])
             blocks = spec.blocks is not None and session.id > 0 and spec.wait_of(commands[end]) is not None
@@ -235,4 +233,4 @@ def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, C
                 return end - batch.position
         except CommandError:
             return end - batch.position
-    return len(commands) - batch.position
+    return stop - batch.position

@@ -88,10 +88,10 @@ class NodeCommands:
         reply: Reply | Reading
         try:
             reply = answer(self.host, session, spec, command)
-        except Throttled:
-            session.put_back(pending)
-            return False
         except CommandError as error:
+            if isinstance(error, Throttled) and not session.is_ending and pending.deadline_ms > self._turn.now_ms:
+                session.put_back(pending)
+                return False
             reply = error
             stats.refused(command)
         if cost and not isinstance(reply, Generator):

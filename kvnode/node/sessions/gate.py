@@ -36,7 +36,7 @@ SUBSCRIBE_COMMANDS: Final = (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE")
 
 
 class Throttled(CommandError):
-    """The password was not looked at. A running node tries the command again instead of sending this error."""
+    """The password was not checked. A running node tries the command again until it times out."""
 
 
 def changes_user(name: bytes) -> bool:
@@ -82,12 +82,12 @@ class Gate:
         """Raises CommandError. As in Redis, the connection then keeps its current user."""
         access = self.access
         source = session.address.rpartition(":")[0], name if name in access.users.by_name else b""
-        if not access.throttle.allows(source, now_ms):
-            raise Throttled("LOADING too many failed attempts to authenticate from this address; try again")
         password_hash = hash_password(password)
+        if not access.throttle.allows(source, password_hash, now_ms):
+            raise Throttled("ERR too many wrong passwords for this user from this address; try again later")
         user = access.users.find(name, password_hash)
         if user is None:
-            access.throttle.add_failure(source, now_ms)
+            access.throttle.add_failure(source, password_hash, now_ms)
             self._record(session, Denial(AUTH, b"AUTH"), "toplevel", name, now_ms)
             raise CommandError(WRONG_PASSWORD)
         _become(session, user, password_hash)

@@ -60,6 +60,11 @@ def commands_in(command: list[bytes]) -> list[list[bytes]]:
     return [command]
 
 
+def has_script(command: list[bytes]) -> bool:
+    """Whether a command or a packed transaction may run a script."""
+    return any(scripts.is_eval(each) or scripts.sha_in(each) for each in commands_in(command))
+
+
 def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes]) -> None:
     """Keep the EVAL scripts of a command or transaction that does not run here. Compiling them could block the node.
 

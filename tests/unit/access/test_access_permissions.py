@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvnode.access.patterns import STEPS_MAX, PatternSet
+from kvnode.access.patterns import REQUEST_STEPS_MAX, STEPS_MAX, PatternSet
 from kvnode.access.permissions import UNRESTRICTED
 from kvnode.access.rules import parse_permissions
 from kvnode.node.commands.table import COMMANDS
@@ -170,3 +170,9 @@ def test_a_name_that_could_take_too_long_to_match_is_denied():
     assert PatternSet([b"*a"]).matches(b"a" * (STEPS_MAX // 2))
     assert not PatternSet([b"*a"]).matches(b"a" * (STEPS_MAX // 2 + 1))
     assert PatternSet([b"a*"]).matches(b"a" * STEPS_MAX)
+
+
+def test_the_matching_of_a_whole_request_is_bounded():
+    name = b"a" * (STEPS_MAX // 2)
+    assert 0 < PatternSet([b"*a"]).first_mismatch([name] * 100) <= REQUEST_STEPS_MAX // STEPS_MAX
+    assert PatternSet([b"*a", b"a*"]).first_mismatch([name] * 100) == -1

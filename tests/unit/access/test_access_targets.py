@@ -7,7 +7,7 @@ from random import Random
 import hiredis
 import pytest
 
-from kvnode.access.targets import EITHER, NO_ACCESS, READS, WRITES, all_keys_access, channels_used, keys_used
+from kvnode.access.targets import EITHER, NO_ACCESS, READS, WRITES, all_keys_access, channels_used
 from kvnode.net.replies import encode
 from kvnode.node.commands import command_docs
 from kvnode.reply import CommandError
@@ -16,6 +16,7 @@ from kvnode.store.commands.table import resolve
 from tests.checker.commands import ROWS, Speech
 from tests.differential.test_against_redis import redis_version
 from tests.evaluating import running_redis
+from tests.every_command import keys_used
 
 BOTH = READS | WRITES
 NOT_COMPARED = {"DELEX", "DELIFEQ", "UPD", "XAUTOCLAIM", "XCLAIM", "XREADGROUP"}

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from kvnode.access.targets import NO_ACCESS, READS, WRITES, all_keys_access, keys_used, sole_key_access
+from kvnode.access.targets import NO_ACCESS, READS, WRITES, all_keys_access, sole_key_access
 from kvnode.net.replies import encode
 from kvnode.reply import CommandError
 from kvnode.store.commands.spec import WRITE
@@ -19,6 +19,7 @@ from kvnode.store.database import Database
 from kvnode.store.expiries import Expiries
 from tests.checker.commands import ROWS, Speech
 from tests.evaluating import Leader
+from tests.every_command import keys_used
 from tests.key_space import plain
 from tests.side_by_side import execute
 

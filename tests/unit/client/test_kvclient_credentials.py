@@ -135,9 +135,10 @@ def test_tls_settings(tmp_path):
     variables = {"KVCLIENT_TLS_CA_FILE": str(authority.ca_file)}
     assert choose_tls(None, HOST, {}) is None
     assert choose_tls(None, HOST, {"KVCLIENT_TLS": "no"}) is None
-    assert choose_tls(None, parse_node("redis://a"), variables) is None
-    assert choose_tls(False, parse_node("rediss://a"), variables) is None
-    for tls, url in ((None, "a"), (None, "rediss://a"), (True, "redis://a"), (TLS(), "a")):
+    assert choose_tls(False, parse_node("redis://a"), variables) is None
+    with pytest.raises(ValueError, match="needs TLS"):
+        choose_tls(False, parse_node("rediss://a"), variables)
+    for tls, url in ((None, "a"), (None, "redis://a"), (None, "rediss://a"), (True, "redis://a"), (TLS(), "a")):
         context = choose_tls(tls, parse_node(url), variables)
         assert (context.check_hostname, context.verify_mode) == (True, ssl.CERT_REQUIRED)
         assert len(context.get_ca_certs()) == 1

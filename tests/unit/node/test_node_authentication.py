@@ -172,7 +172,7 @@ def test_a_connection_must_authenticate_in_time():
 @at_any_node
 def test_failures_slow_down_further_attempts_from_the_address(id):
     cluster = secured()
-    guessers = [cluster.client(id).send("AUTH admin guess") for _ in range(BURST + 5)]
+    guessers = [cluster.client(id).send(f"AUTH admin guess{number}") for number in range(BURST + 5)]
     cluster.settle()
     right = cluster.client(id).send("AUTH admin admin-pw")
     right.send_bytes(LARGE_SET)
@@ -184,6 +184,24 @@ def test_failures_slow_down_further_attempts_from_the_address(id):
     assert not right.replies
     cluster.run(4 * INTERVAL_MS)
     assert [each.replies for each in (*guessers, right)] == [[WRONG]] * (BURST + 5) + [[b"OK", b"OK"]]
+
+
+def test_clients_with_an_old_password_do_not_slow_down_the_others():
+    cluster = secured()
+    assert pipeline(cluster.client("A"), *["AUTH admin old"] * 5 * BURST) == [WRONG] * 5 * BURST
+    assert log_in(cluster, "A", "admin").ask("PING") == b"PONG"
+
+
+def test_throttled_attempts_do_not_pile_up():
+    cluster = secured()
+    guessers = [cluster.client("A").send(f"AUTH admin guess{number}") for number in range(100)]
+    guessers[-1].host.hear("on_client_eof", guessers[-1].id)
+    cluster.run(100)
+    assert guessers[-1].is_closed
+    cluster.run(4_000)
+    replies = [reply for each in guessers for reply in each.take()]
+    assert (len(replies), set(codes(replies))) == (100, {"-WRONGPASS", "-ERR"})
+    assert replies.count(WRONG) <= BURST + 4_100 / INTERVAL_MS
 
 
 # Reloaded users

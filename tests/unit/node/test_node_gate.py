@@ -8,6 +8,7 @@ from kvnode.node.forwarding.messages import Forward
 from kvnode.store.commands.running import SIMPLE
 from kvnode.store.commands.spec import SESSION
 from kvnode.store.commands.transactions import EXEC, WATCH, pack
+from kvnode.store.script_sources import sha_of
 from tests.every_command import ALL_KEYS, GUARDED, USING_KEYS, as_array, as_inline, denials, request_for
 from tests.unit.node.secured import log_in, pipeline, secured
 
@@ -117,6 +118,21 @@ def test_allowed_commands_work_on_every_path(id):
     replies = pipeline(client, "SET app:n 1", "GET secret", increment, "WATCH app:n", "MULTI", increment, "EXEC")
     assert replies == [b"OK", KEY_DENIED, 2, b"OK", b"OK", b"QUEUED", [3]]
     assert pipeline(client, "SELECT 3", increment, "MGET app:n app:m") == [b"OK", 1, [b"1", None]]
+
+
+@at_any_node
+@pytest.mark.parametrize(
+    "mode", ["CLIENT REPLY SKIP", "CLIENT REPLY OFF", "CLIENT REPLYSEQ ON", "READONLY", "SELECT 1"]
+)
+@pytest.mark.parametrize("wrap", ["", "sha", "multi"])
+def test_no_connection_mode_frees_a_script_from_its_rules(cluster, id, mode, wrap):
+    client = log_in(cluster, id, "confined")
+    script = [b"EVAL", CALL, b"0", b"SET", b"secret", b"stolen"]
+    if wrap == "sha":
+        assert client.ask(script).startswith(SCRIPT_KEY_DENIED)
+        script[:2] = b"EVALSHA", sha_of(CALL)
+    pipeline(client, mode, *(["MULTI", script, "EXEC"] if wrap == "multi" else [script]))
+    assert cluster.hosts["A"].access.denials.totals["key"] == 1 + (wrap == "sha")
 
 
 def test_a_script_keeps_its_own_user_when_it_runs_in_slices():

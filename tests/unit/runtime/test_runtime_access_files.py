@@ -1,14 +1,14 @@
 """Reloading, one poll at a time. tests/cluster/test_access.py covers it at running nodes."""
 
 import asyncio
-import time
-from types import SimpleNamespace
+import os
+from contextlib import closing
 
 import pytest
 import structlog.testing
 
 from kvnode.config import load
-from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
+from kvnode.runtime.access_files import POLLS_PER_RETRY, AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import Hub
 from tests.certificates import Authority
 
@@ -24,14 +24,15 @@ def files(tmp_path):
     files = AccessFiles(config, Origin({}, file, lambda: load({}, {}, file)))
     files.check_exposure(Exposure(clients=True, peers=True))
     logger = structlog.testing.CapturingLogger()
-    files.hub = Hub(config, SimpleNamespace(time=time.monotonic), logger, lambda: None)
-    files.attach(files.hub, logger)
-    return files
+    with closing(asyncio.new_event_loop()) as files.loop:
+        files.hub = Hub(config, files.loop, logger, lambda: None)
+        files.attach(files.hub, logger)
+        yield files
 
 
 def poll(files, times=4):
     for _ in range(times):
-        asyncio.run(files.poll())
+        files.loop.run_until_complete(files.poll())
 
 
 def append(path, text):
@@ -67,13 +68,50 @@ def test_a_truncated_config_file_turns_nothing_off(files, tmp_path):
     poll(files)
     assert "needs a restart" in files.errors["tls"]
     assert "would open this node" in files.errors["users"]
-    assert files.hub.tls is not None
+    assert files.hub.tls_guard.tls is not None
     assert files.access.users.anonymous is None
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "reason"),
+    [
+        ('id = "A"', 'id = "B"', "that of member B"),
+        ("id =", 'data = "~nobody-here/data"\nid =', "unknown user"),
+        ("id =", f"x = {'[' * 10_000}\nid =", ""),
+    ],
+    ids=["another member", "unknown home", "nested too deeply"],
+)
+def test_a_wrong_config_file_only_fails_the_reload(files, tmp_path, old, new, reason):
+    file = tmp_path / "kvnode.toml"
+    file.write_text(file.read_text().replace(old, new))
+    poll(files)
+    assert (list(files.errors), reason in files.errors["config"]) == (["config"], True)
+
+
+@pytest.mark.parametrize("make", [os.mkfifo, lambda path: path.symlink_to(os.devnull)], ids=["fifo", "device"])
+@pytest.mark.parametrize("part", ["config", "users", "tls"])
+def test_a_special_file_does_not_block_later_reloads(files, tmp_path, part, make):
+    path = tmp_path / {"config": "kvnode.toml", "users": "users.acl", "tls": files.hub.config.tls_key_file}[part]
+    path.rename(tmp_path / "saved")
+    make(path)
+    poll(files)
+    assert "not a regular file" in files.errors[part]
+    (tmp_path / "saved").replace(path)
+    append(tmp_path / "users.acl", "user new on nopass\n")
+    poll(files)
+    assert (files.errors, b"new" in files.access.users.by_name) == ({}, True)
+
+
+def test_a_failed_reload_is_repeated(files, tmp_path):
+    before = files.hub.tls_guard.tls
+    files.errors["tls"] = "the certificate is not valid yet"
+    poll(files, POLLS_PER_RETRY)
+    assert (files.errors, files.hub.tls_guard.tls is before) == ({}, False)
+
+
 def test_a_bad_acl_file_does_not_hold_back_a_new_certificate(files, tmp_path):
-    before = files.hub.tls
+    before = files.hub.tls_guard.tls
     append(tmp_path / "users.acl", "nonsense\n")
     append(tmp_path / files.hub.config.tls_cert_file, "\n")
     poll(files)
-    assert (list(files.errors), files.hub.tls is before) == (["users"], False)
+    assert (list(files.errors), files.hub.tls_guard.tls is before) == (["users"], False)
