@@ -39,8 +39,7 @@ def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: 
       2    invalid usage or configuration, or access was denied
       130  interrupted by Ctrl-C
     """
-    connector = connect(nodes)
-    statuses, _ = ask_members(connector, cluster, file, nodes, REQUEST_TIMEOUT_S)
+    connector, statuses, _ = ask_members(connect, cluster, file, nodes, REQUEST_TIMEOUT_S)
     refuse_if_denied(statuses)
     alive = {member["id"]: member["address"] for member in statuses if member["alive"]}
     silent = [member for member in statuses if not member["alive"]]

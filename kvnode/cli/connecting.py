@@ -241,7 +241,7 @@ def asks_for_tls(security: SecurityOptions) -> bool:
 def _choose_tls(
     security: SecurityOptions, no_tls: bool, url: Node, files: Mapping[str, str], as_member: bool
 ) -> TLS | None:
-    """Options override the URL, which overrides the KVCLIENT variables, which override the node's `files`."""
+    """Options override the KVCLIENT variables, which override the node's `files`. A URL can only turn TLS on."""
     if no_tls:
         if asks_for_tls(security) or url.tls:
             raise ValueError("--no-tls cannot be combined with other TLS options or a rediss:// URL")

@@ -139,7 +139,7 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
     lines += [
         "Check the cluster and connect as the user admin:",
         f"  . {_shell_path(out / _OPERATOR / 'env.sh')}",
-        f"  kvnode status --config {_shell_path(out / _folder_name(configs[0]) / 'kvnode.toml')}",
+        "  kvnode status",
         "  kvclient shell",
         "",
         f"Keep {out / _OPERATOR} private and back it up. You need its {CA_KEY} to renew the certificates.",

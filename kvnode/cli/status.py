@@ -17,11 +17,12 @@ from typing import Any
 
 import click
 
+from kvclient.nodes import CLUSTER_VARIABLE, NODES_VARIABLE, clean, default_nodes
 from kvclient.status import details, state_label, why_no_leader
 from kvnode.cli.common import Refusal, cluster_option, config_option, styled, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, client_address, connection_options
 from kvnode.cli.security_status import compare_users, security_warnings, without_own_connection
-from kvnode.config import ConfigError, load_members, parse_members
+from kvnode.config import ConfigError, config_file, load_members, parse_members
 
 COLUMNS = ("term", "last_seq", "durable_seq", "commit_seq", "applied_seq")
 TEXTS = (0, 1, 2, 9)
@@ -41,7 +42,8 @@ node_option = click.option(
     "nodes",
     metavar="HOST:PORT",
     multiple=True,
-    help="Discover the members through this node. If repeated, query only the given nodes.",
+    help="Discover the members through this node. If repeated, query only the given nodes. Without --cluster "
+    "or --config, the members are discovered through KVCLIENT_NODES if it is set.",
 )
 
 
@@ -77,8 +79,7 @@ def status(
       1  there is no leader, or (with --writes) writes are refused
       2  invalid usage or configuration, or no member granted access
     """
-    connector = connect(nodes)
-    statuses, found = ask_members(connector, cluster, file, nodes, timeout)
+    connector, statuses, found = ask_members(connect, cluster, file, nodes, timeout)
     leader = find_leader(statuses, found)
     add_lag(statuses, leader)
     why_no_writes = _why_no_writes(statuses, leader)
@@ -94,15 +95,38 @@ def status(
 
 
 def ask_members(
-    connector: Connector, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
-) -> tuple[list[Status], list[str]]:
-    """Return the status of each member, and the ids of the members that were discovered through another node."""
-    statuses = _ask_all(connector, _targets(cluster, file, nodes), timeout)
+    connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
+) -> tuple[Connector, list[Status], list[str]]:
+    """Return the connector, the status of each member, and the ids of the members that were discovered by --node."""
+    seeds = [] if nodes else _client_nodes(cluster, file)
+    connector = connect([os.environ[NODES_VARIABLE]] if seeds else nodes)
+    targets = _discover(connector, seeds, timeout) if seeds else _targets(cluster, file, nodes)
+    statuses = _ask_all(connector, targets, timeout)
     if not nodes:
         statuses = _follow_moves(connector, statuses, timeout)
     found = _ask_all(connector, _others(statuses[0]), timeout) if len(nodes) == 1 else []
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
-    return statuses, [member["id"] for member in found]
+    return connector, statuses, [member["id"] for member in found]
+
+
+def _client_nodes(cluster: str | None, file: Path | None) -> list[str]:
+    """Return the addresses in KVCLIENT_NODES, unless an option or a node's variable names the members."""
+    is_named = cluster is not None or config_file(os.environ, file) or clean(os.environ.get(CLUSTER_VARIABLE, ""))
+    if is_named or not clean(os.environ.get(NODES_VARIABLE, "")):
+        return []
+    try:
+        return [str(node) for node in default_nodes(os.environ)]
+    except ValueError as error:
+        raise Refusal(str(error)) from None
+
+
+def _discover(connector: Connector, addresses: Sequence[str], timeout: float) -> list[Target]:
+    """Return the members that the first node to answer lists. If none answers, return the given addresses."""
+    for address in addresses:
+        member = _ask(connector, ("", address), timeout)
+        if "members" in member:
+            return sorted([(member["id"], address), *_others(member)])
+    return [("", address) for address in addresses]
 
 
 def _is_denied(statuses: Sequence[Status]) -> bool:

@@ -42,9 +42,8 @@ def transfer_leader(
       2    invalid usage or configuration, access was denied, or ID is not a member
       130  interrupted by Ctrl-C
     """
-    connector = connect(nodes)
     with interruptible("a transfer that has started continues; check `kvnode status`"):
-        statuses, found = ask_members(connector, cluster, file, nodes, INFO_TIMEOUT_S)
+        connector, statuses, found = ask_members(connect, cluster, file, nodes, INFO_TIMEOUT_S)
         refuse_if_denied(statuses)
         alive = [member for member in statuses if member["alive"]]
         if not alive:

@@ -137,6 +137,17 @@ def test_urls_and_variables_work_as_in_kvclient(secured):
     assert kvnode("backup", source, "file", *secured.ca, *certificate(secured.authority.backup()))[0] == 0
 
 
+def test_the_tools_find_the_cluster_through_the_nodes_of_kvclient(secured):
+    """The first address is dead, and the list lacks two members."""
+    nodes = f"127.0.0.1:{free_ports(1)[0]}, rediss://admin:{PASSWORD}@{address(secured, 'B')}"
+    code, text = kvnode("status", *SLOW, *secured.ca, KVCLIENT_NODES=nodes)
+    assert (code, "3 of 3 members up" in text) == (0, True), text
+    assert kvnode("checkpoint", *secured.ca, KVCLIENT_NODES=nodes)[0] == 0
+    code, text = kvnode("status", KVCLIENT_NODES="a:b")
+    assert (code, "KVCLIENT_NODES: 'a:b' is not a valid address" in text) == (2, True), text
+    assert kvnode("status", *SLOW, *secured.config("A"), KVCLIENT_NODES="a:b")[0] == 0
+
+
 @pytest.mark.parametrize(
     "words", [["status", "--node"], ["backup", "--"], ["repair", ".", "--from"]], ids=lambda words: words[0]
 )
