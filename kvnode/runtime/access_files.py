@@ -168,6 +168,11 @@ class AccessFiles:
             if DEFAULT in by_name:
                 raise AclError(f"both {source} and {config.acl_file} define the default user; use only one of them")
             by_name[DEFAULT] = User(DEFAULT, True, True, (hash_password(password),), UNRESTRICTED)
+        if data is not None and not by_name and not self._has_started:  # A failed copy leaves such a file.
+            raise AclError(
+                f"the ACL file {config.acl_file} has no users, which would leave this node open; add one with "
+                "`kvnode user add`, or remove acl_file"
+            )
         return Users(OPEN.by_name | by_name, is_default_implicit=DEFAULT not in by_name)
 
     # Reloading

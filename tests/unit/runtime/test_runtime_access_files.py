@@ -10,6 +10,7 @@ import structlog.testing
 from kvnode.config import load
 from kvnode.runtime.access_files import POLLS_PER_RETRY, AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import Hub
+from kvnode.runtime.opening import StartError
 from tests.certificates import Authority
 
 
@@ -48,6 +49,15 @@ def test_a_file_is_not_loaded_while_it_is_being_written(files, tmp_path):
         assert set(files.access.users.by_name) == {b"default", b"app"}
     poll(files, 1)
     assert set(files.access.users.by_name) == {b"default", b"new", b"app"}
+
+
+@pytest.mark.parametrize("text", ["", "\ufeff\r\n", "# no users yet\n"])
+def test_an_acl_file_without_users_needs_a_password(tmp_path, text):
+    (tmp_path / "users.acl").write_text(text, encoding="utf-8")
+    config = load({"id": "A", "acl_file": str(tmp_path / "users.acl")}, {})
+    with pytest.raises(StartError, match="has no users"):
+        AccessFiles(config, Origin({}, None, lambda: config))
+    assert AccessFiles(config, Origin({"KVNODE_PASSWORD": "pw"}, None, lambda: config)).access.users.anonymous is None
 
 
 def test_a_reload_cannot_open_a_port_of_a_protected_node(files, tmp_path):
