@@ -7,8 +7,9 @@ import codecs
 import os
 import re
 import ssl
+import tempfile
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----(.*?)(-----END \1-----|(?=-----)|\Z)", re.DOTALL)
@@ -16,6 +17,13 @@ _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----(.*?)(-----END \1-
 
 class TlsError(ValueError):
     """The TLS files cannot be used. The message names the file and the cause."""
+
+
+def _unnamed_file() -> IO[str]:
+    """Return a file in memory. A Python that was built for an old glibc, as conda's is, has no memfd_create."""
+    if hasattr(os, "memfd_create"):
+        return os.fdopen(os.memfd_create("tls"), "w")
+    return tempfile.TemporaryFile("w", dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
 
 class KeyPair:
@@ -28,10 +36,10 @@ class KeyPair:
         self._key = _read_key(key_file)
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Raises TlsError. The ssl module loads keys only from files, so they go through a file in memory."""
+        """Raises TlsError. The ssl module loads keys only from files, so they go through an unnamed one."""
         text = "".join(_encode("CERTIFICATE", each) for each in self._chain) + self._key
         try:
-            with os.fdopen(os.memfd_create("tls"), "w") as file:
+            with _unnamed_file() as file:
                 file.write(text)
                 file.flush()
                 context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")

@@ -67,6 +67,13 @@ def test_files_load_however_an_editor_saved_them(authority, change):
     assert load(*paths).serial == serial
 
 
+def test_files_load_on_a_python_without_memfd_create(authority, monkeypatch):
+    paths = (*authority.member("A"), authority.ca_file)
+    serial = load(*paths).serial
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    assert load(*paths).serial == serial
+
+
 def make_ca(name, days, signer=None):
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
