@@ -115,6 +115,8 @@ def _why_invalid(address: str) -> str:
             return "the only supported URL schemes are redis:// and rediss://"
         if database := _DATABASE.search(address):
             return f"put the database in the path, as in {scheme}://host:port/{database[1]}"
+        if re.search(r"[?&]ssl_", address):
+            return "URL query parameters are not supported; use options such as --tls-ca-file (tls= in Python)"
         if "?" in address:
             return "URL query parameters are not supported"
         return f"expected host:port or [::1]:port in {_URL_FORM}, with special characters percent-encoded"

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import getpass
 import os
+import signal
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -112,6 +113,9 @@ def _ask() -> str:
             return getpass.getpass("Password: ")
         except getpass.GetPassWarning:
             raise ValueError(f"--ask-password needs a terminal; use --password-file or {PASSWORD_VARIABLE}") from None
+        except KeyboardInterrupt:
+            click.echo(err=True)
+            raise click.exceptions.Exit(128 + signal.SIGINT) from None
         except UnicodeError:
             raise ValueError("the password is not valid in the terminal's encoding; use --password-file") from None
 

@@ -70,6 +70,7 @@ class TLS:
             context.load_default_certs()
         else:
             path = _readable(self.ca_file, "CA")
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # The file may hold an intermediate CA alone.
             try:
                 context.load_verify_locations(path)
             except OSError:
@@ -200,7 +201,7 @@ def explain(error: ssl.SSLError, host: str) -> Refusal:
     elif reason.endswith("ALERT_CERTIFICATE_REQUIRED"):
         text = f"the node requires a client certificate; {SEND_CERTIFICATE}"
     elif reason.endswith("ALERT_CERTIFICATE_EXPIRED"):
-        text = f"the client certificate has expired; renew it, and {SEND_CERTIFICATE}"
+        text = "the client certificate has expired; renew it with `kvnode cert renew`"
     elif "ALERT" in reason and reason.endswith(("CERTIFICATE", "CERTIFICATE_UNKNOWN", "UNKNOWN_CA", "DECRYPT_ERROR")):
         text = f"the node rejected the client certificate ({words}); pass one that the cluster's CA has signed"
     elif reason.endswith("ALERT_HANDSHAKE_FAILURE"):  # This is all that TLS 1.2 says about a missing certificate.

@@ -225,8 +225,9 @@ class _Sources:
         if name in _NAMES:
             self.given[name] = (value, source)
             return
-        near = "".join(difflib.get_close_matches(name.lower(), _NAMES, n=1))
-        if source.startswith(ENVIRONMENT_PREFIX):
+        is_variable = source.startswith(ENVIRONMENT_PREFIX)
+        near = "".join(difflib.get_close_matches(name.lower(), (*_NAMES, "password") if is_variable else _NAMES, n=1))
+        if is_variable:
             if _FOREIGN_VARIABLE.fullmatch(source):
                 return
             if name not in parsing.PASSWORD_SETTINGS and (not near or near[0] != name[0]):

@@ -25,9 +25,12 @@ class Denial:
 
     reason: str
     name: bytes
+    is_too_costly: bool = False
 
     def error(self) -> str:
         """Return Redis's error for a command that a client sent."""
+        if self.is_too_costly:
+            return "NOPERM this request has too many keys to check against this user's key patterns; split it"
         if self.reason == COMMAND:
             return f"NOPERM this user has no permissions to run the '{self.name.decode()}' command"
         return f"NOPERM this user has no permissions to access one of the {self.reason}s used as arguments"

@@ -4,6 +4,7 @@ RO, RW, OW and RM say that a key is read, modified, overwritten or removed. Perm
 `access` means that the value is returned or copied, and `insert`, `update` and `delete` mean that it changes.
 
 Three commands need more than in Redis: XREADGROUP changes a stream's groups, and XCLAIM and XAUTOCLAIM return entries.
+A comparison such as IFEQ counts as `access`, because it lets a user test guesses about a value.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ _READ_AND_WRITE: Final = "RW access update"
 _COMMANDS_BY_FLAGS: Final = {
     "OW insert": "MSETNX SETNX",
     "OW update": "MSET PSETEX RESTORE SETEX UPD",
-    "RM delete": "DEL DELEX DELIFEQ UNLINK",
+    "RM delete": "DEL UNLINK",
     "RO": """EXISTS HEXISTS HLEN HSTRLEN LLEN MEMORY|USAGE OBJECT|ENCODING OBJECT|FREQ OBJECT|IDLETIME OBJECT|REFCOUNT
     SCARD SISMEMBER STRLEN TOUCH TYPE WATCH XLEN ZCARD""",
     "RO access": "EVALSHA_RO EVAL_RO",
-    "RW access delete": """BLMPOP BLPOP BRPOP BZMPOP BZPOPMAX BZPOPMIN GETDEL LMPOP LPOP RPOP SPOP XAUTOCLAIM ZMPOP
-    ZPOPMAX ZPOPMIN""",
+    "RW access delete": """BLMPOP BLPOP BRPOP BZMPOP BZPOPMAX BZPOPMIN DELEX DELIFEQ GETDEL LMPOP LPOP RPOP SPOP
+    XAUTOCLAIM ZMPOP ZPOPMAX ZPOPMIN""",
     "RW delete": """HDEL LREM LTRIM SREM XDEL XGROUP|DELCONSUMER XGROUP|DESTROY XTRIM ZREM ZREMRANGEBYLEX
     ZREMRANGEBYRANK ZREMRANGEBYSCORE""",
     "RW insert": "APPEND HSETNX LINSERT LPUSH LPUSHX RPUSH RPUSHX SADD XGROUP|CREATE XGROUP|CREATECONSUMER",
@@ -61,14 +62,16 @@ def flagged_keys(spec: CommandSpec, args: list[bytes]) -> list[tuple[list[bytes]
     keys = counted_keys(2, args) if name in SCRIPT_COMMANDS else spec.keys_of(args)
     if not keys:
         return []
-    if name == "SET" and not _has_get_option(args):
+    if name == "SET" and not _reads_old_value(args):
         return [(keys, "OW update")]
+    if name == "DELEX" and len(args) == 2:
+        return [(keys, "RM delete")]
     if name == "BITFIELD" and only_reads(args):
         return [(keys, _READ)]
     first, others = widest_flags(spec)
     return [(keys, first)] if first == others or len(keys) == 1 else [(keys[:1], first), (keys[1:], others)]
 
 
-def _has_get_option(args: list[bytes]) -> bool:
+def _reads_old_value(args: list[bytes]) -> bool:
     """SET refuses more than OPTIONS_MAX options."""
-    return len(args) > 3 and b"GET" in map(keyword, args[3 : 3 + OPTIONS_MAX])
+    return any(keyword(word) in (b"GET", b"IFEQ") for word in args[3 : 3 + OPTIONS_MAX])

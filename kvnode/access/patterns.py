@@ -83,6 +83,10 @@ class PatternSet:
     def _matches_glob(self, name: bytes) -> bool:
         return any(glob.matches(name) for glob in self._globs)
 
+    def is_too_costly(self, names: list[bytes]) -> bool:
+        """Whether `first_mismatch` would give up before it has tried all the names."""
+        return sum([self._steps(name) for name in names if not self._matches_plainly(name)]) > REQUEST_STEPS_MAX
+
     def first_mismatch(self, names: list[bytes]) -> int:
         """Return the index of the first name that no pattern matches or that would take too long, or -1."""
         if self.matches_all:

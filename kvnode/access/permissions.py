@@ -114,6 +114,9 @@ class Selector:
         # Safety: A command such as KEYS names no key, so only the pattern `*` can allow it.
         return -1 if all_keys == NO_ACCESS or self._keys_for(all_keys).matches_all else before
 
+    def is_too_costly(self, runs: list[tuple[list[bytes], int]]) -> bool:
+        return any(self._keys_for(access).is_too_costly(keys) for keys, access in runs)
+
     def _keys_for(self, access: int) -> PatternSet:
         patterns = self._key_patterns.get(access)
         if patterns is None:
@@ -236,7 +239,7 @@ class Permissions:
             denied_channel = max(denied_channel, index)
         if denied_channel >= 0:
             return Denial(CHANNEL, channels[denied_channel])
-        return Denial(KEY, _key_at(runs, denied_key))
+        return Denial(KEY, _key_at(runs, denied_key), any(selector.is_too_costly(runs) for selector in allowing))
 
 
 def _key_at(runs: list[tuple[list[bytes], int]], index: int) -> bytes:

@@ -23,7 +23,7 @@ def cert() -> None:
     """Create, renew and show TLS certificates. For a new cluster, use `kvnode init` instead.
 
     A cluster has its own certificate authority (CA). Whoever has its key, ca.key, can act as a member, so keep that
-    file off the nodes. A running node reloads its certificate, key and CA file within a second of a change.
+    file off the nodes. A running node reloads its certificate, key and CA file within two seconds of a change.
 
     \b
     Exit codes:

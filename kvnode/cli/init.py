@@ -30,8 +30,9 @@ def init(
     """Write the files of a new cluster that requires TLS and a password, and print the commands that start it.
 
     Each member gets a folder node-ID with its configuration, certificate, key and users. Copy it to any place on that
-    member's machine. The folder `operator` has the key of the cluster's certificate authority (CA) and the credentials
-    for tools. No node needs it.
+    member's machine. Its admin.password is only for running tools there, and can be deleted. The folder `operator` has
+    the key of the cluster's certificate authority (CA), the credentials for tools, and the copy of the ACL file to
+    edit. No node needs it.
 
     Nothing is overwritten. To secure a cluster that already has data, use `kvnode cert` and `kvnode user` instead.
 

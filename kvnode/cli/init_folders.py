@@ -74,7 +74,7 @@ def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], da
     ca = create_ca(configs[0].cluster_name or "kvnode", ca_days)
     password = secrets.token_hex(32).encode()
     users = f"user default off\nuser admin on #{hash_password(password)} ~* &* +@all\n"
-    shared = {CA_CERT: ca.cert_pem, "admin.password": password + b"\n"}
+    shared = {CA_CERT: ca.cert_pem, "admin.password": password + b"\n", "users.acl": users.encode()}
     backup = issue(ca, backup=True, days=days)
     folders = {
         out / _OPERATOR: {
@@ -90,7 +90,6 @@ def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], da
             "kvnode.toml": _config_file(config),
             "node.crt": node.cert_pem,
             "node.key": node.key_pem,
-            "users.acl": users.encode(),
         }
     refuse_existing(folders)
     write_files({folder / name: data for folder, files in folders.items() for name, data in (files | shared).items()})

@@ -35,8 +35,8 @@ def security_warnings(statuses: Sequence[Fields], now_s: float) -> list[str]:
     members = [member for member in statuses if "node" in member]
     lines = [*_expiry(members, "certificate", now_s), *_expiry(members, "CA", now_s)]
     lines += [
-        f"{member['id']} failed to reload its {str(parts).replace(',', ' and ')} and keeps the previous state; "
-        "see its server log."
+        f"{member['id']} failed to reload its {str(parts).replace(',', ' and ').replace('tls', 'TLS files')} and keeps "
+        "the previous state; see its server log."
         for member in members
         if (parts := member.get("reload_failed"))
     ]

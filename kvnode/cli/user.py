@@ -48,8 +48,8 @@ _password_option = click.option(
 def user() -> None:
     """Manage the users in an ACL file.
 
-    Each node has its own ACL file, and reloads it within a second of a change. These commands edit one file and contact
-    no node, so copy the result to every node, or repeat the command there with --password-file.
+    Each node has its own ACL file, and reloads it within two seconds of a change. These commands edit one file and
+    contact no node, so copy the result to every node, or repeat the command there with --password-file.
     """
 
 
@@ -257,9 +257,14 @@ def _with_password(old: User, password: bytes) -> User:
 def _save(acl: UserFile, new: User, generated: bytes) -> None:
     from kvnode.access.rules import describe
 
+    old = acl.users.get(new.name)
     acl.write(new.name, describe(new))
-    if generated:
-        click.echo(generated.decode())
+    try:
+        if generated:
+            click.echo(generated.decode())
+    except BaseException:  # Nobody has the password.
+        acl.write(new.name, None if old is None else describe(old))
+        raise
 
 
 # Output. Standard output has only the password or the list, so that scripts can capture it.
@@ -294,7 +299,7 @@ def _warn_about_rules(new: User) -> None:
     if b"+" not in kinds:
         warn("this user may run no commands; add a rule such as +@read")
     elif not kinds & {b"~", b"%"}:
-        warn("this user may access no keys; if it should, add a pattern such as '~app:*'")
+        _say("This user may access no keys. If it needs to, add a pattern such as '~app:*'.")
     if new.needs_password and not new.hashes:
         warn("this user has no password, so it cannot log in; set one with --replace")
     elif not new.needs_password:
@@ -313,6 +318,6 @@ def _warn_if_open(acl: UserFile, node_password_file: str) -> None:
 
 
 def _conclude(acl: UserFile, node_password_file: str, *, warns: bool = True) -> None:
-    _say("Every node needs this change. Copy the file to the others; each reloads it within a second.")
+    _say("Every node needs this change. Copy the file to the others; each reloads it within two seconds.")
     if warns:
         _warn_if_open(acl, node_password_file)

@@ -17,6 +17,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import click
+
 import kvnode.node.commands.table  # noqa: F401 - Rules may name the session commands, which this registers.
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, as_utf8, parse_users, words_of
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
@@ -33,7 +35,7 @@ class UserFile:
         try:
             self._data = _read(path)
             if self._data is None and not may_be_missing:
-                raise Refusal(f"the ACL file {path} does not exist; `kvnode user add` creates it")
+                raise Refusal(f"the ACL file {path} does not exist; check the path")
             self.users = parse_users(self._data) if self._data else {}
         except OSError as error:
             raise Refusal(f"cannot read the ACL file {path}: {error.strerror}") from None
@@ -52,6 +54,7 @@ class UserFile:
         except OSError as error:
             raise Failure(f"cannot write the ACL file {self.path}: {error.strerror}") from None
         if self._data is None:
+            click.echo(f"Created the ACL file {self.path}. It has no other users.", err=True)
             warn_if_not_owner(self.path.parent)
         self._data, self.users = data, users
 

@@ -236,5 +236,6 @@ def make_directories(files: Files, path: Path) -> None:
     """Durably create a directory and any missing parents."""
     if files.kind(path) is None and path.parent != path:
         make_directories(files, path.parent)
-        files.mkdir(path)
+        with suppress(FileExistsError):  # Nodes that start together may share a parent directory.
+            files.mkdir(path)
         files.fsync_dir(path.parent)

@@ -62,8 +62,9 @@ def memory(config: Config) -> Fields:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     used = resident_bytes() or usage.ru_maxrss * 1024
     yield "used_memory", used
+    yield "used_memory_human", _human(used)
     yield "used_memory_rss", used
-    yield "used_memory_peak", usage.ru_maxrss * 1024
+    yield "used_memory_peak", max(used, usage.ru_maxrss * 1024)  # The kernel updates its peak lazily.
     yield "maxmemory", config.maxmemory
     yield "maxmemory_human", _human(config.maxmemory)
     yield "maxmemory_policy", config.maxmemory_policy

@@ -355,8 +355,8 @@ class Links:
             return "not a kvnode peer handshake"
         _, version, its_cluster, sender, receiver, channel = hello[:6]
         if uris is not None and not self._is_certified(uris, sender, channel):
-            wanted = f"member {sender!r:.80}" if sender != "" else "a member, or a backup on the records channel"
-            return f"the certificate names {_describe_uris(uris)}, not {wanted}"
+            wanted = f"not member {sender!r:.80}" if sender != "" else "but this needs a member or backup certificate"
+            return f"the certificate names {_describe_uris(uris)}, {wanted}"
         if type(version) is not int or version != wire.VERSION:
             return f"unsupported protocol version {version!r:.20}: this node uses {wire.VERSION}"
         if its_cluster != self._cluster_id:

@@ -339,7 +339,7 @@ class NodeStatus:
             if differing := ", ".join(peer for peer in away if self._peers.links.differs(peer)):
                 others = f"the cluster name or member list is different on {differing}"
                 return f"{text}{others}; see the server logs for details"
-            return f"{text}start the missing nodes, wait for them to finish loading, or check the network"
+            return f"{text}start the missing nodes, wait for them to finish loading, or check the network and TLS"
         if raft.may_vote and away and self._is_leader_overdue():
             return f"{raft.id} has no leader and cannot reach {', '.join(away)}: check the network"
         if raft.may_vote:

@@ -53,9 +53,11 @@ class Exposure:
     peers: bool = False
 
     def open_ports(self, config: Config, users: Users) -> Iterator[str]:
-        """Describe each port that other machines can use without credentials."""
+        """Describe each port that strangers can use without credentials."""
         has_tls = bool(config.tls_cert_file)
-        if self.clients and users.anonymous and not (has_tls and config.tls_client_certificates == "required"):
+        # An ACL file that omits the default user is probably the wrong file, so this counts on loopback too.
+        is_reachable = self.clients or (bool(config.acl_file) and users.is_default_implicit)
+        if is_reachable and users.anonymous and not (has_tls and config.tls_client_certificates == "required"):
             yield (
                 "anyone who reaches the client port is the default user; set a password, or put `user default off` in "
                 "the ACL file"
@@ -237,7 +239,8 @@ class AccessFiles:
         if config.id != self._started_with.id:
             raise ValueError(f"the config file is that of member {config.id}, but this is {self._started_with.id}")
         names = [name for name in ("data", "members", *SETTINGS) if name not in ACCESS_SETTINGS]
-        if others := [name for name in names if getattr(config, name) != getattr(self._started_with, name)]:
+        known = self._started_with, self._hub.config  # CONFIG SET may have made the same change already.
+        if others := [name for name in names if all(getattr(config, name) != getattr(each, name) for each in known)]:
             shown = ",".join(others).replace("members", "cluster")
             self._logger.info("some changed settings take effect only after a restart", settings=shown)
         self._wanted = config

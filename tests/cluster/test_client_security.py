@@ -3,6 +3,7 @@
 import asyncio
 import os
 import pty
+import signal
 import socket
 import ssl
 import subprocess
@@ -300,5 +301,9 @@ def test_ask_password_reads_only_from_a_terminal(site):
         assert process.stderr.read(10) == b"Password: "
         os.write(keyboard, b"hunter2\n")
         assert process.communicate(timeout=60)[0] == b"PONG\n"
+    with subprocess.Popen(command, stdin=terminal, stderr=subprocess.PIPE, **options) as process:
+        assert process.stderr.read(10) == b"Password: "
+        process.send_signal(signal.SIGINT)
+        assert process.wait(timeout=60) == 130
     os.close(keyboard)
     os.close(terminal)

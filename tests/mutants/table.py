@@ -1067,4 +1067,8 @@ TABLE = {
         _in("unit/runtime/test_runtime_access_files", "test_a_wrong_config_file_only_fails_the_reload"),
         unseen=TESTS_ONLY,
     ),
+    "M401": Row(
+        _in("unit/node/test_node_authentication", "test_a_subscription_cannot_pass_to_a_user_who_may_not_have_it"),
+        unseen=TESTS_ONLY,
+    ),
 }

@@ -9,6 +9,7 @@ from kvnode.node.commands import sentinel, thresholds
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
+from kvnode.settings import ACCESS_SETTINGS
 from kvnode.store.commands.arguments import keyword, printable, syntax_error
 from kvnode.store.commands.spec import SESSION, command
 from kvnode.store.glob import matcher
@@ -52,12 +53,16 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
         if key in thresholds.NAMES:
             new_thresholds[thresholds.NAMES[key]] = thresholds.parse(key, value)
             continue
+        if key in ("requirepass", "aclfile"):
+            reason = "set password_file or acl_file in the node's config file, which it reloads"
+            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
         if key.replace("-", "_") in (*CHANGEABLE, "cluster"):  # Redis spells maxmemory-policy with a hyphen.
             wanted[key.replace("-", "_")] = value.decode(errors="replace") if key == "cluster" else printable(value)
         elif value != settings[key.encode()]:
-            reason = "can't set immutable config"
+            hint = "; change the node's config file, which it reloads" if key in ACCESS_SETTINGS else ""
+            reason = f"can't set immutable config{hint}"
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
     try:
         members = config.members

@@ -88,8 +88,12 @@ class Gate:
         user = access.users.find(name, password_hash)
         if user is None:
             access.throttle.add_failure(source, password_hash, now_ms)
-            self._record(session, Denial(AUTH, b"AUTH"), "toplevel", name, now_ms)
+            are_swapped = name not in access.users.by_name and password in access.users.by_name
+            self._record(session, Denial(AUTH, b"AUTH"), "toplevel", b"(hidden)" if are_swapped else name, now_ms)
             raise CommandError(WRONG_PASSWORD)
+        # Safety: A reload checks only the current user, so a subscription could otherwise outlive its own.
+        if any(user.permissions.check(resolve(command), command) is not None for command in _subscriptions(session)):
+            raise CommandError("NOPERM that user may not have this connection's subscriptions; unsubscribe first")
         _become(session, user, password_hash)
 
     # Commands
@@ -189,6 +193,10 @@ def _unfinished(session: Session) -> Iterator[Command]:
             yield from commands_in(command)
     if session.queue is not None:
         yield from session.queue.commands
+    yield from _subscriptions(session)
+
+
+def _subscriptions(session: Session) -> Iterator[Command]:
     if session.subscriber is not None:
         for subscribe, names in zip(SUBSCRIBE_COMMANDS, session.subscriber.names, strict=True):
             if names:

@@ -172,6 +172,13 @@ def test_a_name_that_could_take_too_long_to_match_is_denied():
     assert PatternSet([b"a*"]).matches(b"a" * STEPS_MAX)
 
 
+def test_a_request_that_is_too_large_to_check_gets_its_own_error():
+    permissions = parse_permissions(b"~*a +@all")
+    for keys, text in (([b"a" * (STEPS_MAX // 2)] * 100, "too many keys"), ([b"b"], "no permissions")):
+        args = [b"EXISTS", *keys]
+        assert text in permissions.check(resolve(args), args).error()
+
+
 def test_the_matching_of_a_whole_request_is_bounded():
     name = b"a" * (STEPS_MAX // 2)
     assert 0 < PatternSet([b"*a"]).first_mismatch([name] * 100) <= REQUEST_STEPS_MAX // STEPS_MAX

@@ -24,7 +24,7 @@ from tests.cluster.harness import Cluster, eventually, node_environment
 
 MEMBERS = "A=10.0.0.1:3000,B=[fd00::2]:3000/[fd01::2]:4000,C=Kv_3.example.com:3000"
 NODE_FILES = {".gitignore", "admin.password", "ca.crt", "kvnode.toml", "node.crt", "node.key", "users.acl"}
-OPERATOR_FILES = {".gitignore", "admin.password", "backup.crt", "backup.key", "ca.crt", "ca.key", "env.sh"}
+OPERATOR_FILES = {".gitignore", "admin.password", "backup.crt", "backup.key", "ca.crt", "ca.key", "env.sh", "users.acl"}
 AWKWARD = 'it\'s a "$(x)" \\ {é}: `y`'
 
 

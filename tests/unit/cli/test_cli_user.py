@@ -6,6 +6,7 @@ import json
 import os
 import re
 import stat
+import subprocess
 from codecs import BOM_UTF8
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,6 +19,7 @@ from kvnode.access.users import hash_password
 from kvnode.cli import main, user_file
 from kvnode.cli.common import Failure, warn
 from kvnode.store.commands.table import resolve
+from tests.cluster.harness import node_environment, program
 
 FILE = Path("users.acl")
 PASSWORD = "a long enough password"
@@ -177,6 +179,16 @@ def test_the_config_file_names_the_files(monkeypatch) -> None:
     assert "warning" not in run("add", "app", "--config", "node/node.toml").stderr
     assert Path("node/users.acl").exists()
     assert "password_file already defines" in run("add", "default", "--config", "node/node.toml", code=2).stderr
+
+
+def test_a_password_that_cannot_be_printed_is_not_stored() -> None:
+    assert "Created the ACL file" in run("add", "app").stderr
+    before = FILE.read_bytes()
+    for arguments in (["add", "other"], ["rotate", "app"]):
+        with Path("/dev/full").open("w") as full:
+            command = [*program("kvnode"), "user", *arguments, "--acl-file", FILE]
+            done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, env=node_environment())
+        assert (done.returncode, FILE.read_bytes()) == (74, before)
 
 
 def test_list_shows_no_hashes() -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.errors import NoSpaceError
-from kvnode.log.files import REAL, sync_and_evict
+from kvnode.log.files import REAL, RealFiles, make_directories, sync_and_evict
 from kvnode.log.hard_state import HardState
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.mark import RecordEnd
@@ -207,3 +207,13 @@ def test_what_is_synced_after_it_was_opened_to_be_read_has_its_name(tmp_path: Pa
     files = TimedFiles(REAL, counters, 1, clock=partial(next, iter([0.0, 1.0])))
     sync_and_evict(files, tmp_path / "one.checkpoint")
     assert list(counters.slow_fsyncs) == [("one.checkpoint", 1000)]
+
+
+def test_another_node_may_create_a_shared_parent_directory_first(tmp_path: Path) -> None:
+    class Racing(RealFiles):
+        def mkdir(self, path: Path) -> None:
+            (tmp_path / "data").mkdir(exist_ok=True)
+            super().mkdir(path)
+
+    make_directories(Racing(), tmp_path / "data/A")
+    assert (tmp_path / "data/A").is_dir()

@@ -229,6 +229,22 @@ def test_revoking_a_user_ends_its_blocked_reads_and_subscriptions(id, changed):
     assert admin.ask("LLEN queue") == 1
 
 
+@at_any_node
+@pytest.mark.parametrize("login", ["AUTH low low-pw", "HELLO 3 AUTH low low-pw"])
+@pytest.mark.parametrize("subscribe", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
+def test_a_subscription_cannot_pass_to_a_user_who_may_not_have_it(id, login, subscribe):
+    client = log_in(secured(APP + b"user low on >low-pw &other +@all"), id, "app")
+    pipeline(client, "HELLO 3", f"{subscribe} news")
+    assert codes(pipeline(client, login, "ACL WHOAMI", "AUTH admin admin-pw")) == ["-NOPERM", b"app", b"OK"]
+
+
+def test_swapped_credentials_do_not_reach_the_acl_log():
+    cluster = secured()
+    assert pipeline(cluster.client("A"), "AUTH admin-pw admin", "AUTH amdin admin-pw") == [WRONG, WRONG]
+    entries = str(log_in(cluster, "A", "admin").ask("ACL LOG"))
+    assert ("admin-pw" in entries, "amdin" in entries) == (False, True)
+
+
 def test_a_reload_keeps_the_connections_that_are_still_allowed():
     cluster = secured(APP)
     waiter, subscriber, idle = (log_in(cluster, "B", "app") for _ in range(3))

@@ -60,6 +60,13 @@ def test_an_acl_file_without_users_needs_a_password(tmp_path, text):
     assert AccessFiles(config, Origin({"KVNODE_PASSWORD": "pw"}, None, lambda: config)).access.users.anonymous is None
 
 
+def test_a_protected_node_needs_its_acl_file_to_define_the_default_user_even_on_loopback(tmp_path):
+    (tmp_path / "users.acl").write_text("user app on >pw +ping\n")
+    config = load({"id": "A", "protected": "true", "acl_file": str(tmp_path / "users.acl")}, {})
+    with pytest.raises(StartError, match="user default off"):
+        AccessFiles(config, Origin({}, None, lambda: config)).check_exposure(Exposure())
+
+
 def test_a_reload_cannot_open_a_port_of_a_protected_node(files, tmp_path):
     append(tmp_path / "kvnode.toml", 'tls_peers = "dial"\n')
     (tmp_path / "users.acl").write_text("user default on nopass ~* &* +@all\n")

@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from kvclient import TLS
 from kvnode.certificates import Credential, issue
 from kvnode.config import Config
 from kvnode.runtime.tls import TlsError, load_tls
@@ -97,6 +98,22 @@ def test_a_chain_with_an_intermediate_ca_loads(tmp_path):
     assert "an intermediate certificate is missing" in refusal(both, both, ca)
     ca.write_bytes(middle.cert_pem)
     assert load(both, both, ca) is not None
+
+
+def test_kvclient_trusts_an_intermediate_ca_without_its_root(tmp_path):
+    middle = make_ca("middle", 50, make_ca("root", 100))
+    own = issue(middle, member="A", hosts=["localhost"])
+    both, ca = tmp_path / "both.pem", tmp_path / "ca.pem"
+    both.write_bytes(own.key_pem + own.cert_pem)
+    ca.write_bytes(middle.cert_pem)
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = load(both, both, ca).for_clients.wrap_bio(up, down, server_side=True)
+    client = TLS(ca_file=ca).context().wrap_bio(down, up, server_hostname="localhost")
+    for side in (client, server):
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    client.do_handshake()
+    assert client.getpeercert()["issuer"] == ((("commonName", "middle"),),)
 
 
 def test_each_mistake_is_reported_with_its_file(authority, tmp_path):
