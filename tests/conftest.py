@@ -1,7 +1,8 @@
 """Shared pytest configuration.
 
 Hypothesis deadlines are disabled because the machine may be busy. The SIGINT handler is restored because processes that
-a script starts in the background ignore that signal.
+a script starts in the background ignore that signal. Under nohup, a handler that does nothing keeps the nodes from
+inheriting an ignored SIGHUP.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ settings.register_profile("kvnode", deadline=None, suppress_health_check=[Health
 settings.load_profile("kvnode")
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 ROOT_FIXTURES = {"small_disk", "small_disks", "namespace"}
 """These fixtures mount a file system or create a network namespace, so they imply the `root` marker."""

@@ -101,7 +101,8 @@ SCRIPTS = [
     step(True, "script_flush"),
 ]  # fmt: skip
 NOT_HERE = [
-    raw(lambda got: "no users and no passwords" in str(got), "AUTH", "secret"),
+    raw(lambda got: "called without any password configured" in str(got), "AUTH", "secret"),
+    step(lambda got: got in ("default", b"default"), "acl_whoami"),
     raw(Error("This instance has cluster support disabled"), "CLUSTER", "INFO"),
     raw(lambda got: "are not supported" in str(got), "FAILOVER", "ABORT"),
 ]

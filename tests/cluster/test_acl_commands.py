@@ -18,7 +18,7 @@ def kvnode_user(file: Path, *arguments: str) -> str:
 
 def test_a_user_is_added_rotated_and_removed_while_the_node_runs(make_cluster, tmp_path) -> None:
     file = tmp_path / "users.acl"
-    file.touch()
+    file.write_text("user default on nopass ~* &* +@all\n")
     cluster = make_cluster("A", {"acl_file": file})
     cluster.start()
     cluster.wait_for_leader()

@@ -104,6 +104,8 @@ def test_broken_framing(shared: Cluster, node: str) -> None:
                     connection.send(before + data)
                     answer = connection.rest()
                 expected = (PONG + b"$1\r\n1\r\n" if before else b"") + PROTOCOL_ERROR + text
+                if name == "TLS" and not before:
+                    expected = b"-ERR this node has no TLS certificate"
                 assert answer.startswith(expected), (name, answer)
                 assert answer.endswith(b"\r\n"), name
                 assert answer.count(b"-ERR") == 1, name

@@ -229,7 +229,7 @@ def test_sync(shared: Cluster, node: str, protocol: int, name: str) -> None:
         got: object
         try:
             got = getattr(client, each.method)(*each.arguments, **each.options)
-        except redis.ResponseError as error:
+        except (redis.ResponseError, redis.AuthenticationError) as error:
             got = error
         each.check(got)
 
@@ -249,7 +249,7 @@ def test_asyncio(shared: Cluster, node: str, protocol: int, name: str) -> None:
                     got = getattr(client, each.method)(*each.arguments, **each.options)
                     if inspect.isawaitable(got):
                         got = await got
-                except redis.ResponseError as error:
+                except (redis.ResponseError, redis.AuthenticationError) as error:
                     got = error
                 each.check(got)
 

@@ -18,6 +18,7 @@ from tests.cluster.load import load
 from tests.cluster.test_dns import Names
 
 PROCEDURE = (ROOT / "docs/TROUBLESHOOTING.md").read_text().partition("## Replace a machine\n")[2].partition("\n## ")[0]
+CONFIG_FILE = "/etc/kvnode/kvnode.toml"
 SYSTEMD_UNIT = (ROOT / "docs/DEPLOYMENT.md").read_text()
 
 
@@ -36,7 +37,7 @@ class Machines(Cluster):
         if options or not self.config_file(id).exists():
             return super().command(id, **options)
         (arguments,) = re.findall(r"^ExecStart=\S+/kvnode (.*)", SYSTEMD_UNIT, re.MULTILINE)
-        return [*program("kvnode"), *shlex.split(arguments.replace("/etc/kvnode.toml", str(self.config_file(id))))]
+        return [*program("kvnode"), *shlex.split(arguments.replace(CONFIG_FILE, str(self.config_file(id))))]
 
 
 @pytest.fixture
@@ -82,7 +83,7 @@ def follow_procedure(cluster: Machines, id: str) -> None:
         if line == "systemctl start kvnode":
             cluster.launch(id)  # Like systemd, this does not wait until the node is ready.
             continue
-        words = [{"C": id, "/etc/kvnode.toml": str(cluster.config_file(id))}.get(word, word) for word in line.split()]
+        words = [{"C": id, CONFIG_FILE: str(cluster.config_file(id))}.get(word, word) for word in line.split()]
         assert words[0] == "kvnode"
         done = kvnode(*words[1:])
         assert done.returncode == 0, done

@@ -108,7 +108,8 @@ def test_a_certificate_opens_only_what_it_names(secured, authority):
     for files, sender, channel, name in cases:
         verdict, reason = greet(secured, peer_client_context(*files, authority.ca_file), sender, channel)
         assert verdict == "refused"
-        assert reason.startswith(f"the certificate names {name}, not ")
+        wanted = f"not member {sender!r}" if sender else "but this needs a member or backup certificate"
+        assert reason == f"the certificate names {name}, {wanted}"
         logged(secured, "A", reason)
     # B would have dialed again if one of its links had been replaced.
     assert secured.info("A", "security")["tls_handshakes"] == handshakes + len(cases)

@@ -78,8 +78,12 @@ class Between:
         self.node = node
         self.clients: dict[int, ClientConnection] = {}
         self.loading: dict[int, object] = {}
-        self.unread = self
+        self.unread = self.tls_guard = self
+        self.tls = None
         self.posted: list[str] = []
+
+    def why_plain_is_refused(self, kind: int) -> str:
+        return ""
 
     def next_id(self) -> int:
         return 1

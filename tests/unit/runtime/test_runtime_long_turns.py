@@ -26,7 +26,8 @@ async def connected_runtime(sock: socket.socket) -> AsyncIterator[tuple[Runtime,
     loop = asyncio.get_running_loop()
     runtime = Runtime(Config("A", Path("data"), (), heartbeat_ms=HEARTBEAT_MS), loop, None)
     link: Any = LinkConnection(runtime.hub)
-    link.transport, _ = await loop.create_connection(asyncio.Protocol, sock=sock)
+    link.raw, _ = await loop.create_connection(asyncio.Protocol, sock=sock)
+    link.transport, link.is_new = link.raw, False
     link.transport.set_protocol(link)
     runtime.hub.links[link.id] = link
     try:
