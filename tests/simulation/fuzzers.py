@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvnode.node.sessions.gate import changes_user
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Asked, Conversation, Unexpected
 from tests.simulation.checks import Checks
@@ -111,8 +112,8 @@ class Fuzzer:
         self.world.after(self._answer_ms(), self._check_answered, connection, self._talk.count)
 
     def _answer_ms(self) -> float:
-        """The commands behind a blocking one get a new deadline when it ends."""
-        waits_ms = ANSWER_MS_MAX * sum(asked.blocks for asked in self._talk.asked)
+        """The commands behind a blocking one, or behind AUTH, HELLO or RESET, get a new deadline when it ends."""
+        waits_ms = ANSWER_MS_MAX * sum(asked.blocks or changes_user(asked.command[0]) for asked in self._talk.asked)
         return answer_ms(asked.command for asked in self._talk.asked) + waits_ms
 
     def _leave(self, connection: Connection) -> None:

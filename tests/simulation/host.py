@@ -19,7 +19,7 @@ from kvnode.node.repair.repair_mode import RepairMode
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 from tests.simulation.machine import EPOCH_MS, Machine
 from tests.simulation.network import Connection, Network
-from tests.simulation.world import Violation, World
+from tests.simulation.world import SLOW_DISK_TRANSFERS, Violation, World
 
 DIRECTORY = Path("/data")
 DRAIN_MS = 4500.0
@@ -331,6 +331,8 @@ class Host(Machine):
                 self.is_spoiled |= fields["after_seq"] == 0  # a crash while all of it goes leaves what looks damaged
                 # Its checkpoints may all go with what is cut: a log that begins later then lacks its front.
                 self.is_spoiled |= self.node is not None and self.node.raft.index.base_seq > 0
+            if text == "handing over leadership" and str(fields.get("because")).startswith("the disk is slow"):
+                self.world.count(SLOW_DISK_TRANSFERS)
             if text == "cluster time corrected":
                 self.world.count("time corrections")
             if text.startswith("fetching a checkpoint"):

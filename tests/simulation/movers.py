@@ -12,6 +12,7 @@ import hiredis
 
 from tests.simulation.clients import ACCOUNTS, Client, Request, Words, transaction
 from tests.simulation.options import DAMAGE_NONE
+from tests.simulation.world import SLOW_DISK_TRANSFERS
 
 
 def amount(value: bytes | None) -> int:
@@ -29,6 +30,8 @@ class Mover(Client):
     MGET after one was: then the next WATCH adds to that, which is older than `_since`."""
     _since = 0, 0
     """The term and the seq before WATCH."""
+    _transfers = 0
+    """How many leadership transfers a slow disk had caused before WATCH."""
 
     def _next(self) -> list[Words]:
         if self.pending:
@@ -36,6 +39,7 @@ class Mover(Client):
         if self._found is None:
             self._accounts = tuple(self.random.sample(ACCOUNTS, 2))
             self._since = self.checks.led_term, self.checks.committed_seq
+            self._transfers = self.world.counts.get(SLOW_DISK_TRANSFERS, 0)
             return [Words([b"WATCH", *self._accounts]), Words([b"MGET", *self._accounts])]
         self._number_of_value += 1
         moved = self.random.randint(1, 100)
@@ -63,7 +67,9 @@ class Mover(Client):
             self._has_failed = False
 
     def _must_have_changed(self) -> bool:
-        """A leader whose disk is full takes back what it has evaluated, and that counts as a change."""
+        """A leader whose disk is full or slow rolls back its open batch. An EXEC in it has consumed its watch."""
+        if self.world.counts.get(SLOW_DISK_TRANSFERS, 0) != self._transfers:
+            return False
         is_led = self.checks.led_term == self._since[0]
         return is_led and not self._has_failed and self.world.options.fill_every_ms == DAMAGE_NONE
 

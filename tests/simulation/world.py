@@ -22,6 +22,8 @@ LOOK_STEPS = 64
 LOOK_S_MAX = 20.0
 """Of CPU time for so many steps, which take some milliseconds."""
 
+SLOW_DISK_TRANSFERS = "transfers for a slow disk"
+
 
 class Violation(Exception):
     """Something happened that never may. The text begins with the name of the rule."""
