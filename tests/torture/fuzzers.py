@@ -15,6 +15,7 @@ from random import Random
 from typing import cast
 
 from kvnode.net.requests import REQUEST_BYTES_MAX
+from kvnode.node.sessions.gate import changes_user
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Conversation, Unexpected
 from tests.torture.clients import AGAIN_S, CONNECT_S, POLL_S, Address, Overdue, Shared
@@ -35,8 +36,8 @@ class Line(asyncio.Protocol):
         self.talk = talk
         self.is_over = False
         self._shared = shared
-        self._said: deque[tuple[int, float]] = deque()
-        """How much had been asked, and when."""
+        self._said: deque[tuple[int, float, int]] = deque()
+        """How much had been asked, when, and how many timeouts it may take: AUTH, HELLO and RESET each start one."""
         self.transport: asyncio.Transport
 
     def __repr__(self) -> str:
@@ -48,7 +49,8 @@ class Line(asyncio.Protocol):
     def send(self, data: bytes) -> None:
         before = self.talk.count
         self.talk.sent(data)
-        self._said.append((self.talk.count, time.monotonic()))
+        timeouts = 1 + sum(changes_user(asked.command[0]) for asked in self.talk.asked)
+        self._said.append((self.talk.count, time.monotonic(), timeouts))
         self._shared.counts["said"] += self.talk.count - before
         self.transport.write(data)
 
@@ -81,7 +83,7 @@ class Line(asyncio.Protocol):
         now_s = time.monotonic()
         while self._said and not self.talk.due(self._said[0][0]) and not (self.talk.is_over and len(self._said) == 1):
             self._said.popleft()
-        if not self._said or now_s - self._said[0][1] < answer_s_max:
+        if not self._said or now_s - self._said[0][1] < answer_s_max * self._said[0][2]:
             return None
         what = next(map(str, self.talk.due()), "the end of the connection")
         return Overdue(self.node, what, self._said[0][1], now_s)
