@@ -152,6 +152,8 @@ class Fuzzer:
                 return
             if self._shared.is_paused and not talk.due():
                 return
+            if len(talk.asked) >= DUE_MAX and not talk.due() and not talk.is_over:
+                return  # After CLIENT REPLY OFF, no reply will ever make room.
             if not self._shared.is_paused and not talk.is_over and len(talk.asked) < DUE_MAX:
                 data = rest or talk.say(COMMANDS_MAX)
                 end = random.randrange(len(data)) + 1 if random.random() < 0.2 else len(data)

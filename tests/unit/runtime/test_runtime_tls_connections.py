@@ -280,11 +280,19 @@ def test_a_certificate_from_a_new_ca_replaces_the_links_member_by_member(server,
     first, second, backup = (
         Caller(server, files, LinkConnection).establish() for files in (old.member("B"), old.member("C"), old.backup())
     )
+    rounds, close_links = [], server.hub._close_outdated_links
+
+    def record_round(member_id):
+        close_links(member_id)
+        rounds.append((first.is_closed, second.is_closed))
+
+    server.hub._close_outdated_links = record_round
     server.reload(**old.node_options("A"))
     assert not first.accepted.is_outdated("B")
+    server.run_until(lambda: len(rounds) == 2)
     server.reload(**new.node_options("A") | {"tls_ca_file": str(both)})
-    server.run_until(lambda: first.is_closed and second.is_closed)
-    assert [link_id for (link_id,) in server.events("on_link_closed")][:1] == [first.accepted.id]
+    server.run_until(lambda: len(rounds) == 4)
+    assert rounds[1:] == [(False, False), (True, False), (True, True)]
     assert not backup.is_closed
 
 
