@@ -106,6 +106,8 @@ def test_hundreds_of_requests_as_redis_itself(redis: Redis) -> None:
         theirs, ours = replies
         if request[0] in NEAR:
             assert is_near(theirs, ours, NEAR[request[0]]), request
+        elif request == ["OBJECT", "IDLETIME", "string"]:  # Redis counts whole seconds, and one may just have ended.
+            assert (ours, type(theirs)) == (0, int)
         else:
             assert theirs == ours, request
         leader.commit()
