@@ -1,0 +1,1 @@
+"""The read-only HTTP interface: metrics, probes, the status document and the live page."""
