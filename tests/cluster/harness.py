@@ -35,6 +35,7 @@ T = TypeVar("T")
 
 ROOT = Path(__file__).resolve().parents[2]
 HOST = "127.0.0.1"
+SOURCE_SUFFIXES = (".py", ".lua", ".html", ".js", ".css")
 PORTS = range(12_000, 32_000)
 START_S = 20.0
 STOP_S = 10.0
@@ -108,7 +109,7 @@ def is_installed_as_it_stands() -> bool:
     installed = Path(sysconfig.get_path("platlib"))
     for package in ("kvnode", "kvclient"):
         source, copy = ROOT / package, installed / package
-        names = [path.relative_to(source) for path in source.rglob("*") if path.suffix in (".py", ".lua")]
+        names = [path.relative_to(source) for path in source.rglob("*") if path.suffix in SOURCE_SUFFIXES]
         if filecmp.cmpfiles(source, copy, names, shallow=False)[0] != names:
             return False
     return any((installed / "kvnode").rglob("*.so"))
