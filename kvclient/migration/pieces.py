@@ -1,0 +1,179 @@
+"""The data that flows from a source to a target, and how both report problems.
+
+A source yields small keys in batches, and each large value as a sequence of pieces. A piece has the same form as a
+whole value of its type, and holds the next part of it:
+
+    string   bytes
+    list     [element, …]
+    set      [member, …]
+    hash     [field, value, …]
+    zset     [member, score, …]     A score is text that `float` accepts, such as b"0.1" or b"-inf".
+    stream   Group, Entries or StreamEnd
+
+A stream is always a Large, whatever its size. Its pieces are one Group for each consumer group, then any number of
+Entries, then one StreamEnd. Stream IDs are text, such as b"1700000000000-0".
+
+As with SCAN, a source may yield a key twice, and a member of a large set, hash or sorted set twice.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, NamedTuple, Protocol
+
+from kvclient.errors import KVError
+
+STRING, LIST, SET, HASH, ZSET, STREAM = TYPES = (b"string", b"list", b"set", b"hash", b"zset", b"stream")
+NO_EXPIRY = -1
+PIECE_BYTES, PIECE_ELEMENTS = 1024 * 1024, 1000
+"""A value beyond either size should be a Large. A piece should stay within both, unless it has a single element."""
+BATCH_BYTES, BATCH_KEYS = 4 * 1024 * 1024, 5000
+"""The size at which a source should end a batch."""
+
+Small = tuple[bytes, bytes, int, Any]
+"""A key, its type, its expiry time in Unix milliseconds or NO_EXPIRY, and its whole value."""
+
+
+class Batch(NamedTuple):
+    """Small keys of one database. They may have different types."""
+
+    db: int
+    keys: list[Small]
+
+
+class Large(NamedTuple):
+    """A key whose value comes in pieces.
+
+    The consumer may stop reading `pieces` early, and must not read them after it has asked the source for its next
+    item. Reading them raises Uncopyable if the rest of the value is unavailable.
+
+    `length` is what STRLEN, LLEN, SCARD, HLEN, ZCARD or XLEN returns, or None if the source does not know it.
+    """
+
+    db: int
+    key: bytes
+    type: bytes
+    expires_ms: int
+    pieces: Iterator[Any]
+    length: int | None = None
+
+
+class Group(NamedTuple):
+    """A consumer group with the names of all its consumers. `entries_read` is None if the server does not know it."""
+
+    name: bytes
+    last_delivered_id: bytes
+    entries_read: int | None
+    consumers: list[bytes]
+
+
+class Pending(NamedTuple):
+    """An entry that was delivered to a consumer and is not acknowledged. The stream may no longer hold the entry."""
+
+    id: bytes
+    group: bytes
+    consumer: bytes
+    delivered_ms: int
+    deliveries: int
+
+
+class Entries(NamedTuple):
+    """All that a stream holds in one range of IDs. Every ID in it is greater than every ID in the previous Entries.
+
+    `entries` are pairs of an ID and [field, value, …], in ID order. `pending` is in ID order within each group. The two
+    travel together because a server can only mark an entry as pending while that entry exists.
+    """
+
+    entries: list[tuple[bytes, list[bytes]]]
+    pending: list[Pending]
+
+
+class StreamEnd(NamedTuple):
+    """A stream's counters, as XINFO STREAM names them."""
+
+    last_generated_id: bytes
+    entries_added: int
+    max_deleted_entry_id: bytes
+
+
+class MigrationError(KVError):
+    """The run cannot continue. The command prints the text and exits with 1."""
+
+
+class Uncopyable(Exception):
+    """One key cannot be copied, for the reason in the message. Whoever reads the pieces reports it and continues."""
+
+
+class Outcome(Enum):
+    """What happened to a key. The values are the field names in the JSON summary."""
+
+    COPIED = "copied"
+    ALREADY_COPIED = "already_copied"
+    EXPIRED = "expired"
+    CONFLICT = "conflicts"
+    FAILED = "failed"
+    EQUAL = "equal"
+    DIFFERENT = "different"
+    MISSING = "missing"
+    EXTRA = "only_in_target"
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Something that makes the exit code 1. `db` and `key` are None if it does not concern one key."""
+
+    outcome: Outcome
+    reason: str
+    db: int | None = None
+    key: bytes | None = None
+
+
+class Report:
+    """Counts outcomes, and passes problems and warnings on at once. `show` escapes the text that it prints."""
+
+    def __init__(self, show: Callable[[Problem | str], None]) -> None:
+        self.counts: Counter[Outcome] = Counter()
+        self.has_problems = False
+        self._show = show
+        self._warnings: set[str] = set()
+
+    def count(self, outcome: Outcome, keys: int = 1) -> None:
+        """Count keys that need no message. A target counts the keys that it has written as COPIED."""
+        self.counts[outcome] += keys
+
+    def problem(
+        self, reason: str, db: int | None = None, key: bytes | None = None, outcome: Outcome = Outcome.FAILED
+    ) -> None:
+        """Name and count something that was not copied, or that differs. The run continues."""
+        self.counts[outcome] += 1
+        self.has_problems = True
+        self._show(Problem(outcome, reason, db, key))
+
+    def warn(self, text: str) -> None:
+        """Tell the user something once. The exit code is unaffected."""
+        if text not in self._warnings:
+            self._warnings.add(text)
+            self._show(text)
+
+
+class Source(Protocol):
+    """A server or file to read. Its methods raise MigrationError if they cannot continue."""
+
+    def count(self, databases: Collection[int] | None) -> int | None:
+        """Return about how many keys `read` will yield, for the progress bar, or None if that is unknown."""
+
+    def read(self, databases: Collection[int] | None, report: Report) -> Iterator[Batch | Large]:
+        """Yield the keys of the given databases, or of all. --verify calls this a second time, except for a pipe."""
+
+
+class Target(Protocol):
+    """A server or file to write. Its methods raise MigrationError if they cannot continue."""
+
+    def write(self, item: Batch | Large, report: Report) -> None:
+        """Write the keys and report the outcome of each, at the latest in `finish`."""
+
+    def finish(self, report: Report) -> None:
+        """Make all writes durable. This is not called if the run fails or is interrupted."""
