@@ -16,7 +16,7 @@ from pathlib import Path
 from setuptools import Extension, setup
 
 COMPILED = {
-    "kvnode": "invariant packing record_head reply versions",
+    "kvnode": "invariant latencies packing record_head reply versions",
     "kvnode/access": "patterns permissions",
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from kvnode.latencies import Latencies
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.files import Files
 
@@ -39,6 +40,7 @@ class Counters:
     fsyncs: int = 0
     fsync_last_us: int = 0
     fsync_max_us: int = 0
+    fsync_latencies: Latencies = field(default_factory=Latencies)
     slow_fsyncs: deque[tuple[str, int]] = field(default_factory=lambda: deque(maxlen=SLOW_FSYNCS_MAX))
 
 
@@ -107,6 +109,7 @@ class TimedFiles:
         took_us = int((self._clock() - before) * 1_000_000)
         counters = self._counters
         counters.fsyncs += 1
+        counters.fsync_latencies.add(took_us)
         counters.fsync_last_us = took_us
         if took_us > counters.fsync_max_us:
             counters.fsync_max_us = took_us

@@ -12,6 +12,7 @@ from typing import Final
 
 from kvnode import __version__, versions
 from kvnode.config import Config
+from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
 from kvnode.node import info
 from kvnode.node.catch_up import CatchUp
@@ -77,6 +78,14 @@ class NodeStatus:
         self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
         self._checkpoint_due_ms = self.turn.now_ms
         self._is_checkpoint_overdue = False
+        self.commit_latencies = Latencies()
+        self.leader_changes = self._last_led_term = 0
+
+    def on_leader_change(self) -> None:
+        """Count each term in which this node has known a leader."""
+        if self._raft.leader is not None and self._raft.term != self._last_led_term:
+            self._last_led_term = self._raft.term
+            self.leader_changes += 1
 
     # INFO
 
@@ -173,6 +182,10 @@ class NodeStatus:
         yield "members", info.members(self.config)
         yield "catch_up_entries_received", self._catch_up.entries_received
         yield "catch_up_bytes_received", self._catch_up.bytes_received
+        yield "leader_changes", self.leader_changes
+        yield "elections_started", raft.elections_started
+        yield "commits", self.commit_latencies.count
+        yield "commit_total_us", self.commit_latencies.total_us
         for member in raft.members:
             yield f"member_{member}", ",".join(f"{name}={value}" for name, value in self._member(member))
 

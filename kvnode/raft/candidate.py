@@ -30,6 +30,7 @@ class Candidate:
             self.raft.emit(peer, request)
 
     def _campaign(self) -> None:
+        self.raft.elections_started += 1
         self._pre_vote = False
         self._granted.clear()
         self._deadline_ms = self.raft.election_deadline_ms()

@@ -157,6 +157,8 @@ class State:
         self.options = options
         self.random = random
         self.now_ms = now_ms
+        self.elections_started = 0
+        """The terms in which this node has been a candidate. Pre-votes do not count."""
         self.links: set[str] = set()
         self.has_disk_space = True
         """Whether the disk has space for records (see `set_disk_space`). The hard state can be saved even if not."""

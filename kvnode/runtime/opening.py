@@ -209,5 +209,6 @@ def _log_counters(log: WriteAheadLog) -> Iterable[tuple[str, object]]:
     yield "log_records", counters.records
     yield "log_bytes_written", counters.bytes_written
     yield "fsyncs", counters.fsyncs
+    yield "fsync_total_us", counters.fsync_latencies.total_us
     yield "fsync_last_us", counters.fsync_last_us
     yield "fsync_max_us", counters.fsync_max_us

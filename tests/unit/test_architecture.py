@@ -45,6 +45,7 @@ RANKS = {
     "store": 1,
     "certificates": 2,
     "invariant": 0,
+    "latencies": 0,
     "packing": 0,
     "record_head": 0,
     "reply": 0,

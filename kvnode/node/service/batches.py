@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from math import inf
 from typing import Final
 
+from kvnode.latencies import Latencies
 from kvnode.log.record import encode as encode_record
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.forwarding.outcomes import OpenOutcomes
@@ -82,13 +83,14 @@ class Batches:
     `open` holds the replies that wait for the batch being built, and `outcomes` describes its forwarded writes.
     `below_uncommitted_limit` is True while the uncommitted records total less than `uncommitted_bytes_max`."""
 
-    def __init__(self, sessions: Sessions, time: ClusterTime) -> None:
+    def __init__(self, sessions: Sessions, time: ClusterTime, commit_latencies: Latencies) -> None:
         self._sessions = sessions
         self._turn = sessions.turn
         self._raft = sessions.raft
         self._applier = sessions.applier
         self._evaluation = sessions.applier.evaluation
         self._time = time
+        self._commit_latencies = commit_latencies
         self.open = CommitWaiters()
         self.outcomes = OpenOutcomes()
         self.open_bytes = 0
@@ -133,6 +135,7 @@ class Batches:
         waiters, self.open = self.open, CommitWaiters()
         waiters.last_seq = raft.index.last_seq + len(evaluation.effects)
         waiters.term = raft.term
+        waiters.proposed_ms = self._turn.now_ms
         entries = evaluation.mark_logged(waiters.last_seq)
         previous, time_ms = raft.index.last_checksum, self._time.timestamp()
         record = encode_record(previous, first_seq, raft.term, time_ms, raft.commit_seq, entries, self.outcomes.take())
@@ -218,6 +221,7 @@ class Batches:
         logged = self._logged
         answered = 0
         while logged and logged[0].last_seq <= commit_seq:
+            self._commit_latencies.add(int((self._turn.now_ms - logged[0].proposed_ms) * 1000))
             answered += len(logged[0].pending_replies)
             self._release_waiters(logged.popleft())
         if answered:

@@ -48,7 +48,7 @@ class Services:
         self._peers = peers
         self._status = status
         self.slow_log = slow_log = SlowLog(sessions.turn, sessions.stats)
-        self.batches = batches = Batches(sessions, time)
+        self.batches = batches = Batches(sessions, time, status.commit_latencies)
         self.reads = Reads(sessions, batches, late_applier, slow_log, time)
         self.waits = Waits(sessions)
         self.waiters = Waiters(sessions)
@@ -106,6 +106,7 @@ class Services:
             self.subscriptions.unsubscribe_all(session)
 
     def on_leader_change(self) -> None:
+        self._status.on_leader_change()
         self.sender.on_change()
         self.receiver.on_change()
         self.waiters.check_all_keys()  # A pop may have been rolled back.

@@ -72,6 +72,7 @@ class CommitWaiters:
         self.deadline_ms = float("inf")
         self.last_seq = 0
         self.term = 0
+        self.proposed_ms = 0.0
 
     def add(self, pending: PendingReply) -> None:
         self.pending_replies.append(pending)
