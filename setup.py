@@ -30,6 +30,7 @@ COMPILED = {
     "kvnode/node/sessions": "clients gate session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop tls_connection tls_transport",
+    "kvnode/runtime/http": "stream",
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit nested_calls "
     "scan_order script_sources sequence slices table view watches",

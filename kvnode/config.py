@@ -104,6 +104,7 @@ def load(
     if not sources.faults:  # An invalid value could otherwise be reported twice.
         sources.faults.extend(_contradictions(config))
         sources.faults.extend(_incomplete_tls(config, sources))
+        sources.faults.extend(_http_conflicts(config))
     if sources.faults:
         raise ConfigError(sources.faults)
     return config
@@ -337,8 +338,22 @@ def _listen(value: object) -> str:
         raise ValueError(f"{value!r} is not a valid host (the ports come from the cluster setting)") from None
 
 
+def parse_http(value: object) -> str:
+    """Return the address of the HTTP port as host:port, or "" if it is off. A port alone means loopback."""
+    text = clean(str(value))
+    if text.lower() in ("", "off", "false", "no"):
+        return ""
+    if "@" in text:  # Quoting it could show a password.
+        raise ValueError("an address is host:port, without a user or a password")
+    try:
+        return str(parse_address(re.sub(r"^:?(?=[0-9]+$)", "127.0.0.1:", text)))
+    except ValueError as error:
+        raise ValueError(f"{value!r} {error}") from None
+
+
 _TEXTS: dict[str, Callable[[object], str]] = {
     "cluster_name": parsing.parse_cluster_name,
+    "http": parse_http,
     "listen": _listen,
     "sentinel_service_name": parsing.parse_service_name,
     "log_level": partial(parsing.parse_choice, LOG_LEVELS),
@@ -368,6 +383,20 @@ def _incomplete_tls(config: Config, sources: _Sources) -> Iterator[str]:
         yield f"{given[0]}: TLS also needs {' and '.join(missing)}"
     if config.tls_client_certificates == "required" and config.tls_clients != "required":
         yield 'tls_client_certificates = "required" needs tls_clients = "required", because a plain client has none'
+
+
+def _http_conflicts(config: Config) -> Iterator[str]:
+    """Yield an error if the HTTP port is a port of the cluster."""
+    if not config.http:
+        return
+    http = parse_address(config.http)
+    for member in config.members:
+        ports = ("client", member.host, member.client_port), ("peer", member.peer_host, member.peer_port)
+        for kind, host, port in ports:
+            hosts = {http.host, config.listen or host} if member.id == config.id else set()
+            is_same_host = len(hosts) == 1 or hosts & {"0.0.0.0", "::"} or hosts == {"localhost", "127.0.0.1"}
+            if port == http.port and (host == http.host or is_same_host):
+                yield f"http ({config.http}) is the {kind} port of member {member.id}; HTTP needs a port of its own"
 
 
 def _contradictions(config: Config) -> Iterator[str]:

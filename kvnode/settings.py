@@ -47,6 +47,7 @@ class Config:
         versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
     )
     listen: str = _setting("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
+    http: str = _setting("", "address for metrics, probes and the live page: HOST:PORT, or :PORT for loopback")
     protected: int = _setting(0, "refuse to run with an unprotected port that is not on loopback", 0, 1)
     password_file: str = _setting("", "file with the password of the default user; or set KVNODE_PASSWORD")
     acl_file: str = _setting("", "file with users and their permissions, in Redis's ACL syntax")

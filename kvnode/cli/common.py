@@ -109,7 +109,7 @@ def setting_options(command: FC) -> FC:
         kind = {"maxmemory": "BYTES", "maxmemory_policy": "POLICY"}.get(name, kind)
         kind = {"log_level": "LEVEL", "log_format": "FORMAT", "listen": "HOST", "cluster_name": "NAME"}.get(name, kind)
         kind = "FILE" if name.endswith("_file") else "MODE" if name.startswith("tls_") else kind
-        kind = "N" if name == "protected" else kind
+        kind = {"protected": "N", "http": "HOST:PORT"}.get(name, kind)
         is_hidden = summary == WITHOUT_EFFECT
         command = click.option("--" + name.replace("_", "-"), name, metavar=kind, help=text, hidden=is_hidden)(command)
     return command

@@ -47,20 +47,22 @@ class Origin:
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """Whether other machines can reach the client port and the peer port."""
+    """Whether other machines can reach the client port, the peer port and the HTTP port."""
 
     clients: bool = False
     peers: bool = False
+    http: bool = False
 
     def open_ports(self, config: Config, users: Users) -> Iterator[str]:
         """Describe each port that strangers can use without credentials."""
         has_tls = bool(config.tls_cert_file)
         # An ACL file that omits the default user is probably the wrong file, so this counts on loopback too.
         is_reachable = self.clients or (bool(config.acl_file) and users.is_default_implicit)
-        if is_reachable and users.anonymous and not (has_tls and config.tls_client_certificates == "required"):
+        ports = " or ".join(["the client port"] * is_reachable + ["the HTTP port"] * self.http)
+        if ports and users.anonymous and not (has_tls and config.tls_client_certificates == "required"):
             yield (
-                "anyone who reaches the client port is the default user; set a password, or put `user default off` in "
-                "the ACL file"
+                f"anyone who reaches {ports} is the default user; set a password, or put `user default off` in the ACL "
+                "file"
             )
         if self.peers and not (has_tls and config.tls_peers == "required"):
             yield (

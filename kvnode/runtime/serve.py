@@ -20,8 +20,9 @@ from typing import Any, Final, cast
 import google_crc32c
 import uvloop
 
-from kvnode.config import Config
+from kvnode.config import Config, parse_address
 from kvnode.log.errors import DiskError
+from kvnode.members import Address
 from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.address_book import AddressBook
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
@@ -35,6 +36,8 @@ from kvnode.runtime.tuning.huge_pages import HugePages
 BACKLOG = 1024
 RESERVED_FILES = 100
 """File descriptors reserved for the log, peer connections and listening sockets."""
+HTTP_CONNECTIONS_MAX: Final = 64
+"""Limit on the connections to the HTTP port. Their file descriptors are reserved in addition."""
 KEEPALIVE_S: Final = 300
 """Idle time after which a client gets TCP keepalive probes. As with Redis's tcp-keepalive, three probes are sent at
 intervals of a third of this time. Without them, dead connections would eventually use up `clients_max`."""
@@ -63,12 +66,13 @@ def serve(config: Config, origin: Origin) -> int:
     access_files = AccessFiles(config, origin)  # Safety: The users are known before a port opens.
     clients = _listen(config.listen or me.host, me.client_port)
     peers = _listen(config.listen or me.peer_host, me.peer_port)
-    access_files.check_exposure(Exposure(not _are_on_loopback(clients), not _are_on_loopback(peers)))
+    http = _listen(*parse_address(config.http), " for HTTP") if config.http else []
+    access_files.check_exposure(Exposure(*(not _are_on_loopback(each) for each in (clients, peers, http))))
     _keep_alive(clients)
-    return uvloop.new_event_loop().run_until_complete(_serve(config, access_files, clients, peers))
+    return uvloop.new_event_loop().run_until_complete(_serve(config, access_files, clients, peers, http))
 
 
-def _listen(host: str, port: int) -> list[socket.socket]:
+def _listen(host: str, port: int, purpose: str = "") -> list[socket.socket]:
     """Listen on every local address that `host` resolves to. `::` also accepts IPv4 connections."""
     listeners: list[socket.socket] = []
     missing: OSError | None = None
@@ -88,7 +92,7 @@ def _listen(host: str, port: int) -> list[socket.socket]:
         may_come = isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
         refusal = AddressUnavailableError if may_come else StartError
-        raise refusal(f"cannot listen on {host}:{port}: {reason}") from error
+        raise refusal(f"cannot listen on {Address(host, port)}{purpose}: {reason}") from error
     return listeners
 
 
@@ -120,9 +124,10 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
     """
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    if config.clients_max + config.handshakes_max + RESERVED_FILES <= files_max:
+    reserved = RESERVED_FILES + (HTTP_CONNECTIONS_MAX if config.http else 0)
+    if config.clients_max + config.handshakes_max + reserved <= files_max:
         return config
-    clients_max = max(1, min(config.clients_max, files_max - RESERVED_FILES))
+    clients_max = max(1, min(config.clients_max, files_max - reserved))
     handshakes_max = min(config.handshakes_max, RESERVED_FILES // 4)
     logger.warning(
         "fewer clients than configured: this process may not open so many files",
@@ -133,7 +138,11 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
 
 
 async def _serve(
-    config: Config, access_files: AccessFiles, clients: list[socket.socket], peers: list[socket.socket]
+    config: Config,
+    access_files: AccessFiles,
+    clients: list[socket.socket],
+    peers: list[socket.socket],
+    http: list[socket.socket],
 ) -> int:
     loop = asyncio.get_running_loop()
     logger = make_logger(config.id, config.log_level, config.log_format)
@@ -164,6 +173,13 @@ async def _serve(
 
     runtime.client_servers = await serve_at(clients, ClientConnection)
     peer_servers = await serve_at(peers, LinkConnection)
+    http_servers: list[asyncio.Server] = []  # They stay open during a graceful shutdown, so that /readyz reports it.
+    if http:
+        from kvnode.runtime.http.server import HttpServer
+
+        http_server = HttpServer(runtime.hub, loop, logger, HTTP_CONNECTIONS_MAX)
+        http_servers = await serve_at(http, lambda _: http_server.make_protocol())
+        logger.info("listening for HTTP", address=config.http)
     dialing = [address_book.dial(runtime.hub, member) for member in config.peers]
     tasks = asyncio.gather(access_files.watch(), *dialing)
     tasks.add_done_callback(runtime.on_tasks_done)
@@ -171,7 +187,7 @@ async def _serve(
         HugePages().start()
     try:
         await _run_incarnations(config, runtime, logger)
-        for server in (*runtime.client_servers, *peer_servers):
+        for server in (*runtime.client_servers, *peer_servers, *http_servers):
             server.close()
         tasks.cancel()
         await runtime.close()

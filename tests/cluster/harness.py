@@ -151,6 +151,7 @@ class Cluster:
         ports = free_ports(2 * len(self.ids))
         self.client_ports = dict(zip(self.ids, ports[::2], strict=True))
         self.peer_ports = dict(zip(self.ids, ports[1::2], strict=True))
+        self.http_ports: dict[str, int] = {}
         self.environments: dict[str, dict[str, str]] = {}
         """What a node has in its environment beside what all have."""
         self.modules: dict[str, list[str]] = {}
@@ -166,6 +167,11 @@ class Cluster:
 
     def __repr__(self) -> str:
         return f"Cluster {self.directory} running={','.join(self.running)} ports={self.client_ports}"
+
+    def with_http(self) -> Cluster:
+        """Give an HTTP port to every node that starts from now on. web.py sends requests to it."""
+        self.http_ports = dict(zip(self.ids, free_ports(len(self.ids)), strict=True))
+        return self
 
     # Where things are
 
@@ -218,7 +224,8 @@ class Cluster:
 
     def command(self, id: str, **options: object) -> list[str]:
         """The command line of a node; `options` go before those of the cluster, `data` and `cluster` included."""
-        merged = {"id": id, "data": self.data(id), "cluster": self.spec, **self.options, **options}
+        http = {"http": f"{self.host}:{self.http_ports[id]}"} if id in self.http_ports else {}
+        merged = {"id": id, "data": self.data(id), "cluster": self.spec, **http, **self.options, **options}
         flags = [text for name, value in merged.items() for text in ("--" + name.replace("_", "-"), str(value))]
         run = [*self.prefixes.get(id, []), sys.executable, "-m", *self.modules.get(id, ["kvnode"])]
         return [*run, "start", *flags]

@@ -1,0 +1,113 @@
+"""Maps the paths of the HTTP port to their responses."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, Final
+
+from kvnode.node.info import replication
+from kvnode.runtime.connections import Hub
+from kvnode.runtime.http.login import refusal
+from kvnode.runtime.http.messages import Request, Response, error_response, json_response
+
+REUSE_S: Final = 0.1
+"""A rendered body is reused for this long."""
+REUSED_MAX: Final = 8
+"""Limit on the bodies that are kept. /metrics has one for each Accept header."""
+ERROR_INTERVAL_S: Final = 60.0
+"""Minimum interval between log lines about errors at the same path."""
+STATIC_FILES: Final = {
+    "/": ("index.html", "text/html; charset=utf-8"),
+    "/page.js": ("page.js", "text/javascript; charset=utf-8"),
+    "/page.css": ("page.css", "text/css; charset=utf-8"),
+}
+
+NOT_FOUND: Final = error_response(HTTPStatus.NOT_FOUND, "not found; try /, /status, /metrics, /healthz or /readyz")
+FAILED: Final = error_response(HTTPStatus.INTERNAL_SERVER_ERROR, "internal error; see the server log")
+
+Handler = Callable[[Request], Response]
+
+
+class Routes:
+    def __init__(self, hub: Hub, logger: Any) -> None:
+        self._hub = hub
+        self._logger = logger
+        self._reused: dict[tuple[str, str], tuple[float, Response]] = {}
+        self._next_error_s: dict[str, float] = {}
+        self._probes: dict[str, Handler] = {"/healthz": self._health, "/readyz": self._readiness}
+        self._pages: dict[str, Handler] = {}
+        if Path(__file__).with_name("metrics.py").exists():
+            from kvnode.runtime.http.metrics import Metrics
+
+            self._metrics = Metrics(hub)
+            self._pages["/metrics"] = self._get_metrics
+        if Path(__file__).with_name("status.py").exists():
+            from kvnode.runtime.http.status import ClusterStatus
+
+            self._status = ClusterStatus(hub)
+            self._pages["/status"] = self._get_status
+        # The files are read now, because the event loop must not wait for a disk, and an upgrade may replace them.
+        for path, (name, content_type) in STATIC_FILES.items():
+            file = Path(__file__).with_name("static") / name
+            if file.exists():
+                self._pages[path] = _constant(Response(HTTPStatus.OK, file.read_bytes(), content_type))
+
+    def respond(self, request: Request) -> Response:
+        path = request.path
+        try:
+            if path in self._probes:
+                return self._probes[path](request)
+            if path not in self._pages:
+                return NOT_FOUND
+            return refusal(request, self._hub.access, self._hub.config) or self._pages[path](request)
+        except Exception as error:  # A handler only reads the node's state, so the node can go on.
+            if time.monotonic() >= self._next_error_s.get(path, 0.0):
+                self._next_error_s[path] = time.monotonic() + ERROR_INTERVAL_S
+                self._logger.error("HTTP request failed", path=path, reason=repr(error))
+            return FAILED
+
+    def _reuse(self, path: str, variant: str, render: Callable[[], Response]) -> Response:
+        expires_s, response = self._reused.get((path, variant), (0.0, None))
+        if response is None or time.monotonic() >= expires_s:
+            response = render()
+            if len(self._reused) >= REUSED_MAX:
+                self._reused.clear()
+            self._reused[path, variant] = (time.monotonic() + REUSE_S, response)
+        return response
+
+    def _get_metrics(self, request: Request) -> Response:
+        accept = request.headers.get(b"accept", b"").decode("latin-1")
+        return self._reuse(request.path, accept, lambda: Response(HTTPStatus.OK, *self._metrics.render(accept)))
+
+    def _get_status(self, request: Request) -> Response:
+        return self._reuse(request.path, "", lambda: json_response(HTTPStatus.OK, self._status.document()))
+
+    def _health(self, request: Request) -> Response:
+        return json_response(HTTPStatus.OK, {"alive": True})
+
+    def _readiness(self, request: Request) -> Response:
+        if reason := why_not_ready(self._hub):
+            return json_response(HTTPStatus.SERVICE_UNAVAILABLE, {"ready": False, "reason": reason})
+        return json_response(HTTPStatus.OK, {"ready": True})
+
+
+def _constant(response: Response) -> Handler:
+    return lambda request: response
+
+
+def why_not_ready(hub: Hub) -> str:
+    """Return "" if the node serves clients and votes. Anyone may read the reason, so it names no member or address."""
+    node = hub.node
+    if node is None:
+        return "loading" if hub.machine is None else "repairing"
+    here = node.status.replication_info()
+    if here.is_shutting_down:
+        return "shutting down"
+    if node.raft.divergence is not None:
+        return "diverged"
+    if not dict(replication(here))["serving"]:
+        return "catching up" if here.is_syncing else "no leader"
+    return "" if node.raft.may_vote else "not a voter"

@@ -1,0 +1,81 @@
+"""The HTTP server. It runs on the node's event loop, and limits the connections and the time that it takes from it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from operator import attrgetter
+from typing import Any, Final
+
+from kvnode.runtime.connections import Hub
+from kvnode.runtime.http.connection import HttpConnection
+from kvnode.runtime.http.messages import Request, Response
+from kvnode.runtime.http.routes import Routes
+from kvnode.runtime.http.stream import Stream
+
+CPU_SHARE: Final = 0.2
+"""Requests may take this share of the event loop's time. Beyond it, they wait."""
+BURST_S: Final = 0.05
+"""The period over which CPU_SHARE is averaged."""
+SWEEP_S: Final = 1.0
+
+
+class HttpServer:
+    """Each iteration of the event loop gives one step to one connection, in round-robin order."""
+
+    def __init__(self, hub: Hub, loop: asyncio.AbstractEventLoop, logger: Any, connections_max: int) -> None:
+        self.respond: Callable[[Request], Response] = Routes(hub, logger).respond
+        self._hub = hub
+        self._loop = loop
+        self._logger = logger
+        self._connections_max = connections_max
+        self._connections: set[HttpConnection] = set()
+        self._waiting: dict[HttpConnection, None] = {}
+        self._is_step_due = False
+        self._rested_s = 0.0  # when the time of all earlier steps is paid off
+        self._sweep()
+
+    def make_protocol(self) -> Stream:
+        return HttpConnection(self, self._hub.tls_guard).stream
+
+    def add(self, connection: HttpConnection) -> None:
+        """At the limit, close the connection that has been inactive for longest, so that a probe always gets in."""
+        if len(self._connections) >= self._connections_max:
+            oldest = min(self._connections, key=attrgetter("active_s"))
+            self.remove(oldest)
+            oldest.stream.transport.abort()
+        self._connections.add(connection)
+
+    def remove(self, connection: HttpConnection) -> None:
+        self._connections.discard(connection)
+        self._waiting.pop(connection, None)
+
+    def want_step(self, connection: HttpConnection) -> None:
+        self._waiting[connection] = None
+        self._schedule_step()
+
+    def _schedule_step(self) -> None:
+        if self._waiting and not self._is_step_due:
+            self._is_step_due = True
+            self._loop.call_later(max(0.0, self._rested_s - BURST_S - time.monotonic()), self._step)
+
+    def _step(self) -> None:
+        started_s, cpu_s = time.monotonic(), time.thread_time()
+        if self._waiting:
+            connection = next(iter(self._waiting))
+            del self._waiting[connection]
+            try:
+                connection.step()
+            except Exception as error:  # A step does not change the node's state, so the node can go on.
+                self._logger.error("HTTP connection closed after an internal error", reason=repr(error))
+                connection.stream.transport.abort()
+        self._rested_s = max(self._rested_s, started_s) + (time.thread_time() - cpu_s) / CPU_SHARE
+        self._is_step_due = False
+        self._schedule_step()
+
+    def _sweep(self) -> None:
+        now_s = time.monotonic()
+        for connection in list(self._connections):
+            connection.close_if_overdue(now_s)
+        self._loop.call_later(SWEEP_S, self._sweep)
