@@ -1,0 +1,137 @@
+// Draws each member's positions along the shared log axis.
+
+import { Axis } from "./axis.js";
+import { byId, duration, entries, fromTemplate, integer, isNumber, setText, syncChildren } from "./dom.js";
+import { stateOf } from "./summary.js";
+
+const LANES = { durable: "durable_seq", committed: "commit_seq", applied: "applied_seq" };
+const FETCHED_SHOWN_MS = 60_000;
+const LAG_TOLERATED_MS = 1000;
+const HEADS_KEPT_MS = 10_000;
+const PIXELS_PER_DIGIT = 9;
+
+const axis = new Axis();
+let heads = []; // The end of the cluster's log at recent polls, oldest first.
+let catchUpTimes = null; // Maps each catch-up to its time on this page's clock. It is null before the first poll.
+
+const numbers = (values) => values.filter(isNumber);
+
+/** Return the last seq of the cluster's log. A former leader may have later entries, but they will be discarded. */
+function headOf(members) {
+  const term = Math.max(0, ...numbers(members.map((member) => member.term)));
+  const seqs = members.map((member) => (member.term === term ? member.last_seq : member.commit_seq));
+  return Math.max(0, ...numbers(seqs));
+}
+
+/** Return how many entries the member lacks, or 0 if they may only be in flight or newer than its report. */
+function lagOf(member, head, now) {
+  if (!isNumber(member.durable_seq)) return 0;
+  const due = heads.findLast((past) => past.at <= now - (member.report_age_ms ?? 0) - LAG_TOLERATED_MS);
+  const isBehind = stateOf(member) || (due && member.durable_seq < due.seq);
+  return isBehind ? Math.max(0, head - member.durable_seq) : 0;
+}
+
+/** Return a map from member ids to the range that each fetched recently. */
+function recentlyFetched(status, now) {
+  const times = new Map();
+  const ranges = new Map();
+  for (const event of status.events) {
+    if (event.kind !== "catch-up" || !isNumber(event.from_seq) || !isNumber(event.to_seq)) continue;
+    // The members' clocks may differ, so timestamps matter only for events from before the page was opened.
+    const firstSeen = catchUpTimes ? now : now - Math.max(0, status.time_ms - event.time_ms);
+    const at = catchUpTimes?.get(event.id) ?? firstSeen;
+    times.set(event.id, at);
+    if (now - at >= FETCHED_SHOWN_MS || event.to_seq < event.from_seq) continue;
+    const earlier = ranges.get(event.member);
+    const from = earlier?.to + 1 === event.from_seq ? earlier.from : event.from_seq;
+    ranges.set(event.member, { from, to: event.to_seq });
+  }
+  catchUpTimes = times;
+  return ranges;
+}
+
+/** Stretch an element over the entries after seq `after` up to `to`. */
+function cover(element, after, to) {
+  element.style.left = `${axis.percent(after)}%`;
+  element.style.width = `${axis.percent(to) - axis.percent(after)}%`;
+}
+
+/** Place a label at a seq. Shifting it by the same share of its own width keeps it inside its parent. */
+function pin(element, seq) {
+  element.style.left = `${axis.percent(seq)}%`;
+  element.style.transform = `translateX(-${axis.percent(seq)}%)`;
+}
+
+function describe(row, member, status) {
+  const state = stateOf(member);
+  const role = (member.reachable && member.role) || "";
+  const isSilent = !member.reachable && isNumber(member.report_age_ms);
+  const details = [
+    member.address,
+    isNumber(member.term) && `term ${integer(member.term)}`,
+    member.checkpoint_seq > 0 && `checkpoint ${integer(member.checkpoint_seq)}`,
+  ];
+  row.dataset.role = role;
+  row.dataset.health = member.reachable ? (state ? "warning" : "good") : "bad";
+  setText(row.querySelector(".id"), member.id);
+  setText(row.querySelector(".role"), role);
+  const suffix = isSilent ? ` for ${duration(member.report_age_ms)}` : "";
+  setText(row.querySelector(".state"), `${state || "up"}${suffix}${member.id === status.node ? ", serves this page" : ""}`);
+  const createSpan = () => document.createElement("span");
+  syncChildren(row.querySelector(".details"), details.filter(Boolean), String, createSpan, setText);
+}
+
+function draw(row, member, lag, fetched) {
+  for (const [lane, field] of Object.entries(LANES)) {
+    cover(row.querySelector(`.lane.${lane}`), 0, member[field] ?? 0);
+    setText(row.querySelector(`[data-lane=${lane}]`), integer(member[field]));
+  }
+  const checkpoint = row.querySelector(".checkpoint");
+  checkpoint.hidden = !(member.checkpoint_seq > axis.from);
+  checkpoint.style.left = `${axis.percent(member.checkpoint_seq ?? 0)}%`;
+
+  const [gap, range, note] = [".gap", ".fetched", ".note"].map((name) => row.querySelector(name));
+  gap.hidden = !lag;
+  range.hidden = !fetched;
+  if (fetched) cover(range, fetched.from - 1, fetched.to);
+  note.dataset.kind = lag ? "behind" : fetched ? "fetched" : "";
+  if (lag) {
+    cover(gap, member.durable_seq, member.durable_seq + lag);
+    setText(note, `${entries(lag)} behind`);
+    pin(note, member.durable_seq + lag / 2);
+  } else if (fetched) {
+    const { from, to } = fetched;
+    const seqs = from === to ? integer(to) : `${integer(from)} to ${integer(to)}`;
+    setText(note, `Fetched ${entries(to - from + 1)}: seq ${seqs}`);
+    pin(note, (from - 1 + to) / 2);
+  } else {
+    setText(note, isNumber(member.durable_seq) ? "" : "Position unknown");
+    pin(note, 0);
+  }
+}
+
+export function drawTicks() {
+  if (axis.to === 0) return;
+  const ticks = byId("ticks");
+  const labelWidth = Math.max(60, PIXELS_PER_DIGIT * (integer(axis.to).length + 2));
+  const create = () => document.createElement("span");
+  syncChildren(ticks, axis.ticks(Math.max(2, ticks.clientWidth / labelWidth)), String, create, (tick, seq) => {
+    setText(tick, integer(seq));
+    tick.style.left = `${axis.percent(seq)}%`;
+  });
+}
+
+export function drawMembers(status, rate, now) {
+  const { members } = status;
+  const head = headOf(members);
+  heads = [...heads.filter((past) => now - past.at < HEADS_KEPT_MS), { at: now, seq: head }];
+  const fetched = recentlyFetched(status, now);
+  const seqs = members.flatMap((member) => [member.durable_seq, member.last_seq, fetched.get(member.id)?.from - 1]);
+  axis.fit(Math.min(head, ...numbers(seqs)), Math.max(head, ...numbers(seqs)), rate, now);
+  drawTicks();
+  const create = () => fromTemplate("member-template").firstElementChild;
+  syncChildren(byId("members"), members, (member) => member.id, create, (row, member) => {
+    describe(row, member, status);
+    draw(row, member, lagOf(member, head, now), fetched.get(member.id));
+  });
+}

@@ -1,0 +1,72 @@
+// Describes a status document in words: the headline, each member's state, and a hint on what to try.
+
+import { list } from "./dom.js";
+
+// /status has the names of INFO. The page uses those of `kvnode status`.
+const STATE_LABELS = new Map([
+  ["cut off", "no quorum"],
+  ["no vote", "non-voter"],
+  ["set aside", "repairing"],
+  ["damage", "corrupt"],
+  ["strays", "diverged"],
+]);
+const LOOPBACK = /^(127\.|localhost:|\[::1\]:)/;
+
+const isOffline = (member) => /^(loading|set aside)/.test(member.state ?? "");
+const isUp = (member) => member.reachable && !isOffline(member);
+const ids = (members) => list(members.map((member) => member.id));
+
+/** Return the member's problems, or "" if it is healthy. */
+export function stateOf(member) {
+  if (!member.reachable) return "unreachable";
+  const states = (member.state ?? "").split(", ");
+  return states.map((state) => STATE_LABELS.get(state) ?? state).join(", ");
+}
+
+/** Return the level (good, warning or bad), the headline and its explanation. */
+export function summarize(status) {
+  const { members, node, leader } = status;
+  const quorum = Math.floor(members.length / 2) + 1;
+  const up = members.filter(isUp).length;
+  const why = status.why_no_writes ? `Reason: ${status.why_no_writes.replace(/\.$/, "")}.` : "";
+  const own = members.find((member) => member.id === node);
+  if (own && isOffline(own)) {
+    const activity = own.state.startsWith("loading") ? "loading" : "repairing";
+    return ["warning", `${node} is ${activity} its log`, `This page shows the cluster once ${node} has rejoined it.`];
+  }
+  if (!leader) return ["bad", up < quorum ? "No quorum" : "No leader", why || "The members are holding an election."];
+  if (why) return ["bad", "Not accepting writes", why];
+
+  const down = members.filter((member) => !member.reachable);
+  const troubled = members.filter((member) => member.reachable && member.state);
+  if (down.length + troubled.length === 0) {
+    const disks = members.length === 1 ? "its disk" : `${quorum} of the ${members.length} disks`;
+    return ["good", "Healthy", `${leader} is the leader. It acknowledges a write once the write is on ${disks}.`];
+  }
+  const problems = troubled.map((member) => `${member.id} reports “${stateOf(member)}”.`);
+  if (down.length) problems.unshift(`${ids(down)} ${down.length === 1 ? "is" : "are"} unreachable.`);
+  const count = `${up} of ${members.length} members ${up === 1 ? "is" : "are"} up, and a quorum is ${quorum}.`;
+  if (up < quorum) return ["bad", "No quorum", [...problems, count].join(" ")];
+  return ["warning", "Degraded, but accepting writes", [...problems, count].join(" ")];
+}
+
+/** Return up to two pairs of a sentence and a command. Only a cluster on this machine gets commands that stop nodes. */
+export function hint(status, isIdle) {
+  const { members, node, leader } = status;
+  if (!leader || status.why_no_writes || !isIdle) return [];
+  const write = ["Send a write from any Redis client and watch it reach every member:", "SET color green"];
+  if (!members.every((member) => LOOPBACK.test(member.address ?? ""))) return write;
+  const down = members.find((member) => !member.reachable);
+  if (down) {
+    return [
+      `Send writes for ${down.id} to miss:`,
+      "SET size large",
+      `Then restart ${down.id} and watch it fetch them. After “make run”, the command is`,
+      `kvnode start --id ${down.id} --data data/${down.id}`,
+    ];
+  }
+  const other = members.find((member) => member.id !== node);
+  if (members.length < 3 || members.some(stateOf)) return write;
+  const kill = `Then kill ${other.id} and watch it fall behind. After “make run”, the command is`;
+  return [...write, kill, `kill -9 $(cat data/${other.id}/lock)`];
+}
