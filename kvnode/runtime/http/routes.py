@@ -21,7 +21,10 @@ ERROR_INTERVAL_S: Final = 60.0
 """Minimum interval between log lines about errors at the same path."""
 STATIC_FILES: Final = {
     "/": ("index.html", "text/html; charset=utf-8"),
-    "/page.js": ("page.js", "text/javascript; charset=utf-8"),
+    **{
+        f"/{module}.js": (f"{module}.js", "text/javascript; charset=utf-8")
+        for module in ("page", "axis", "charts", "dom", "members", "summary")
+    },
     "/page.css": ("page.css", "text/css; charset=utf-8"),
 }
 

@@ -71,6 +71,16 @@ function request(timeoutMs, credentials = "same-origin") {
   return fetch(STATUS_URL, { cache: "no-store", credentials, signal: AbortSignal.timeout(timeoutMs) });
 }
 
+/** The node explains its errors in JSON. A proxy's error page is left out. */
+function reasonIn(body) {
+  try {
+    const { error } = JSON.parse(body);
+    return error ? `: ${error}` : "";
+  } catch {
+    return "";
+  }
+}
+
 /** A request also times out while the browser asks for a password. One without credentials never opens that dialog. */
 async function isWaitingForSignIn() {
   const response = await request(TIMEOUT_MS, "omit").catch(() => null);
@@ -95,11 +105,10 @@ async function poll(timeoutMs = TIMEOUT_MS) {
   } else if (!response) {
     const others = "The other members may still be serving. This page reconnects automatically.";
     showFailure(`No connection to ${node}`, `This page gets its data from ${node}, which does not answer. ${others}`);
-  } else if (response.status === 403) {
-    showFailure("Access denied", "This user may not read the status. It needs permission to run INFO.");
-    delayMs = SLOW_POLL_MS;
   } else if (!response.ok) {
-    showFailure(`No status from ${node}`, `The answer was HTTP ${response.status}. This page keeps trying.`);
+    const headline = response.status === 403 ? "Access denied" : `No status from ${node}`;
+    showFailure(headline, `The answer was HTTP ${response.status}${reasonIn(body)}. This page keeps trying.`);
+    delayMs = SLOW_POLL_MS;
   } else {
     try {
       show(JSON.parse(body));
