@@ -19,7 +19,7 @@ from kvnode.backup.download import Members, fetch_backup
 from kvnode.backup.file import BackupWriter, read_backup
 from kvnode.cli.backup_file import describe_backup, path_of, refuse_bad_target, staging_directory
 from kvnode.cli.common import Failure, Refusal, warn
-from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, client_address, is_url
+from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import require_data_directory
 from kvnode.config import parse_address, parse_members
@@ -38,26 +38,45 @@ TRIES = 3
 """The number of attempts if a running node deletes files or changes its term during a read."""
 
 
-def back_up(connect: Connect, source: str, file: str, *, with_log: bool) -> None:
-    """Back up `source` to `file`. Raises Refusal if the backup cannot start, or Failure if it fails later."""
+def back_up_directory(directory: Path, file: str, *, with_log: bool) -> None:
+    """Raises Refusal if the backup cannot start, or Failure if it fails later."""
+    _refuse_bad_file(file)
+    _back_up(Connector(), directory, file, with_log=with_log)
+
+
+def back_up_cluster(connector: Connector, addresses: Sequence[Address], file: str, *, with_log: bool) -> None:
+    """Back up through the first of `addresses` that can provide a backup. Raises Refusal or Failure."""
+    _refuse_bad_file(file)
+    problems = []
+    for address in addresses:
+        try:
+            node = _choose_node(connector, address)
+        except Refusal as error:
+            problems.append(error.message)
+        else:
+            _back_up(connector, node, file, with_log=with_log)
+            return
+    raise Refusal("\nkvnode: ".join(dict.fromkeys(problems)))
+
+
+def _refuse_bad_file(file: str) -> None:
     if file == "-" or (file.endswith("/") and not Path(file).is_dir()):
         raise Refusal(f"{file}: expected a file name for the backup")
-    target = path_of(file)
-    refuse_bad_target(target)
-    directory = path_of(source)
-    is_directory = os.path.exists(directory)  # noqa: PTH110 (Path.exists raises for a long URL, and quotes it)
-    connector = Connector() if is_directory else connect([source])
-    node = None if is_directory else _choose_node(connector, source)
+    refuse_bad_target(path_of(file))
+
+
+def _back_up(connector: Connector, source: Path | Node, file: str, *, with_log: bool) -> None:
+    node = source if isinstance(source, Node) else None
     with suppress(OSError):  # Give priority to any nodes on this machine.
         os.nice(NICENESS)
-    target = target.resolve()
+    target = path_of(file).resolve()
     try:
         with staging_directory(target) as place:
             made = place / "backup"
-            if node is None:
-                _read(directory, made, with_log=with_log)
+            if isinstance(source, Path):
+                _read(source, made, with_log=with_log)
             else:
-                _fetch(node, made, place / "fetched", with_log=with_log)
+                _fetch(source, made, place / "fetched", with_log=with_log)
             with Bar("verifying", made.stat().st_size) as report:
                 summary = summarize(REAL, made, made, report.add)
             if node is not None and not node.is_committed:
@@ -133,12 +152,8 @@ class Node:
     tls: ssl.SSLContext | None
 
 
-def _choose_node(connector: Connector, text: str) -> Node:
-    """Choose the node to back up: the one at address `text`, or another member if only that one is up to date."""
-    try:
-        address = client_address("SOURCE", text) if is_url(text) else parse_address(text)
-    except ValueError as error:
-        raise Refusal(f"SOURCE {text!r} is neither a directory nor a node address: it {error}") from None
+def _choose_node(connector: Connector, address: Address) -> Node:
+    """Choose the node to back up: the one at `address`, or another member if only that one is up to date."""
     name = str(address)
     try:
         fields, warning = _info_after_read(connector, name)

@@ -2,26 +2,45 @@
 
 from __future__ import annotations
 
+import os
+import re
+from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
-from kvnode.cli.common import config_option, interruptible
-from kvnode.cli.connecting import Connect, connection_options
+from kvclient.nodes import NODES_VARIABLE
+from kvnode.cli.common import Refusal, cluster_option, config_option, interruptible, warn
+from kvnode.cli.connecting import Connect, Connector, connection_options, is_url
+from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
+from kvnode.config import load_members
+from kvnode.members import Address
+
+_HAS_PORT = re.compile(r":[0-9]+$")
 
 
 @click.command(short_help="Back up a cluster's data to a file.")
-@click.argument("source")
-@click.argument("target", metavar="FILE")
+@click.argument("paths", metavar="[SOURCE] FILE", nargs=-1)
 @click.option("--with-log", is_flag=True, help="Include the retained log, for point-in-time recovery.")
+@cluster_option
 @config_option
+@node_option("Back up through this node, or through the first of several that answers.")
 @connection_options
-def backup(connect: Connect, source: str, target: str, with_log: bool, file: Path | None) -> None:
-    """Back up the data in SOURCE to FILE.
+def backup(
+    connect: Connect,
+    paths: tuple[str, ...],
+    with_log: bool,
+    cluster: str | None,
+    file: Path | None,
+    nodes: tuple[str, ...],
+) -> None:
+    """Back up a cluster's data to FILE.
 
-    SOURCE is a running node's client address (HOST:PORT) or a data directory. Prefer a node: the backup then contains
-    every write acknowledged before the command started, or the command warns you. A backup of a directory contains only
-    that node's log. The node may be running.
+    The command finds the cluster as `kvnode status` does. The backup contains every write acknowledged before the
+    command started, or the command warns you.
+
+    SOURCE is a data directory, or an address with a port instead of --node. A backup of a directory contains only that
+    node's log. The node may be running.
 
     The data comes from the peer port. If that requires TLS, pass a backup or member certificate with --tls-cert-file
     and --tls-key-file, or a node's --config, in addition to a user for the client port.
@@ -36,7 +55,42 @@ def backup(connect: Connect, source: str, target: str, with_log: bool, file: Pat
       2    invalid usage, access was denied, or SOURCE cannot provide a backup
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.cli.backing_up import back_up
+    from kvnode.cli.backing_up import back_up_cluster, back_up_directory
+    from kvnode.cli.backup_file import path_of
 
+    if len(paths) > 2:
+        raise click.UsageError("Too many arguments: expected at most SOURCE and FILE.")
+    is_cluster_named = bool(nodes or cluster)
+    if not paths or (len(paths) == 1 and _is_meant_as_source(paths[0], is_cluster_named)):
+        raise click.UsageError("Missing argument 'FILE'.")
+    *sources, target = paths
+    if sources and is_cluster_named:
+        raise Refusal("SOURCE cannot be combined with --node or --cluster")
     with interruptible("no backup was written"):
-        back_up(connect, source, target, with_log=with_log)
+        if sources and os.path.exists(path_of(sources[0])):  # noqa: PTH110 (Path.exists quotes a long URL in an error)
+            back_up_directory(path_of(sources[0]), target, with_log=with_log)
+        else:
+            connector, addresses = _locate(connect, sources, cluster, file, nodes)
+            back_up_cluster(connector, addresses, target, with_log=with_log)
+
+
+def _is_meant_as_source(text: str, is_cluster_named: bool) -> bool:
+    """Whether a single argument is an address or a data directory, and not the name of a file to create."""
+    return "://" in text or (not is_cluster_named and (bool(_HAS_PORT.search(text)) or os.path.isdir(text)))  # noqa: PTH112
+
+
+def _locate(
+    connect: Connect, sources: Sequence[str], cluster: str | None, file: Path | None, nodes: Sequence[str]
+) -> tuple[Connector, list[Address]]:
+    """Return the connector and the client addresses to try."""
+    refuse_node_and_cluster(nodes, cluster)
+    if sources and not is_url(sources[0]) and ":" not in sources[0]:  # A mistyped directory is more likely than a host.
+        raise Refusal(f"SOURCE {sources[0]!r} is neither a directory nor a node address: it has no port (host:port)")
+    given = {"SOURCE": sources, "--node": nodes, NODES_VARIABLE: nodes_in_environment(cluster, file)}
+    for name, texts in given.items():
+        if texts:
+            addresses = parse_addresses(name, texts)
+            return connect(texts), addresses
+    connector = connect(())
+    members = load_members({"cluster": cluster}, os.environ, file, warn)
+    return connector, [Address(member.host, member.client_port) for member in members]

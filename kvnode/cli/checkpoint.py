@@ -13,7 +13,7 @@ from kvclient.requests import command
 from kvclient.status import size
 from kvnode.cli.common import INTERRUPTED, Failure, cluster_option, config_option
 from kvnode.cli.connecting import Connect, Connector, NoAnswer, connection_options
-from kvnode.cli.status import ask_members, node_option, refuse_if_denied
+from kvnode.cli.status import ask_members, members_option, refuse_if_denied
 
 REQUEST_TIMEOUT_S = 5.0
 POLL_S = 0.2
@@ -24,7 +24,7 @@ START_TIMEOUT_S = 30.0
 @click.command(short_help="Create a checkpoint on every member and compare them.")
 @cluster_option
 @config_option
-@node_option
+@members_option
 @connection_options
 def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: tuple[str, ...]) -> None:
     """Create a checkpoint (snapshot) on every member and compare the digests.

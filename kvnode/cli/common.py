@@ -16,8 +16,7 @@ from typing import Any, NoReturn
 import click
 from click.decorators import FC
 
-from kvnode.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT, parse_address
-from kvnode.members import Address
+from kvnode.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
 
 INTERRUPTED = 130
 """The exit code after Ctrl-C."""
@@ -65,14 +64,6 @@ def interruptible(message: str) -> Iterator[None]:
         sys.exit(INTERRUPTED)
     finally:
         signal.signal(signal.SIGTERM, previous)
-
-
-def address_of(option: str, text: str) -> Address:
-    """Parse the value of `option` as an address. Raises Refusal."""
-    try:
-        return parse_address(text)
-    except ValueError as error:
-        raise Refusal(f"{option}: {text!r} {error}") from None
 
 
 def warn_if_not_owner(directory: Path) -> None:

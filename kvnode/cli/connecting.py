@@ -21,13 +21,12 @@ import click
 
 from kvclient import TLS, AuthenticationError, KVClient, KVError, PermissionDenied, Timeouts, TLSError, requests
 from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, read_password_file
-from kvclient.nodes import DEFAULT_NODES, Node, clean, parse_node, parse_nodes
+from kvclient.nodes import DEFAULT_NODES, Node, clean, parse_nodes
 from kvclient.request_base import Request
 from kvclient.security_options import SecurityOptions, security_options
 from kvclient.tls import OMIT_TLS, TLS_VARIABLE, choose_tls
-from kvnode.cli.common import Refusal, address_of, warn
+from kvnode.cli.common import Refusal, warn
 from kvnode.config import ConfigError, load_access_files, load_members
-from kvnode.members import Address
 
 T = TypeVar("T")
 
@@ -142,17 +141,6 @@ def _advise_on_login(reason: str, credentials: Credentials) -> str:
     if not reason.startswith("WRONGPASS") or not credentials.password:
         return reason
     return f"{reason.partition(' Check ')[0]} Check --user and {credentials.source}"
-
-
-def client_address(option: str, text: str) -> Address:
-    """Parse the value of `option` as HOST:PORT or as a URL. Raises Refusal, which never quotes a password."""
-    if not is_url(text):
-        return address_of(option, text)
-    try:
-        node = parse_node(text)
-    except ValueError as error:
-        raise Refusal(f"{option}: {error}") from None
-    return Address(node.host, node.port)
 
 
 def is_url(text: str) -> bool:

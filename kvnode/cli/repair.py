@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
-from kvnode.cli.connecting import Connector, Denied, NoAnswer, client_address
+from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import find_holder, require_data_directory
 from kvnode.cli.views import count
@@ -27,12 +27,11 @@ from kvnode.runtime.records_client import ClientPort, RecordsError
 INFO_S = 2.0
 
 
-def repair_log(connector: Connector, data: Path, members: Sequence[str]) -> None:
+def repair_log(connector: Connector, data: Path, addresses: Sequence[Address]) -> None:
     """Repair as many gaps as possible and print the result.
 
     Raises Refusal if the repair cannot start, or Failure after a disk error.
     """
-    addresses = [client_address("--from", text) for text in members]
     with ExitStack() as stack:
         try:
             require_data_directory(data)

@@ -13,6 +13,7 @@ from kvclient import KVError
 from kvclient.requests import command
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
+from kvnode.cli.node_addresses import node_option, parse_addresses, refuse_node_and_cluster
 from kvnode.config import Member, load_members, parse_members
 
 REQUEST_TIMEOUT_S = 5.0
@@ -28,16 +29,23 @@ Fields = Mapping[str, str | int]
 @click.argument("ids", metavar="ID...", nargs=-1, required=True)
 @cluster_option
 @config_option
+@node_option("Take the new member list from this node, which must be a new machine.")
 @click.option("--timeout", type=click.FloatRange(0.01), default=600.0, show_default=True, metavar="SECONDS",
               help="Time to wait until the new member votes.")  # fmt: skip
 @connection_options
 def replace_member(
-    connect: Connect, ids: tuple[str, ...], cluster: str | None, file: Path | None, timeout: float
+    connect: Connect,
+    ids: tuple[str, ...],
+    cluster: str | None,
+    file: Path | None,
+    nodes: tuple[str, ...],
+    timeout: float,
 ) -> None:
     """Tell the running members the new address of member ID, and wait until it has caught up and votes.
 
     First start ID on the new machine with an empty data directory and the new member list. Pass the same list to this
-    command. All other members must be running, and none of them is restarted. It is safe to repeat the command.
+    command, or name the new machine with --node. All other members must be running, and none of them is restarted. It
+    is safe to repeat the command.
 
     \b
     Exit codes:
@@ -46,11 +54,17 @@ def replace_member(
       2    invalid usage or configuration, or access was denied
       130  interrupted by Ctrl-C
     """
-    members = load_members({"cluster": cluster}, os.environ, file, warn)
+    refuse_node_and_cluster(nodes, cluster)
+    addresses = parse_addresses("--node", nodes) if nodes else []
+    connector = connect(nodes)
+    if addresses:
+        with interruptible("nothing was changed"):
+            members = _members_of_replacement(connector, str(addresses[0]), ids, min(timeout, START_TIMEOUT_S))
+    else:
+        members = load_members({"cluster": cluster}, os.environ, file, warn)
     known = [member.id for member in members]
     if unknown := [id for id in ids if id not in known]:
         raise Refusal(f"{unknown[0]!r} is not a member of the cluster ({', '.join(known)})")
-    connector = connect(())
     with interruptible("run the command again to finish"):
         try:
             started_s = time.monotonic() + min(timeout, START_TIMEOUT_S)
@@ -69,6 +83,21 @@ def replace_member(
             if member.id in ids:
                 _wait_until_voter(connector, member, deadline_s)
                 click.echo(f"{member.id} at {member.client_address} has caught up and votes.")
+
+
+def _members_of_replacement(
+    connector: Connector, address: str, ids: Collection[str], wait_s: float
+) -> Sequence[Member]:
+    """Return the member list of the node at `address`. Any other node than a replacement still has the old list."""
+    try:
+        fields = _wait_for_info(connector, address, time.monotonic() + wait_s)
+    except NoAnswer as error:
+        raise Failure(f"{address}: {error}. Nothing was changed.") from None
+    if fields["node"] not in ids:
+        raise Refusal(f"--node must name the new machine of {' or '.join(ids)}, but {address} is {fields['node']}")
+    if "members" not in fields:
+        raise Failure(f"{fields['node']} runs an earlier release; upgrade it first")
+    return parse_members(str(fields["members"]))
 
 
 def plan_changes(
@@ -105,15 +134,21 @@ def plan_changes(
     return changes
 
 
-def _ask(connector: Connector, member: Member, retry_until_s: float = 0.0) -> Fields:
+def _wait_for_info(connector: Connector, address: str, deadline_s: float) -> Fields:
     while True:
         try:
-            fields = connector.info(member.client_address, "raft", REQUEST_TIMEOUT_S)
-            break
-        except NoAnswer as error:
-            if time.monotonic() >= retry_until_s:
-                raise Failure(f"{member.id} at {member.client_address}: {error}") from None
+            return connector.info(address, "raft", REQUEST_TIMEOUT_S)
+        except NoAnswer:
+            if time.monotonic() >= deadline_s:
+                raise
         time.sleep(POLL_S)
+
+
+def _ask(connector: Connector, member: Member, retry_until_s: float = 0.0) -> Fields:
+    try:
+        fields = _wait_for_info(connector, member.client_address, retry_until_s)
+    except NoAnswer as error:
+        raise Failure(f"{member.id} at {member.client_address}: {error}") from None
     if fields["node"] != member.id:
         raise Failure(f"the node at {member.client_address} is {fields['node']}, not {member.id}")
     if "members" not in fields:

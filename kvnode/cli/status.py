@@ -17,12 +17,13 @@ from typing import Any
 
 import click
 
-from kvclient.nodes import CLUSTER_VARIABLE, NODES_VARIABLE, clean, default_nodes
+from kvclient.nodes import NODES_VARIABLE
 from kvclient.status import details, state_label, why_no_leader
 from kvnode.cli.common import Refusal, cluster_option, config_option, styled, warn
-from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, client_address, connection_options
+from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
+from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
 from kvnode.cli.security_status import compare_users, security_warnings, without_own_connection
-from kvnode.config import ConfigError, config_file, load_members, parse_members
+from kvnode.config import ConfigError, load_members, parse_members
 
 COLUMNS = ("term", "last_seq", "durable_seq", "commit_seq", "applied_seq")
 TEXTS = (0, 1, 2, 9)
@@ -37,20 +38,16 @@ If `INFO raft` is unavailable, `problem` gives the reason. A node that is loadin
 """
 
 
-node_option = click.option(
-    "--node",
-    "nodes",
-    metavar="HOST:PORT",
-    multiple=True,
-    help="Discover the members through this node. If repeated, query only the given nodes. Without --cluster "
-    "or --config, the members are discovered through KVCLIENT_NODES if it is set.",
+members_option = node_option(
+    "Discover the members through this node. If repeated, query only the given nodes. Without --cluster or --config, "
+    "the members are discovered through KVCLIENT_NODES if it is set."
 )
 
 
 @click.command(short_help="Show the leader and the state of each member.")
 @cluster_option
 @config_option
-@node_option
+@members_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead of the table.")
 @click.option("--writes", "wants_writes", is_flag=True, help="Also exit with 1 if the cluster refuses writes.")
 @click.option("--timeout", type=click.FloatRange(0.01, 60), default=1.0, show_default=True, metavar="SECONDS",
@@ -98,26 +95,25 @@ def ask_members(
     connect: Connect, cluster: str | None, file: Path | None, nodes: Sequence[str], timeout: float
 ) -> tuple[Connector, list[Status], list[str]]:
     """Return the connector, the status of each member, and the ids of the members that were discovered by --node."""
-    seeds = [] if nodes else _client_nodes(cluster, file)
-    connector = connect([os.environ[NODES_VARIABLE]] if seeds else nodes)
-    targets = _discover(connector, seeds, timeout) if seeds else _targets(cluster, file, nodes)
+    refuse_node_and_cluster(nodes, cluster)
+    seeds = [] if nodes else nodes_in_environment(cluster, file)
+    if nodes:
+        targets = [("", str(address)) for address in parse_addresses("--node", nodes)]
+        connector = connect(nodes)
+    elif seeds:
+        addresses = parse_addresses(NODES_VARIABLE, seeds)
+        connector = connect(seeds)
+        targets = _discover(connector, list(map(str, addresses)), timeout)
+    else:
+        connector = connect(())
+        members = load_members({"cluster": cluster}, os.environ, file, warn)
+        targets = [(member.id, member.client_address) for member in members]
     statuses = _ask_all(connector, targets, timeout)
     if not nodes:
         statuses = _follow_moves(connector, statuses, timeout)
-    found = _ask_all(connector, _others(statuses[0]), timeout) if len(nodes) == 1 else []
+    found = _ask_all(connector, _others(statuses[0]), timeout) if len(nodes) == len(targets) == 1 else []
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
     return connector, statuses, [member["id"] for member in found]
-
-
-def _client_nodes(cluster: str | None, file: Path | None) -> list[str]:
-    """Return the addresses in KVCLIENT_NODES, unless an option or a node's variable names the members."""
-    is_named = cluster is not None or config_file(os.environ, file) or clean(os.environ.get(CLUSTER_VARIABLE, ""))
-    if is_named or not clean(os.environ.get(NODES_VARIABLE, "")):
-        return []
-    try:
-        return [str(node) for node in default_nodes(os.environ)]
-    except ValueError as error:
-        raise Refusal(str(error)) from None
 
 
 def _discover(connector: Connector, addresses: Sequence[str], timeout: float) -> list[Target]:
@@ -262,16 +258,6 @@ def _others(member: Status) -> list[Target]:
     except ConfigError:
         return []
     return [(other.id, other.client_address) for other in members if other.id != member["id"]]
-
-
-def _targets(cluster: str | None, file: Path | None, nodes: Sequence[str]) -> list[Target]:
-    """Return the nodes to query first."""
-    if nodes and cluster:
-        raise Refusal("--node and --cluster are mutually exclusive")
-    if nodes:
-        return [("", str(client_address("--node", node))) for node in nodes]
-    members = load_members({"cluster": cluster}, os.environ, file, warn)
-    return [(member.id, member.client_address) for member in members]
 
 
 def _ask(connector: Connector, target: Target, timeout: float) -> Status:

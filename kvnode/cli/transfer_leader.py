@@ -13,7 +13,7 @@ from kvclient.requests import command
 from kvclient.status import why_no_leader
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
-from kvnode.cli.status import Status, ask_members, find_leader, node_option, refuse_if_denied
+from kvnode.cli.status import Status, ask_members, find_leader, members_option, refuse_if_denied
 from kvnode.config import parse_members
 
 INFO_TIMEOUT_S = 1.0
@@ -24,7 +24,7 @@ POLL_S = 0.02
 @click.argument("target", metavar="[ID]", required=False)
 @cluster_option
 @config_option
-@node_option
+@members_option
 @click.option("--timeout", type=click.FloatRange(0.01, 3600), default=10.0, show_default=True, metavar="SECONDS",
               help="Time to wait for the new leader.")  # fmt: skip
 @connection_options

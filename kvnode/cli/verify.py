@@ -16,6 +16,7 @@ import click
 
 from kvnode.cli.common import INTERRUPTED, Refusal, config_option
 from kvnode.cli.connecting import Connect, connection_options
+from kvnode.cli.node_addresses import node_option, parse_addresses
 
 
 @click.command(short_help="Check a data directory or a backup for corruption.")
@@ -46,11 +47,10 @@ def verify(data: Path, as_json: bool) -> None:
 
 @click.command(short_help="Repair a stopped node's log from running members.")
 @click.argument("data", type=click.Path(path_type=Path, readable=False))
-@click.option("--from", "members", metavar="HOST:PORT", multiple=True, required=True,
-              help="Peer address of a running member. May be repeated.")  # fmt: skip
+@node_option("A running member, with its client port or its peer port. May be repeated.", "--from", required=True)
 @config_option
 @connection_options
-def repair(connect: Connect, data: Path, members: tuple[str, ...], file: Path | None) -> None:
+def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | None) -> None:
     """Repair the log in DATA with entries fetched from running members.
 
     The node that owns DATA must be stopped. Fetched entries must match the checksums on both sides of the corrupt or
@@ -60,7 +60,7 @@ def repair(connect: Connect, data: Path, members: tuple[str, ...], file: Path | 
     files (ballot, mark, identity) and checkpoints.
 
     If the members require TLS, pass the --config of the node that owns DATA, or its certificate with the --tls options.
-    No user is needed, unless --from is a client port.
+    No user is needed, unless --node names a client port.
 
     \b
     Exit codes:
@@ -71,8 +71,9 @@ def repair(connect: Connect, data: Path, members: tuple[str, ...], file: Path | 
     """
     from kvnode.cli.repair import repair_log
 
+    addresses = parse_addresses("--node", nodes)
     try:
-        repair_log(connect(members, as_member=True), data, members)
+        repair_log(connect(nodes, as_member=True), data, addresses)
         verdict = verify_directory(data)
     except KeyboardInterrupt:
         click.echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)

@@ -331,7 +331,7 @@ def test_the_port_for_clients_leads_to_the_one_for_members(good: Path, data: Pat
 
 
 def test_addresses_and_directories_that_are_none(data: Path, tmp_path: Path) -> None:
-    assert refusal(repair(data, "localhost")) == "--from: 'localhost' has no port (host:port)"
+    assert refusal(repair(data, "3000")).startswith("--node: '3000' is not a valid address: the port has no host")
     assert refusal(repair(tmp_path / "none", "h:1")) == f"cannot read {tmp_path / 'none'}: no such file or directory."
     for path in (data / "identity", *data.glob("*.log")):
         path.write_bytes(b"\0" * 100)

@@ -136,7 +136,12 @@ def test_a_slow_name_is_told_and_holds_up_no_other_member() -> None:
 
 
 def test_a_target_that_is_none_is_refused() -> None:
-    for arguments in (["--node", "here"], ["--cluster", "A"], ["--cluster", "A=h:1", "--node", "h:1"]):
+    for arguments in (
+        ["--node", "3000"],
+        ["--node", "a..b"],
+        ["--cluster", "A"],
+        ["--cluster", "A=h:1", "--node", "h:1"],
+    ):
         result = CliRunner().invoke(main, ["status", *arguments])
         assert result.exit_code == 2
         assert result.stderr.count("\n") == 1
