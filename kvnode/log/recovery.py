@@ -100,6 +100,7 @@ class Recovered:
     - `entries`, `bytes`: the size of the log after `base`.
     - `findings`: messages for the operator about each problem and its fix, including a truncation.
     - `is_damaged`: recovery found corruption that a crash does not explain.
+    - `corrupt_checkpoints`: the number of checkpoints that recovery had to skip.
     """
 
     log: WriteAheadLog
@@ -123,6 +124,7 @@ class Recovered:
     bytes: int
     findings: list[str] = field(default_factory=list)
     is_damaged: bool = False
+    corrupt_checkpoints: int = 0
     restore_points: list[RestorePoint] = field(default_factory=list)
 
 
@@ -230,6 +232,7 @@ class _Opening:
             bytes=sum(run.end - run.start for run in runs),
             findings=self.findings,
             is_damaged=bool(found.forgotten),
+            corrupt_checkpoints=len(origin.findings),
             restore_points=restore_points(files, directory, covered_seq),
         )
 

@@ -25,6 +25,10 @@ class CatchUp:
     def is_lagging(self, term: int, applied_seq: int) -> bool:
         return term == self._lag_term and applied_seq < self._lag_seq
 
+    def known_commit_seq(self, term: int) -> int:
+        """Return the leader's commit seq as of the last time that this node lacked entries in `term`, or 0."""
+        return self._lag_seq if term == self._lag_term else 0
+
     def expect(self, to_seq: int) -> None:
         """Record that, according to the leader, this node missed the entries up to `to_seq`."""
         if to_seq > self._to:

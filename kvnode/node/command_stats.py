@@ -53,6 +53,10 @@ class CommandStats:
         """Return the counters of a command, given its name in the command table."""
         return self._calls[name]
 
+    def counts(self) -> list[tuple[str, Calls]]:
+        """Return the name and the counters of each command that has been used."""
+        return [(name, calls) for name, calls in self._calls.items() if calls.calls or calls.rejected]
+
     @property
     def hits(self) -> int:
         """The number of keys that GET and MGET found."""

@@ -41,6 +41,7 @@ class Restart:
         """Stop, give up voting and truncate the diverged log after `after_seq` (see repair/divergence.py)."""
         fields: dict[str, object] = {"after_seq": after_seq, "reason": reason}
         self._turn.log_event("error", "set aside: this log is not the cluster's", fields)
+        self._turn.incidents.divergences["log"] += 1
         self._leave(SET_ASIDE)
         self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 
@@ -59,6 +60,7 @@ class Restart:
 
     def on_received(self, seq: int) -> None:
         """Restart the node. Startup installs the received checkpoint."""
+        self._turn.incidents.checkpoints_received += 1
         self._leave(INSTALLS)
         self._turn.outputs.restart = True
 

@@ -79,6 +79,7 @@ class NodeStatus:
         self._checkpoint_due_ms = self.turn.now_ms
         self._is_checkpoint_overdue = False
         self.commit_latencies = Latencies()
+        self.fsync_latencies = Latencies()  # The runtime replaces it with that of the log.
         self.leader_changes = self._last_led_term = 0
 
     def on_leader_change(self) -> None:
@@ -131,6 +132,8 @@ class NodeStatus:
         yield "damage_found", scrubbing.found
         yield "damage_healed", scrubbing.healed
         yield "damaged_entries", scrubbing.damaged_entries
+        yield "corruptions_found", sum(self.turn.incidents.found.values())
+        yield "corruptions_repaired", sum(self.turn.incidents.repaired.values())
 
     def _counts(self) -> Fields:
         clients = self._clients
@@ -187,9 +190,9 @@ class NodeStatus:
         yield "commits", self.commit_latencies.count
         yield "commit_total_us", self.commit_latencies.total_us
         for member in raft.members:
-            yield f"member_{member}", ",".join(f"{name}={value}" for name, value in self._member(member))
+            yield f"member_{member}", ",".join(f"{name}={value}" for name, value in self.member_fields(member))
 
-    def _member(self, member: str) -> Fields:
+    def member_fields(self, member: str) -> Fields:
         """Yield the fields of one member. Only the leader knows `lag` and `room` for other members.
 
         `lag` is the number of entries that the member has not acknowledged. `room` is whether it has free disk space.

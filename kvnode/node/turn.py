@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.node.disk_ops import Outputs
+from kvnode.node.incidents import Incidents
 
 COMMANDS_PER_TURN = 5_000
 """The work budget of a turn, about 20 ms. Once it is spent, the remaining clients are served in the next turn.
@@ -28,6 +29,7 @@ class Turn:
         self.number = 0
         self.budget = 0
         self.outputs = Outputs()
+        self.incidents = Incidents()
 
     def begin(self, now_ms: float, wall_ms: float) -> None:
         self.number += 1

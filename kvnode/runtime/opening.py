@@ -25,6 +25,7 @@ from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
+from kvnode.node.incidents import Incidents
 from kvnode.node.long_turns import Resend
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
@@ -37,6 +38,8 @@ PATIENCE_S: Final = 2.0
 """If reading the log takes longer than this, a progress line is written to the server log."""
 NICENESS: Final = 10
 """Nice increment for the thread that reads the log."""
+INCIDENTS: Final = Incidents()
+"""The counters that all incarnations of this process share."""
 
 T = TypeVar("T")
 
@@ -140,6 +143,8 @@ async def _open_node(
         now_ms=time.monotonic() * 1000,
         wall_ms=time.time() * 1000,
     )
+    node.present.incidents = INCIDENTS
+    node.status.fsync_latencies = recovered.log.counters.fsync_latencies
     return node, recovered.log
 
 
@@ -178,6 +183,8 @@ def _lower_priority() -> None:
 
 
 def _report_opened(recovered: Recovered, logger: Any) -> None:
+    INCIDENTS.found["directory"] += recovered.is_damaged
+    INCIDENTS.found["checkpoint"] += recovered.corrupt_checkpoints
     identity = recovered.identity
     level, event = logger.warning, "mended while the log was opened"
     if recovered.is_damaged:
@@ -200,7 +207,11 @@ async def _open_in_repair_mode(
     # The node enters repair mode.
     logger.warning("set aside until the log is healed: asking the other members for the missing records")
     now_ms, origin = time.monotonic() * 1000, log.identity.origin
-    return RepairMode(config, identity, tuple(log.holes), random=Random(), now_ms=now_ms, origin=origin), log
+    INCIDENTS.found["log"] += len(log.holes)
+    INCIDENTS.found["checkpoint"] += len(log.origin.findings)
+    machine = RepairMode(config, identity, tuple(log.holes), random=Random(), now_ms=now_ms, origin=origin)
+    machine.present.incidents = INCIDENTS
+    return machine, log
 
 
 def _log_counters(log: WriteAheadLog) -> Iterable[tuple[str, object]]:

@@ -49,7 +49,7 @@ class Checkpoints:
     """Manages this node's checkpoints and retained log.
 
     `newest` is the latest local checkpoint, and `folded_wall_ms` is when it was made. `is_folding` is set while a job
-    is building or verifying a checkpoint."""
+    is building or verifying a checkpoint. `is_corrupt` is set while `newest` is corrupt and cannot be rebuilt."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Checkpoints:
     ) -> None:
         self.newest = newest = recovered.checkpoint
         self.is_folding = False
-        self.is_package_replaced = False
+        self.is_package_replaced = self.is_corrupt = False
         self.folded_wall_ms = float(newest.time_ms) if newest else turn.wall_ms
         self._has_read_history = peers.raft.index.base_seq == 0
         self._config = config
@@ -247,6 +247,10 @@ class Checkpoints:
         self._check_due_ms = self._turn.now_ms + self._check_pause_ms
         if made.end.seq >= self._failed_seq:
             self._failed_seq, self._unfit_bytes, self._fold_due_ms = 0, None, -inf
+        self.is_corrupt = False
+        incidents = self._turn.incidents
+        incidents.found["checkpoint"] += len(repaired) + len(lost)
+        incidents.repaired["checkpoint"] += len(repaired)
         for reason in repaired:
             self._turn.log_event("error", "a checkpoint was damaged: it is made anew", {"reason": reason})
         for reason in lost:
@@ -255,6 +259,7 @@ class Checkpoints:
         if made == self.newest:
             return
         self.newest = made
+        incidents.checkpoints_made += 1
         self.folded_wall_ms = self._turn.wall_ms
         fields: dict[str, object] = {"seq": made.end.seq, "bytes": made.size, "digest": made.digest.hex()}
         self._turn.log_event("info", "checkpoint made", fields)
@@ -267,6 +272,11 @@ class Checkpoints:
         now_ms = self._turn.now_ms
         self.is_folding = False
         fields: dict[str, object] = {"seq": seq, "reason": reason}
+        if cause != job.UNSEALED:  # That job only came too early.
+            self._turn.incidents.checkpoints_failed += 1
+        if cause == job.CORRUPT and seq == self.seq:
+            self._turn.incidents.found["checkpoint"] += 1
+            self.is_corrupt = True
         if cause == job.NO_SPACE:
             self._unfit_bytes = size
             self.on_full()
@@ -306,6 +316,7 @@ class Checkpoints:
         }
         for peer in filter(others.__contains__, peers):
             fields = {"seq": end.seq, "here": digest.hex(), "member": peer, "there": others[peer].hex()}
+            self._turn.incidents.divergences["checkpoint"] += 1
             self._turn.log_event("error", "checkpoints differ: one of these members holds another state", fields)
         if others and max(Counter(others.values()).values()) >= self._raft.quorum:
             self._records.receiving.begin(end.seq, "that of this node differs from a majority's")

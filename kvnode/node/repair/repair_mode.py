@@ -151,6 +151,11 @@ class RepairMode:
     def is_drained(self) -> bool:
         return not self._is_writing
 
+    @property
+    def damaged_entries(self) -> int:
+        """The number of entries in the gaps that remain."""
+        return sum(max(0, hole.last_seq - hole.first_seq + 1) for hole in self._holes)
+
     def on_shutdown(self) -> None:
         self._fetcher.stop()
         self._receiving.stop()
@@ -263,6 +268,7 @@ class RepairMode:
         self._is_writing = False
         self._holes = holes
         if is_closed:
+            self.present.incidents.repaired["log"] += 1
             if self._is_full:
                 self._is_full = False
                 self.present.log_event("info", "the disk has room again", {})
@@ -306,6 +312,7 @@ class RepairMode:
 
     def on_received(self, seq: int) -> None:
         """Reopen the log, which installs the checkpoint that was received."""
+        self.present.incidents.checkpoints_received += 1
         self.present.outputs.restart = True
 
     def on_checkpoint_read(self, link_id: int, token: int, seq: int, size: int, data: bytes) -> None:

@@ -172,6 +172,7 @@ class Scrubber:
         if bad.evidence is None or bad in self._bad:
             return
         self.found += 1
+        self._turn.incidents.found["log"] += 1
         self._bad.append(bad)
         fields: dict[str, object] = {"from_seq": after_seq + 1, "to_seq": last_seq, "reason": reason}
         self._turn.log_event("error", "damage in the log: it is healed while this node serves", fields)
@@ -277,6 +278,7 @@ class Scrubber:
         self._is_healing = False
         self._healing_parts = []
         self.healed += 1
+        self._turn.incidents.repaired["log"] += 1
         self._bad.popleft()
         self.suspect(after_seq)
         self._turn.log_event(

@@ -1,0 +1,195 @@
+"""Collects the node's metrics for Prometheus. metrics_table.py defines them.
+
+A scrape reads counters that the node keeps anyway, so its cost does not depend on the amount of data. A value that is
+unknown, such as a log position during loading, is left out rather than reported as 0.
+"""
+
+from __future__ import annotations
+
+import shutil
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from itertools import accumulate, chain
+from pathlib import Path
+from typing import Any, Final
+
+from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+
+from kvnode import __version__
+from kvnode.latencies import BOUNDS_US, Latencies
+from kvnode.node.node import Node
+from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.runtime.connections import Hub
+from kvnode.runtime.http.metrics_table import DEFINITIONS, HISTOGRAMS, INFO_HELP, STATES
+from kvnode.runtime.loading import PROGRESS
+from kvnode.runtime.opening import INCIDENTS
+
+PREFIX: Final = "kvnode_"
+OPENMETRICS: Final = "application/openmetrics-text"
+BOUNDS: Final = (*(str(bound_us / 1e6) for bound_us in BOUNDS_US), "+Inf")
+INFO_SECTIONS: Final = ("Clients", "Persistence", "Stats", "Raft")
+RELOADED_PARTS: Final = ("config", "tls", "users")
+DISK_INTERVAL_S: Final = 2.0
+
+Values = Iterator[tuple[str, float | Mapping[str, float]]]
+"""Metric names without the prefix, each with its value or with one value for each value of its label."""
+
+
+class DiskSpace:
+    """Measures a file system periodically. `latest` is (free, total) in bytes, or None if it is unknown.
+
+    Safety: The measurement has its own thread, because it can block for as long as the disk is stalled. The log writer
+    also measures the space, but not while the node is idle or loading."""
+
+    def __init__(self, directory: Path) -> None:
+        self.latest: tuple[int, int] | None = None
+        threading.Thread(target=self._run, args=(directory,), name="disk space", daemon=True).start()
+
+    def _run(self, directory: Path) -> None:
+        while True:
+            try:
+                usage = shutil.disk_usage(directory)
+                self.latest = (usage.free, usage.total) if usage.total else None
+            except OSError:  # A new node has not created its directory yet.
+                self.latest = None
+            time.sleep(DISK_INTERVAL_S)
+
+
+class Metrics(Collector):
+    """The source of /metrics. Create one for each process."""
+
+    def __init__(self, hub: Hub) -> None:
+        self._hub = hub
+        self._disk_space = DiskSpace(hub.config.data)
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    def render(self, accept: str) -> tuple[bytes, str]:
+        """Return the body and its content type: OpenMetrics if the Accept header lists it, or else the text format."""
+        accepted = (each.partition(";")[0].strip().lower() for each in accept.split(","))
+        # The library would copy parameters of the header into the content type.
+        encode, content_type = choose_encoder(OPENMETRICS if OPENMETRICS in accepted else "")
+        return encode(self._registry), content_type
+
+    def collect(self) -> Iterator[Metric]:
+        hub = self._hub
+        info = GaugeMetricFamily(PREFIX + "info", INFO_HELP, labels=("member", "cluster_name", "version"))
+        info.add_metric((hub.config.id, hub.config.cluster_name, __version__), 1)
+        yield info
+        node = None if hub.node is None or hub.node.restart.is_over else hub.node
+        if node is None:
+            values = _without_node(hub.machine if isinstance(hub.machine, RepairMode) else None)
+        else:
+            values = chain(_from_info(node), _replication(node), _storage(node), _usage(node))
+            yield _histogram("fsync_duration_seconds", node.status.fsync_latencies)
+            yield _histogram("commit_duration_seconds", node.status.commit_latencies)
+        for name, value in chain(values, self._of_process(), _security(hub)):
+            yield _family(name, value)
+
+    def _of_process(self) -> Values:
+        config = self._hub.config
+        yield "members", len(config.members)
+        yield "quorum", len(config.members) // 2 + 1
+        yield "clients", len(self._hub.clients)
+        yield "clients_max", config.clients_max
+        if space := self._disk_space.latest:
+            yield "disk_free_bytes", space[0]
+            yield "disk_size_bytes", space[1]
+        yield "corruptions_found_total", INCIDENTS.found
+        yield "corruptions_repaired_total", INCIDENTS.repaired
+        yield "divergences_total", INCIDENTS.divergences
+        yield "checkpoints_made_total", INCIDENTS.checkpoints_made
+        yield "checkpoints_received_total", INCIDENTS.checkpoints_received
+        yield "checkpoint_failures_total", INCIDENTS.checkpoints_failed
+
+
+def _family(name: str, value: float | Mapping[str, float]) -> Metric:
+    definition = DEFINITIONS[name]
+    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+    if not isinstance(value, Mapping):
+        return kind(PREFIX + name, definition.help, value)
+    family = kind(PREFIX + name, definition.help, labels=(definition.label,))
+    for label, each in value.items():
+        family.add_metric((label,), each)
+    return family
+
+
+def _histogram(name: str, latencies: Latencies) -> Metric:
+    counts, sums_us = zip(*latencies.buckets.copy(), strict=True)  # Another thread may be adding to the original.
+    buckets = list(zip(BOUNDS, accumulate(counts), strict=True))
+    return HistogramMetricFamily(PREFIX + name, HISTOGRAMS[name], buckets=buckets, sum_value=sum(sums_us) / 1e6)
+
+
+def _states(*current: str) -> dict[str, float]:
+    return {label: name in current for name, label in STATES.items()}
+
+
+def _without_node(repair: RepairMode | None) -> Values:
+    yield "state", _states("loading" if repair is None else "repairing")
+    yield "loading_progress_ratio", PROGRESS.percent / 100
+    yield "accepts_writes", 0
+    yield "has_leader", 0
+    yield "is_leader", 0
+    if repair is not None:
+        yield "corrupt_entries", repair.damaged_entries
+
+
+def _from_info(node: Node) -> Values:
+    sections = node.status.sections()
+    fields: dict[str, Any] = {name: value for title in INFO_SECTIONS for name, value in sections[title]}
+    yield "state", _states(*fields["state"].split(", "))
+    yield "loading_progress_ratio", 1
+    yield "accepts_writes", not fields["why_no_writes"]
+    yield "checkpoint_failing", fields["rdb_last_bgsave_status"] != "ok"
+    if node.raft.leading is not None:
+        diverged = {each.rpartition("@")[0] for each in fields["histories_differ"].split(",")}
+        yield "peer_diverged", {peer: peer in diverged for peer in node.raft.peers}
+    for name, definition in DEFINITIONS.items():
+        if field := definition.field:
+            yield name, fields[field] / 1000 if field.endswith("_ms") else fields[field]
+
+
+def _replication(node: Node) -> Values:
+    raft, leader = node.raft, node.raft.leading
+    yield "has_leader", raft.leader is not None
+    yield "is_leader", leader is not None
+    commit_seq = max(raft.commit_seq, node.catch_up.known_commit_seq(raft.term))
+    yield "lag_entries", max(0, commit_seq - node.applier.applied_seq)
+    peers: dict[str, dict[str, Any]] = {peer: dict(node.status.member_fields(peer)) for peer in raft.peers}
+    yield "peer_reachable", {peer: fields["alive"] for peer, fields in peers.items()}
+    if leader is not None:
+        yield "peer_lag_entries", {peer: fields["lag"] for peer, fields in peers.items() if "lag" in fields}
+        usable = (each["alive"] and each.get("room", 1) and leader.progress[id].voting for id, each in peers.items())
+        yield "members_available", raft.has_disk_space + sum(usable)
+
+
+def _storage(node: Node) -> Values:
+    checkpoints = node.checkpoints
+    yield "corrupt_entries", node.scrubbing.damaged_entries
+    yield "checkpoint_corrupt", checkpoints.is_corrupt
+    if checkpoints.newest is not None:
+        yield "checkpoint_timestamp_seconds", checkpoints.folded_wall_ms / 1000
+
+
+def _usage(node: Node) -> Values:
+    databases = {str(number): db for number, db in node.applier.keyspace.databases.items() if db.count}
+    yield "keys", {"0": 0} | {number: db.count for number, db in databases.items()}
+    yield "expiring_keys", {"0": 0} | {number: db.expiries.count for number, db in databases.items()}
+    commands = {name.lower(): calls for name, calls in node.sessions.stats.counts()}
+    yield "commands_total", {name: calls.calls for name, calls in commands.items()}
+    yield "command_errors_total", {name: calls.failed + calls.rejected for name, calls in commands.items()}
+
+
+def _security(hub: Hub) -> Values:
+    yield "access_denied_total", hub.access.denials.totals
+    failed = str(dict(hub.access.runtime_fields()).get("reload_failed", "")).split(",")
+    yield "reload_failed", {part: part in failed for part in RELOADED_PARTS}
+    if (tls := hub.tls_guard.tls) is not None:
+        yield "tls_certificate_expiry_timestamp_seconds", tls.expires_s
+        yield "tls_ca_expiry_timestamp_seconds", tls.ca_expires_s
+        yield "tls_handshake_failures_total", hub.tls_guard.handshakes_failed

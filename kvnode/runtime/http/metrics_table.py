@@ -1,0 +1,115 @@
+"""The name, help text and label of every metric except those of the process. docs/METRICS.md lists the same metrics.
+
+Every name gets the prefix `kvnode_`. A name that ends in `_total` is a counter.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Definition(NamedTuple):
+    """`field` is the INFO field that supplies the value, if one does. Fields in milliseconds become seconds."""
+
+    help: str
+    field: str = ""
+    label: str = ""
+
+
+INFO_HELP: Final = "Always 1. The labels identify the member and its release."
+HISTOGRAMS: Final = {
+    "fsync_duration_seconds": "Duration of the fsyncs of the log and its metadata files.",
+    "commit_duration_seconds": "Time from append to commit of the batches that this node committed as leader.",
+}
+STATES: Final = {
+    "loading": "loading",
+    "repairing": "repairing",
+    "catching up": "catching_up",
+    "cut off": "no_quorum",
+    "no leader": "no_leader",
+    "no vote": "non_voter",
+    "damage": "corrupt",
+    "strays": "diverged",
+    "incompatible": "incompatible",
+    "disk full": "disk_full",
+    "slow disk": "slow_disk",
+    "no checkpoints": "no_checkpoints",
+}
+"""Maps each state of INFO to its label in `kvnode_state`."""
+
+D = Definition
+DEFINITIONS: Final = {
+    # The node
+    "state": D("1 for each state that the node is in. All are 0 on a healthy node.", label="state"),
+    "accepts_writes": D("1 if the node can execute writes or forward them to a leader."),
+    "loading_progress_ratio": D("The share of the log that has been read at startup. 1 once it is loaded."),
+    "cluster_version": D("The cluster version in effect.", "cluster_version"),
+    "clock_skew_seconds": D("This machine's wall clock minus cluster time.", "clock_skew_ms"),
+    # Elections and replication
+    "has_leader": D("1 if the node knows a leader."),
+    "is_leader": D("1 if the node is the leader."),
+    "is_voter": D("1 if the node may vote.", "may_vote"),
+    "term": D("The current Raft term.", "term"),
+    "leader_changes_total": D("Terms in which the node has known a leader.", "leader_changes"),
+    "elections_started_total": D("Elections in which the node was a candidate.", "elections_started"),
+    "last_seq": D("The seq (log index) of the last entry in the log.", "last_seq"),
+    "durable_seq": D("The last seq that is fsynced on this node.", "durable_seq"),
+    "commit_seq": D("The last seq known to be on a quorum.", "commit_seq"),
+    "applied_seq": D("The last seq that is visible to reads.", "applied_seq"),
+    "lag_entries": D("Entries that the node knows to be committed but has not applied."),
+    "catch_up_entries_received_total": D("Missed entries fetched from the leader.", "catch_up_entries_received"),
+    "members": D("The number of members of the cluster."),
+    "quorum": D("The number of members that form a quorum."),
+    "members_available": D("At the leader: the members that are reachable, may vote and have disk space."),
+    "peer_reachable": D("1 if the peer is connected. The leader also requires recent replies.", label="peer"),
+    "peer_lag_entries": D("At the leader: entries that the peer has not acknowledged.", label="peer"),
+    # Disk
+    "log_size_bytes": D("The size of the retained log.", "log_bytes"),
+    "log_written_bytes_total": D("Bytes appended to the log.", "log_bytes_written"),
+    "disk_free_bytes": D("Space available to the node on the file system of the data directory."),
+    "disk_size_bytes": D("The size of that file system."),
+    "disk_full": D("1 if the node has stopped appending for lack of space.", "disk_full"),
+    "disk_needed_bytes": D("How much space to add to a full disk.", "disk_bytes_needed"),
+    "disk_stalled_seconds": D("How long the disk has completed no pending write.", "disk_stalled_ms"),
+    # Checkpoints
+    "checkpoints_made_total": D("Checkpoints that the node has built."),
+    "checkpoints_received_total": D("Checkpoints that the node has fetched from a peer."),
+    "checkpoint_failures_total": D("Failed attempts to build or verify a checkpoint."),
+    "checkpoint_failing": D("1 from a failed attempt until that checkpoint or a later one succeeds."),
+    "checkpoint_seq": D("The seq of the newest checkpoint, or 0.", "checkpoint_seq"),
+    "checkpoint_size_bytes": D("The size of the newest checkpoint, or 0.", "checkpoint_bytes"),
+    "checkpoint_timestamp_seconds": D("The Unix time of the newest checkpoint, if there is one."),
+    # Corruption and divergence
+    "corruptions_found_total": D("Times that corruption was found, at startup or later.", label="kind"),
+    "corruptions_repaired_total": D("Log ranges repaired from peers, and checkpoints rebuilt.", label="kind"),
+    "corrupt_entries": D("Entries that are corrupt on disk and await repair."),
+    "checkpoint_corrupt": D("1 if the newest checkpoint is corrupt and cannot be rebuilt locally."),
+    "divergences_total": D("Diverged logs truncated here, and checkpoints that differed from a peer's.", label="kind"),
+    "peer_diverged": D("At the leader: 1 if the peer has committed entries that the leader lacks.", label="peer"),
+    "scrub_passes_total": D("Completed checksum scans of the log.", "scrub_passes"),
+    "scrub_read_bytes_total": D("Bytes read by those scans.", "scrub_bytes_read"),
+    "scrub_seq": D("The position of the current scan, or 0 between scans.", "scrub_at_seq"),
+    # Data
+    "keys": D("Keys in database 0 and in each other database that has any.", label="db"),
+    "expiring_keys": D("Keys with a TTL.", label="db"),
+    "expired_keys_total": D("Keys that this node has expired as leader.", "expired_keys"),
+    "dataset_bytes": D("The size of the data as maxmemory counts it.", "dataset_bytes"),
+    "maxmemory_bytes": D("The limit on that size, or 0 for none.", "maxmemory_bytes"),
+    # Clients
+    "clients": D("Open client connections."),
+    "clients_max": D("The limit on client connections."),
+    "blocked_clients": D("Clients that wait in a blocking command.", "blocked_clients"),
+    "connections_received_total": D("Client connections received.", "total_connections_received"),
+    "connections_rejected_total": D("Client connections refused because of clients_max.", "rejected_connections"),
+    "commands_received_total": D("Commands received from this node's clients.", "total_commands_processed"),
+    "commands_total": D("Commands executed on this node, which is the leader for writes.", label="command"),
+    "command_errors_total": D("Commands that failed or were rejected on this node.", label="command"),
+    "client_received_bytes_total": D("Bytes received from clients.", "total_net_input_bytes"),
+    "client_sent_bytes_total": D("Bytes sent to clients.", "total_net_output_bytes"),
+    # Security
+    "access_denied_total": D("Failed logins, and commands denied by a user's rules.", label="reason"),
+    "reload_failed": D("1 if the last reload of this part failed.", label="part"),
+    "tls_certificate_expiry_timestamp_seconds": D("The Unix time at which this node's certificate expires."),
+    "tls_ca_expiry_timestamp_seconds": D("The Unix time at which the certificate of its CA expires."),
+    "tls_handshake_failures_total": D("Failed TLS handshakes."),
+}
