@@ -14,6 +14,9 @@ class CatchUp:
         self.entries_received = 0
         self.bytes_received = 0
         self._to = 0
+        self._first_seq = self._last_seq = 0  # the range that has arrived in this catch-up
+        self._leader = ""
+        self._senders: set[str] = set()
         self._entries_before = self._bytes_before = 0
         self._started_ms = 0.0
         self._lag_term = self._lag_seq = 0
@@ -29,11 +32,15 @@ class CatchUp:
         """Return the leader's commit seq as of the last time that this node lacked entries in `term`, or 0."""
         return self._lag_seq if term == self._lag_term else 0
 
-    def expect(self, to_seq: int) -> None:
-        """Record that, according to the leader, this node missed the entries up to `to_seq`."""
+    def expect(self, leader: str, to_seq: int) -> None:
+        """Record that, according to `leader`, this node missed the entries up to `to_seq`."""
+        if to_seq:
+            self._leader = leader
         if to_seq > self._to:
             if not self._to:
                 self._started_ms = self._turn.now_ms
+                self._first_seq = self._last_seq = 0
+                self._senders.clear()
                 self._entries_before, self._bytes_before = self.entries_received, self.bytes_received
             self._to = to_seq
 
@@ -41,7 +48,11 @@ class CatchUp:
         """Count a record appended from the leader. Return whether it contains missed entries."""
         if record.first_seq > self._to:
             return False
-        self.entries_received += min(record.last_seq, self._to) - record.first_seq + 1
+        if not self._first_seq or record.first_seq < self._first_seq:
+            self._first_seq = record.first_seq
+        self._last_seq = min(record.last_seq, self._to)
+        self._senders.add(self._leader)
+        self.entries_received += self._last_seq - record.first_seq + 1
         self.bytes_received += record.size
         return True
 
@@ -51,8 +62,10 @@ class CatchUp:
         fields: dict[str, object] = {
             "entries": self.entries_received - self._entries_before,
             "bytes": self.bytes_received - self._bytes_before,
-            "to_seq": self._to,
+            "to_seq": self._last_seq or self._to,
             "ms": round(self._turn.now_ms - self._started_ms, 1),
+            "from_seq": self._first_seq,
+            "from_members": ",".join(sorted(self._senders)),
         }
         self._to = 0
         self._turn.log_event("info", "caught up", fields)

@@ -35,6 +35,7 @@ from kvnode.node.peers import Peers
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
+from kvnode.node.reports.reporter import Reporter
 from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.services import Services
 from kvnode.node.sessions.clients import Clients
@@ -137,6 +138,7 @@ class Node:
             self.time,
             log_counters,
         )
+        self.reporter = Reporter(self.peers, self.status)
         self.late_applier = DeferredApplier(turn, raft, applier)
         self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
         self.services = services = Services(
@@ -177,6 +179,7 @@ class Node:
             "on_received": self.restart.on_received,
             **self.checkpoints.handlers(),
             "on_set_aside": self.restart.on_set_aside,
+            "on_status_wanted": self.reporter.ask,
             "on_shutdown": services.transfer.shut_down,
         }
         self._message_handlers: dict[type, Callable[..., object]] = {  # All other messages go to Raft.
@@ -188,6 +191,7 @@ class Node:
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
             **self.time.message_handlers(),
+            **self.reporter.message_handlers(),
             **services.message_handlers(),
         }
 
@@ -385,7 +389,7 @@ class Node:
             handler(peer, message)
             return
         if isinstance(message, m.Append) and (message.catch_up_to or message.commit_seq > message.last_seq):
-            self.catch_up.expect(message.catch_up_to)
+            self.catch_up.expect(peer, message.catch_up_to)
             self.catch_up.note_lag(message.term, message.commit_seq)
         self.raft.step(peer, message, self.present.now_ms)  # type: ignore[arg-type]
         if self.raft.output.disk:

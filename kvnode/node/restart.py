@@ -61,6 +61,7 @@ class Restart:
     def on_received(self, seq: int) -> None:
         """Restart the node. Startup installs the received checkpoint."""
         self._turn.incidents.checkpoints_received += 1
+        self._receiving.log_completion(seq)
         self._leave(INSTALLS)
         self._turn.outputs.restart = True
 

@@ -18,6 +18,7 @@ from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.record_validation import find_damage
+from kvnode.node.reports.messages import FIELD_RULES, StatusQuery, StatusReport
 from kvnode.raft import messages as m
 from kvnode.store.database import DATABASES
 
@@ -249,6 +250,8 @@ PeerMessage = (
     | TransferReply
     | ShuttingDown
     | SubscriberCounts
+    | StatusQuery
+    | StatusReport
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -298,6 +301,8 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     TransferReply,
     ShuttingDown,
     SubscriberCounts,
+    StatusQuery,
+    StatusReport,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -311,7 +316,7 @@ _BITS: Final = dict.fromkeys(("term", "last_term", "term_there", "wall_ms", "clu
     ("checksum", "last_checksum", "after_checksum"), 32
 )
 """The width of integer fields in bits. The default is 63."""
-_TERM_0: Final = (m.PreVoteReply, AdmissionAnswer, Forward)
+_TERM_0: Final = (m.PreVoteReply, AdmissionAnswer, Forward, StatusReport)
 """Messages that may carry term 0. All others need a real term, because term 0 has no leader and no candidates."""
 REQUESTS_MAX: Final = 16 * 1024
 """Limit on the requests in one Forward. It exceeds the number of commands that a node runs in a turn."""
@@ -347,6 +352,7 @@ _BY_NAME: Final[dict[str, Rule]] = {
     "seqs": some(is_number, 1, COMPARED_SEQS_MAX),
     "checksums": some(lambda value: value is None or _is_checksum(value), 1, COMPARED_SEQS_MAX),
     "reason": lambda value: type(value) is str and len(value) <= REASON_CHARS_MAX,
+    **FIELD_RULES,
 }
 """Rules for fields that need more than a type check or an integer range."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import os
 import socket
 import termios
 import time
@@ -26,6 +27,7 @@ from kvnode.node.links import TLS_REQUIRED, WRONG_PORT
 from kvnode.node.long_turns import extra_wait_ms
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
+from kvnode.node.reports.timeline import Timeline
 from kvnode.node.wire import DATA
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.output_limits import OutputLimits
@@ -62,6 +64,7 @@ class Hub:
     ) -> None:
         self.config = config
         self.access = Access()
+        self.timeline = Timeline(config.id, os.urandom(8).hex(), time.monotonic() * 1000)
         self.tls_guard = TlsGuard(loop, logger)
         self.machine: Node | RepairMode | None = None
         self.node: Node | None = None

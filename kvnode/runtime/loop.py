@@ -8,7 +8,6 @@ connections and threads, and the same process reopens the log for the next incar
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 import time
 from collections import deque
@@ -27,6 +26,7 @@ from kvnode.runtime.garbage import collect_garbage
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
 from kvnode.runtime.log_writer import LogReader, LogWriter
 from kvnode.runtime.pulse import PulseThread
+from kvnode.runtime.timeline_logger import TimelineLogger
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.watchdog import Watchdog
 
@@ -52,6 +52,7 @@ class Runtime:
         self.loop = loop
         self.logger = logger
         self.hub = Hub(config, loop, logger, self._turn)
+        self.timeline_logger = TimelineLogger(logger, self.hub.timeline)
         self.client_servers: list[asyncio.Server] = []
         self.watchdog = Watchdog(logger, lambda: self.hub.machine is not None)
         self.pulse_thread = PulseThread(config.heartbeat_ms / 2, lambda: self.hub.node, self._fail_from_thread)
@@ -65,7 +66,6 @@ class Runtime:
         self._log: WriteAheadLog | DamagedLog
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0.0
-        self._run_id = os.urandom(8).hex()
         self._is_draining = False
         self._stop_deadline_s = 0.0
         self._affinity: Affinity | None = None
@@ -77,7 +77,8 @@ class Runtime:
         if self.hub.node is None:
             PROGRESS.why = SET_ASIDE
         else:
-            self.hub.node.peers.links.compatibility.run_id = self._run_id
+            self.hub.node.peers.links.compatibility.run_id = self.hub.timeline.run_id
+            self.hub.node.reporter.timeline = self.hub.timeline
         self.over = self.loop.create_future()
         self._log = log
         self._writer = Worker("log writer", LogWriter(log, self._post_from_thread), self._fail_from_thread)
@@ -251,7 +252,7 @@ class Runtime:
             if link_id in links:
                 links[link_id].transport.close()
         for level, event, fields in outputs.log_events:
-            getattr(self.logger, level)(event, **fields)
+            self.timeline_logger.log(level, event, **fields)
 
     def _pause(self, session_ids: tuple[int, ...], is_paused: bool) -> None:
         for client in [self.hub.clients[id] for id in session_ids if id in self.hub.clients]:
@@ -316,7 +317,7 @@ class Runtime:
             self._stop()
             return
         self._is_draining = True
-        self.logger.info("stopping")
+        self.timeline_logger.log("info", "stopping")
         for server in self.client_servers:
             server.close()
         self._stop_deadline_s = self.loop.time() + DRAIN_S_MAX

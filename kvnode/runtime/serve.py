@@ -203,7 +203,8 @@ async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> No
     """Run one incarnation after another, until the process is asked to stop or fails."""
     incarnations_without_node = 0
     while True:
-        opening = asyncio.ensure_future(open_machine(config, runtime.hub.access, logger, runtime.resend))
+        access = runtime.hub.access
+        opening = asyncio.ensure_future(open_machine(config, access, runtime.timeline_logger, runtime.resend))
         waits: list[asyncio.Future[Any]] = [opening, runtime.stopped]
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         if not opening.done():  # The process is stopping while the log is still being read.

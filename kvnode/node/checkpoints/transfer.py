@@ -33,6 +33,7 @@ class CheckpointReceiver:
         self.seq = self.size = self.offset = 0
         self._turn = turn
         self._least_seq = 0
+        self._senders: set[str] = set()
         self._ask_due_ms = inf
 
     def begin(self, least_seq: int, reason: str) -> None:
@@ -63,6 +64,7 @@ class CheckpointReceiver:
 
     def _begin_with_the_newest(self, pause_ms: float = PIECE_PAUSE_MS) -> None:
         self.seq = self.size = self.offset = 0
+        self._senders.clear()
         self._ask_due_ms = self._turn.now_ms + pause_ms
 
     # Replies from peers
@@ -74,6 +76,7 @@ class CheckpointReceiver:
         if answer.seq != self.seq or (self.size and answer.size != self.size):
             return ENDS
         self.size = answer.size
+        self._senders.add(peer)
         self.fetcher.stop()
         self._turn.outputs.disk.append(SavePiece(self.seq, self.offset, answer.records, self.size))
         return None
@@ -92,6 +95,10 @@ class CheckpointReceiver:
         if seq >= self._least_seq:
             self.seq, self.offset = seq, size
         self._ask()
+
+    def log_completion(self, seq: int) -> None:
+        fields: dict[str, object] = {"seq": seq, "bytes": self.size, "from_members": ",".join(sorted(self._senders))}
+        self._turn.log_event("info", "checkpoint fetched", fields)
 
     def on_piece_saved(self, seq: int, offset: int, bad: str) -> None:
         if bad:

@@ -313,6 +313,7 @@ class RepairMode:
     def on_received(self, seq: int) -> None:
         """Reopen the log, which installs the checkpoint that was received."""
         self.present.incidents.checkpoints_received += 1
+        self._receiving.log_completion(seq)
         self.present.outputs.restart = True
 
     def on_checkpoint_read(self, link_id: int, token: int, seq: int, size: int, data: bytes) -> None:

@@ -1,0 +1,1 @@
+"""Status reports, which let one node show the positions and the recent events of all members."""

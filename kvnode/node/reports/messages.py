@@ -1,0 +1,80 @@
+"""The peer messages that ask for a member's status and report it.
+
+They use the control channel, so they never wait behind records. Its frame limit keeps them too small to delay a
+heartbeat, and a long timeline therefore takes several queries.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
+
+EVENTS_MAX: Final = 40
+"""Limit on the events in one report."""
+TEXT_CHARS_MAX: Final = 300
+NAME_CHARS_MAX: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class StatusQuery:
+    """Asks for a StatusReport. The sender has the events up to number `after_event` of the process `run_id`.
+
+    `token` is returned in the report. Both messages are sent only to members that support cluster version 2."""
+
+    token: int
+    run_id: str
+    after_event: int
+
+
+@dataclass(frozen=True, slots=True)
+class StatusReport:
+    """The sender's state. Most fields are those of INFO.
+
+    match_seqs, responsive   from a leader, for each member in id order: the seq that it has acknowledged, and whether
+                             it replies; empty from other members
+    events                   rows of [number, age in ms, kind, text, from_seq, to_seq], oldest first; a seq of 0 is none
+    has_more_events          whether newer events did not fit
+    """
+
+    token: int
+    run_id: str
+    version: str
+    role: str
+    state: str
+    term: int
+    oldest_seq: int
+    checkpoint_seq: int
+    last_seq: int
+    durable_seq: int
+    commit_seq: int
+    applied_seq: int
+    keys: int
+    uptime_ms: int
+    commits: int
+    commit_total_us: int
+    fsyncs: int
+    fsync_total_us: int
+    catch_up_entries_received: int
+    match_seqs: list[int]
+    responsive: list[bool]
+    events: list[list[Any]]
+    has_more_events: bool
+
+
+def _text(chars_max: int) -> Rule:
+    return lambda value: type(value) is str and len(value) <= chars_max and value.isprintable()
+
+
+EVENT_FIELDS: Final = 6
+"""Later releases may add fields to an event, which are ignored."""
+_is_name: Final = _text(NAME_CHARS_MAX)
+_is_event: Final = row_of(number(1), number(bits=48), _is_name, _text(TEXT_CHARS_MAX), is_number, is_number)
+FIELD_RULES: Final[dict[str, Rule]] = {
+    **dict.fromkeys(("run_id", "version", "role", "state"), _is_name),
+    "match_seqs": some(is_number),
+    "responsive": some(is_a(bool)),
+    "events": some(lambda row: type(row) is list and _is_event(row[:EVENT_FIELDS]), most=EVENTS_MAX),
+}
+"""The rules for the fields that need more than a type check or an integer range (see wire.py)."""

@@ -1,0 +1,122 @@
+"""Sends status queries when the runtime asks for them, and answers those of peers. It sends nothing by itself.
+
+Safety: neither message is sent to a member below cluster version 2, because releases 0.1.0 and 0.2.0 close a link that
+carries an unknown message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvnode import __version__, versions
+from kvnode.node.peers import Peers
+from kvnode.node.reports.messages import EVENTS_MAX, StatusQuery, StatusReport
+from kvnode.node.reports.timeline import Timeline
+from kvnode.node.status import NodeStatus
+from kvnode.node.wire import CONTROL
+
+EVENT_BYTES_MAX: Final = 2500
+"""The space for events in one report. The other fields fit into the rest of a control frame."""
+EVENT_OVERHEAD_BYTES: Final = 55
+"""An upper bound on the encoded size of an event without its text."""
+SILENCE_MS: Final = 1000.0
+"""A member that should reply counts as unresponsive after this long, or after an election timeout if that is longer."""
+
+_INFO_FIELDS: Final = (
+    "term",
+    "oldest_seq",
+    "checkpoint_seq",
+    "last_seq",
+    "durable_seq",
+    "commit_seq",
+    "applied_seq",
+    "keys",
+    "commits",
+    "commit_total_us",
+    "fsyncs",
+    "fsync_total_us",
+    "catch_up_entries_received",
+)
+
+
+class Reporter:
+    """The runtime replaces `timeline` with that of the process, and `on_report` if it shows the cluster's status."""
+
+    def __init__(self, peers: Peers, status: NodeStatus) -> None:
+        self.timeline = Timeline(peers.raft.id, "", status.turn.now_ms)
+        self.on_report: Callable[[str, StatusReport], None] = lambda peer, report: None
+        self.silence_ms = max(SILENCE_MS, status.config.election_timeout_ms)
+        self._peers = peers
+        self._status = status
+        self._turn = status.turn
+        self._answered_turn: dict[str, int] = {}
+
+    def message_handlers(self) -> dict[type, Callable[..., object]]:
+        return {StatusQuery: self._on_query, StatusReport: lambda peer, report: self.on_report(peer, report)}
+
+    def can_exchange(self, peer: str) -> bool:
+        """Whether there is a link to the peer on which both sides allow these messages.
+
+        `levels` comes from a link that the peer dialed, so it may still describe the process before a downgrade."""
+        links = self._peers.links
+        link = links.dialed.get((peer, CONTROL))
+        if link is None:
+            return False
+        level = min(link.info.supported, links.levels.get(peer, 0), self._status.config.cluster_version_max)
+        return level >= versions.STATUS_REPORTS
+
+    def ask(self, peer: str, query: StatusQuery) -> None:
+        if self.can_exchange(peer):
+            self._peers.send(peer, query)
+
+    def _on_query(self, peer: str, query: StatusQuery) -> None:
+        """Answer one query per peer and turn, because many can pile up while this process is suspended."""
+        if self.can_exchange(peer) and self._answered_turn.get(peer) != self._turn.number:
+            self._answered_turn[peer] = self._turn.number
+            after_event = query.after_event if query.run_id == self.timeline.run_id else 0
+            self._peers.send(peer, self.report(query.token, after_event))
+
+    def report(self, token: int = 0, after_event: int | None = None) -> StatusReport:
+        """Return this node's report. It has no events if `after_event` is None."""
+        raft, now_ms, sections = self._peers.raft, self._turn.now_ms, self._status.sections()
+        info: dict[str, Any] = dict([*sections["Persistence"], *sections["Raft"]])
+        events, has_more_events = ([], False) if after_event is None else self._events_after(after_event)
+        match_seqs, responsive = self._followers()
+        return StatusReport(
+            token=token,
+            run_id=self.timeline.run_id,
+            version=__version__,
+            role=str(raft.role),
+            state=info["state"],
+            uptime_ms=max(0, int(now_ms - self.timeline.started_ms)),
+            match_seqs=match_seqs,
+            responsive=responsive,
+            events=events,
+            has_more_events=has_more_events,
+            **{name: info.get(name, 0) for name in _INFO_FIELDS},
+        )
+
+    def _followers(self) -> tuple[list[int], list[bool]]:
+        raft, oldest_ms = self._peers.raft, self._turn.now_ms - self.silence_ms
+        if raft.leading is None:
+            return [], []
+        members = [raft.leading.progress.get(member) for member in sorted(raft.members)]  # None is this node.
+        return (
+            [raft.durable_seq if each is None else each.match_seq for each in members],
+            [each is None or (each.peer in raft.links and each.heard_ms >= oldest_ms) for each in members],
+        )
+
+    def _events_after(self, number: int) -> tuple[list[list[Any]], bool]:
+        """Return the oldest events after `number` that fit into a report, and whether there are more."""
+        rows: list[list[Any]] = []
+        size = 0
+        for event in self.timeline.events.all():
+            if event.number <= number:
+                continue
+            size += EVENT_OVERHEAD_BYTES + len(event.text.encode())
+            if size > EVENT_BYTES_MAX or len(rows) == EVENTS_MAX:
+                return rows, True
+            age_ms = max(0, round(self._turn.now_ms - event.at_ms))
+            rows.append([event.number, age_ms, event.kind, event.text, event.from_seq, event.to_seq])
+        return rows, False

@@ -1,0 +1,73 @@
+"""The recent events of a member, such as elections and catch-ups. They are kept in memory only."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from kvnode import __version__
+from kvnode.node.reports import sentences
+from kvnode.node.reports.messages import TEXT_CHARS_MAX
+
+EVENTS_PER_KIND: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class TimelineEvent:
+    """`number` counts the events of the process `run_id` from 1. `at_ms` is on this process's monotonic clock.
+
+    `from_seq` and `to_seq` are 0 if they do not apply."""
+
+    run_id: str
+    number: int
+    at_ms: float
+    kind: str
+    text: str
+    from_seq: int = 0
+    to_seq: int = 0
+
+
+class RecentEvents:
+    """Keeps the newest events of each kind, so that frequent ones cannot displace rare ones."""
+
+    def __init__(self) -> None:
+        self._by_kind = {kind: deque[TimelineEvent](maxlen=EVENTS_PER_KIND) for kind in sentences.KINDS}
+
+    def add(self, event: TimelineEvent) -> None:
+        """Keep an event, unless its kind is one that only a later release knows."""
+        if event.kind in self._by_kind:
+            self._by_kind[event.kind].append(event)
+
+    def all(self) -> list[TimelineEvent]:
+        """Return the events, oldest first."""
+        events = [event for ring in self._by_kind.values() for event in ring]
+        return sorted(events, key=lambda event: (event.at_ms, event.number))
+
+
+class Timeline:
+    """The events of this process. The runtime owns it, so that it outlives a reopening of the log."""
+
+    def __init__(self, member: str, run_id: str, now_ms: float) -> None:
+        self.run_id = run_id
+        self.started_ms = now_ms
+        self.events = RecentEvents()
+        self._member = member
+        self._count = 0
+        self._lost_peers: set[object] = set()
+        self._add(now_ms, sentences.START, f"{member} started with kvnode {__version__}.", 0, 0)
+
+    def record(self, now_ms: float, event: str, fields: Mapping[str, object]) -> None:
+        """Add an event of the server log, if it is one that the timeline shows."""
+        if event == sentences.MEMBER_LOST:
+            self._lost_peers.add(fields.get("member"))
+        elif event == sentences.MEMBER_REACHED and fields.get("member") not in self._lost_peers:
+            return  # The first connection to a peer is part of every start.
+        described = sentences.describe(self._member, event, fields)
+        if described is not None:
+            self._add(now_ms, *described)
+
+    def _add(self, now_ms: float, kind: str, text: str, from_seq: int, to_seq: int) -> None:
+        self._count += 1
+        self.events.add(TimelineEvent(self.run_id, self._count, now_ms, kind, text[:TEXT_CHARS_MAX], from_seq, to_seq))

@@ -1,0 +1,200 @@
+"""Builds the document of /status: the state of all members and their recent events.
+
+Peers are queried only on behalf of a request, and at most once per ROUND_MS however many requests there are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from math import inf
+from typing import Final
+
+from kvnode import __version__
+from kvnode.node.reports.messages import StatusQuery, StatusReport
+from kvnode.node.reports.timeline import TimelineEvent
+from kvnode.runtime.connections import Hub
+from kvnode.runtime.http.status_peer import PeerStatus
+from kvnode.runtime.loading import PROGRESS
+
+ROUND_MS: Final = 200.0
+WAIT_MS_MAX: Final = 150.0
+"""How long `refresh` waits for reports."""
+CLOCK_STEP_MS: Final = 20.0
+"""A smaller change of the wall clock is ignored, so that an event has the same time in every document."""
+
+REPORTED_FIELDS: Final = (
+    "role",
+    "state",
+    "term",
+    "run_id",
+    "version",
+    "oldest_seq",
+    "checkpoint_seq",
+    "last_seq",
+    "durable_seq",
+    "commit_seq",
+    "applied_seq",
+    "keys",
+    "uptime_ms",
+    "commits",
+    "commit_total_us",
+    "fsyncs",
+    "fsync_total_us",
+    "catch_up_entries_received",
+)
+
+
+class ClusterStatus:
+    """Collects the peers' reports. To answer a request, await `refresh` and then call `document`."""
+
+    def __init__(self, hub: Hub) -> None:
+        self._hub = hub
+        self._ids = sorted(hub.config.member_ids)
+        self._peers = {peer.id: PeerStatus() for peer in hub.config.peers}
+        self._round_ms = -inf
+        self._answered = asyncio.Event()  # set when no recent query lacks its answer
+        self._wall_offset_ms = 0.0
+
+    # Queries
+
+    async def refresh(self) -> None:
+        """Query the peers unless that was just done, and wait up to WAIT_MS_MAX for their reports."""
+        self._begin_round()
+        left_ms = self._round_ms + WAIT_MS_MAX - _now_ms()
+        if left_ms > 0 and self._awaits_answers():
+            try:
+                await asyncio.wait_for(self._answered.wait(), left_ms / 1000)
+            except TimeoutError:
+                return
+
+    def _begin_round(self) -> None:
+        node, now_ms = self._hub.node, _now_ms()
+        if node is None or now_ms - self._round_ms < ROUND_MS:
+            return
+        self._round_ms = now_ms
+        self._answered.clear()
+        node.reporter.on_report = self._on_report
+        for member, peer in self._peers.items():
+            if node.reporter.can_exchange(member):
+                self._send(member, peer.begin_round(now_ms))
+            else:
+                peer.is_answer_pending = False
+
+    def _send(self, member: str, query: StatusQuery | None) -> None:
+        if query is not None:
+            self._hub.post("on_status_wanted", member, query)
+
+    def _on_report(self, member: str, report: StatusReport) -> None:
+        self._send(member, self._peers[member].on_report(_now_ms(), report))
+        if not self._awaits_answers():
+            self._answered.set()
+
+    def _awaits_answers(self) -> bool:
+        return any(peer.is_answer_pending and peer.asked_ms >= self._round_ms for peer in self._peers.values())
+
+    # The document
+
+    def document(self) -> dict[str, object]:
+        """Return what is known now. This never waits, but it may query the peers for the next call."""
+        self._begin_round()
+        config, node, now_ms = self._hub.config, self._hub.node, _now_ms()
+        wall_ms = time.time() * 1000
+        if abs(wall_ms - now_ms - self._wall_offset_ms) > CLOCK_STEP_MS:
+            self._wall_offset_ms = wall_ms - now_ms
+        own = None if node is None else node.reporter.report()
+        followers = self._leaders_view(own, now_ms)
+        members = {member: self._peer(member, followers.get(member), now_ms) for member in self._peers}
+        members[config.id] = self._self(own, now_ms)
+        addresses = {member.id: member.client_address for member in config.members}
+        return {
+            "node": config.id,
+            "cluster_name": config.cluster_name,
+            "version": __version__,
+            "time_ms": int(now_ms + self._wall_offset_ms),
+            "leader": None if node is None else node.raft.leader,
+            "term": None if node is None else node.raft.term,
+            "why_no_writes": PROGRESS.why if node is None else node.status.why_no_writes(),
+            "members": [{"id": member, "address": addresses[member], **members[member]} for member in self._ids],
+            "events": self._events(),
+        }
+
+    def _self(self, own: StatusReport | None, now_ms: float) -> dict[str, object]:
+        fields = {"reachable": True, "report_age_ms": 0, **_fields_of(own)}
+        if own is None:
+            timeline = self._hub.timeline
+            uptime_ms = int(now_ms - timeline.started_ms)
+            fields.update(state="loading", run_id=timeline.run_id, version=__version__, uptime_ms=uptime_ms)
+        return fields
+
+    def _leaders_view(self, own: StatusReport | None, now_ms: float) -> dict[str, tuple[int, bool]]:
+        """Return each member's match seq and whether it replies to the leader, if the leader has reported recently."""
+        node, report = self._hub.node, own
+        if node is not None and node.raft.leader in self._peers:
+            leader = self._peers[node.raft.leader]
+            report = leader.report if now_ms - leader.reported_ms < node.reporter.silence_ms else None
+        if report is None or not len(report.match_seqs) == len(report.responsive) == len(self._ids):
+            return {}
+        return dict(zip(self._ids, zip(report.match_seqs, report.responsive, strict=True), strict=True))
+
+    def _peer(self, member: str, at_leader: tuple[int, bool] | None, now_ms: float) -> dict[str, object]:
+        """Describe a peer by its last report. If that is not recent, add what the leader knows."""
+        node, peer = self._hub.node, self._peers[member]
+        is_reachable = self._is_reachable(member, at_leader, now_ms)
+        if is_reachable and node is not None and not node.reporter.can_exchange(member):
+            peer.report, peer.reported_ms = None, -inf  # It came from the process before a downgrade.
+        report, age_ms = peer.report, now_ms - peer.reported_ms
+        fields = {"reachable": is_reachable, "report_age_ms": None if report is None else int(age_ms)}
+        described: dict[str, object] = {**fields, **_fields_of(report)}
+        if is_reachable and node is not None and age_ms < node.reporter.silence_ms:
+            return described
+        described["role"] = described["state"] = None
+        if is_reachable and node is not None and node.raft.leader is not None:
+            described["role"] = "leader" if member == node.raft.leader else "follower"
+        if at_leader is not None and at_leader[0]:
+            peer.match_seq = at_leader[0]
+        if peer.match_seq > (0 if report is None else report.durable_seq):
+            described["durable_seq"] = peer.match_seq
+            if report is not None:
+                described["last_seq"] = max(report.last_seq, peer.match_seq)
+        return described
+
+    def _is_reachable(self, member: str, at_leader: tuple[int, bool] | None, now_ms: float) -> bool:
+        """Whether this node is connected to the member, and the member is not known to be silent.
+
+        A suspended process keeps its connections. Followers exchange no heartbeats, so one follower learns about
+        another only from its reports or from the leader."""
+        node = self._hub.node
+        if node is None or not node.peers.is_up(member):
+            return False
+        heard_ms = max(self._peers[member].reported_ms, node.peers.links.heard_ms(member))
+        if now_ms - heard_ms < node.reporter.silence_ms:
+            return True
+        if at_leader is not None:
+            return at_leader[1]
+        return not node.reporter.can_exchange(member) and node.raft.leader not in (None, member)
+
+    def _events(self) -> list[dict[str, object]]:
+        by_member = {self._hub.config.id: self._hub.timeline.events} | {id: p.events for id, p in self._peers.items()}
+        events = [(member, event) for member, recent in by_member.items() for event in recent.all()]
+        events.sort(key=lambda each: each[1].at_ms)
+        return [self._event(member, event) for member, event in events]
+
+    def _event(self, member: str, event: TimelineEvent) -> dict[str, object]:
+        return {
+            "id": f"{member}-{event.run_id}-{event.number}",
+            "time_ms": int(event.at_ms + self._wall_offset_ms),
+            "member": member,
+            "kind": event.kind,
+            "text": event.text,
+            "from_seq": event.from_seq or None,
+            "to_seq": event.to_seq or None,
+        }
+
+
+def _fields_of(report: StatusReport | None) -> dict[str, object]:
+    return {name: None if report is None else getattr(report, name) for name in REPORTED_FIELDS}
+
+
+def _now_ms() -> float:
+    return time.monotonic() * 1000
