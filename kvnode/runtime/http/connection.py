@@ -16,7 +16,7 @@ from typing import Final, Protocol
 import h11
 
 from kvnode.members import Address
-from kvnode.runtime.http.messages import Request, Response, error_response
+from kvnode.runtime.http.messages import Deferred, Request, Response, error_response
 from kvnode.runtime.http.stream import Stream
 from kvnode.runtime.tls_guard import TlsGuard
 
@@ -49,7 +49,7 @@ PLAIN_REFUSAL: Final = _PLAIN_REFUSAL.encode_as_last()
 
 
 class Server(Protocol):
-    respond: Callable[[Request], Response]
+    respond: Callable[[Request], Response | Deferred]
 
     def add(self, connection: HttpConnection) -> None: ...
     def remove(self, connection: HttpConnection) -> None: ...
@@ -66,6 +66,7 @@ class HttpConnection:
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._input = bytearray()
         self._local = ""
+        self._deferred: tuple[h11.Request, Deferred] | None = None
         self._deadline_s = self.active_s + REQUEST_S
         self._is_idle = self._is_backed_up = self._has_input_ended = False
 
@@ -103,6 +104,12 @@ class HttpConnection:
         """Answer at most one request."""
         # Safety: The TLS settings may have been reloaded since the last request.
         if self._is_backed_up or self.stream.transport.is_closing() or self.stream.close_if_forbidden():
+            return
+        if self._deferred is not None:
+            request, deferred = self._deferred
+            if deferred.ready.done():
+                self._deferred = None
+                self._send(request, deferred.render())
             return
         try:
             event = self._parser.next_event()
@@ -153,8 +160,17 @@ class HttpConnection:
         else:
             parser.next_event()  # This is the end of the request.
             path = _PATH.findall(request.target.decode("latin-1"))[0] or "/"
-            response = self._server.respond(Request(path, headers, self.stream.address, self._local))
-        status = response.status
+            answer = self._server.respond(Request(path, headers, self.stream.address, self._local))
+            if isinstance(answer, Deferred):
+                self._deferred = (request, answer)
+                self._begin_deadline()
+                answer.ready.add_done_callback(lambda _: self._server.want_step(self))
+                return
+            response = answer
+        self._send(request, response)
+
+    def _send(self, request: h11.Request, response: Response) -> None:
+        parser, status = self._parser, response.status
         closes = parser.their_state is h11.SEND_BODY
         data = parser.send(h11.Response(status_code=status, reason=status.phrase, headers=response.headers(closes)))
         if request.method != b"HEAD":

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from collections.abc import Callable
 from dataclasses import dataclass
 from email.utils import formatdate
 from http import HTTPStatus
@@ -46,6 +48,14 @@ class Response:
         """Encode the response for a connection that has no valid request and is about to be closed."""
         lines = [f"HTTP/1.1 {self.status.value} {self.status.phrase}", *map(": ".join, self.headers(closes=True))]
         return "\r\n".join([*lines, "", ""]).encode() + self.body
+
+
+@dataclass(frozen=True, slots=True)
+class Deferred:
+    """A response that `render` returns once `ready` is done."""
+
+    ready: asyncio.Future[None]
+    render: Callable[[], Response]
 
 
 def json_response(status: HTTPStatus, document: object, *headers: tuple[str, str]) -> Response:

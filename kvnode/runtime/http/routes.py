@@ -11,7 +11,7 @@ from typing import Any, Final
 from kvnode.node.info import replication
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.login import refusal
-from kvnode.runtime.http.messages import Request, Response, error_response, json_response
+from kvnode.runtime.http.messages import Deferred, Request, Response, error_response, json_response
 
 REUSE_S: Final = 0.1
 """A rendered body is reused for this long."""
@@ -31,7 +31,7 @@ STATIC_FILES: Final = {
 NOT_FOUND: Final = error_response(HTTPStatus.NOT_FOUND, "not found; try /, /status, /metrics, /healthz or /readyz")
 FAILED: Final = error_response(HTTPStatus.INTERNAL_SERVER_ERROR, "internal error; see the server log")
 
-Handler = Callable[[Request], Response]
+Handler = Callable[[Request], Response | Deferred]
 
 
 class Routes:
@@ -58,7 +58,7 @@ class Routes:
             if file.exists():
                 self._pages[path] = _constant(Response(HTTPStatus.OK, file.read_bytes(), content_type))
 
-    def respond(self, request: Request) -> Response:
+    def respond(self, request: Request) -> Response | Deferred:
         path = request.path
         try:
             if path in self._probes:
@@ -67,10 +67,13 @@ class Routes:
                 return NOT_FOUND
             return refusal(request, self._hub.access, self._hub.config) or self._pages[path](request)
         except Exception as error:  # A handler only reads the node's state, so the node can go on.
-            if time.monotonic() >= self._next_error_s.get(path, 0.0):
-                self._next_error_s[path] = time.monotonic() + ERROR_INTERVAL_S
-                self._logger.error("HTTP request failed", path=path, reason=repr(error))
-            return FAILED
+            return self._failed(path, error)
+
+    def _failed(self, path: str, error: Exception) -> Response:
+        if time.monotonic() >= self._next_error_s.get(path, 0.0):
+            self._next_error_s[path] = time.monotonic() + ERROR_INTERVAL_S
+            self._logger.error("HTTP request failed", path=path, reason=repr(error))
+        return FAILED
 
     def _reuse(self, path: str, variant: str, render: Callable[[], Response]) -> Response:
         expires_s, response = self._reused.get((path, variant), (0.0, None))
@@ -85,8 +88,15 @@ class Routes:
         accept = request.headers.get(b"accept", b"").decode("latin-1")
         return self._reuse(request.path, accept, lambda: Response(HTTPStatus.OK, *self._metrics.render(accept)))
 
-    def _get_status(self, request: Request) -> Response:
-        return self._reuse(request.path, "", lambda: json_response(HTTPStatus.OK, self._status.document()))
+    def _get_status(self, request: Request) -> Response | Deferred:
+        answered = self._status.refresh()
+        return self._render_status() if answered is None else Deferred(answered, self._render_status)
+
+    def _render_status(self) -> Response:
+        try:
+            return self._reuse("/status", "", lambda: json_response(HTTPStatus.OK, self._status.document()))
+        except Exception as error:  # A deferred response is rendered outside `respond`.
+            return self._failed("/status", error)
 
     def _health(self, request: Request) -> Response:
         return json_response(HTTPStatus.OK, {"alive": True})

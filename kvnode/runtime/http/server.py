@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.connection import HttpConnection
-from kvnode.runtime.http.messages import Request, Response
+from kvnode.runtime.http.messages import Deferred, Request, Response
 from kvnode.runtime.http.routes import Routes
 from kvnode.runtime.http.stream import Stream
 
@@ -25,7 +25,7 @@ class HttpServer:
     """Each iteration of the event loop gives one step to one connection, in round-robin order."""
 
     def __init__(self, hub: Hub, loop: asyncio.AbstractEventLoop, logger: Any, connections_max: int) -> None:
-        self.respond: Callable[[Request], Response] = Routes(hub, logger).respond
+        self.respond: Callable[[Request], Response | Deferred] = Routes(hub, logger).respond
         self._hub = hub
         self._loop = loop
         self._logger = logger

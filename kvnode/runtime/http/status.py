@@ -19,7 +19,7 @@ from kvnode.runtime.loading import PROGRESS
 
 ROUND_MS: Final = 200.0
 WAIT_MS_MAX: Final = 150.0
-"""How long `refresh` waits for reports."""
+"""How long a request waits for reports."""
 CLOCK_STEP_MS: Final = 20.0
 """A smaller change of the wall clock is ignored, so that an event has the same time in every document."""
 
@@ -46,40 +46,42 @@ REPORTED_FIELDS: Final = (
 
 
 class ClusterStatus:
-    """Collects the peers' reports. To answer a request, await `refresh` and then call `document`."""
+    """Collects the peers' reports. To answer a request, call `refresh`, wait for its result and call `document`."""
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
         self._ids = sorted(hub.config.member_ids)
         self._peers = {peer.id: PeerStatus() for peer in hub.config.peers}
         self._round_ms = -inf
-        self._answered = asyncio.Event()  # set when no recent query lacks its answer
+        self._answered: asyncio.Future[None] | None = None
         self._wall_offset_ms = 0.0
 
     # Queries
 
-    async def refresh(self) -> None:
-        """Query the peers unless that was just done, and wait up to WAIT_MS_MAX for their reports."""
-        self._begin_round()
-        left_ms = self._round_ms + WAIT_MS_MAX - _now_ms()
-        if left_ms > 0 and self._awaits_answers():
-            try:
-                await asyncio.wait_for(self._answered.wait(), left_ms / 1000)
-            except TimeoutError:
-                return
+    def refresh(self) -> asyncio.Future[None] | None:
+        """Query the peers unless that was just done.
 
-    def _begin_round(self) -> None:
+        Return a future that completes when they have answered, or after WAIT_MS_MAX. Return None if none is due."""
         node, now_ms = self._hub.node, _now_ms()
-        if node is None or now_ms - self._round_ms < ROUND_MS:
-            return
+        if node is None or self._answered is not None or now_ms - self._round_ms < ROUND_MS:
+            return self._answered
         self._round_ms = now_ms
-        self._answered.clear()
         node.reporter.on_report = self._on_report
         for member, peer in self._peers.items():
             if node.reporter.can_exchange(member):
                 self._send(member, peer.begin_round(now_ms))
             else:
                 peer.is_answer_pending = False
+        if self._awaits_answers():
+            loop = asyncio.get_running_loop()
+            self._answered = loop.create_future()
+            loop.call_later(WAIT_MS_MAX / 1000, self._end_wait, self._answered)
+        return self._answered
+
+    def _end_wait(self, answered: asyncio.Future[None] | None) -> None:
+        if answered is not None and answered is self._answered:
+            self._answered = None
+            answered.set_result(None)
 
     def _send(self, member: str, query: StatusQuery | None) -> None:
         if query is not None:
@@ -88,7 +90,7 @@ class ClusterStatus:
     def _on_report(self, member: str, report: StatusReport) -> None:
         self._send(member, self._peers[member].on_report(_now_ms(), report))
         if not self._awaits_answers():
-            self._answered.set()
+            self._end_wait(self._answered)
 
     def _awaits_answers(self) -> bool:
         return any(peer.is_answer_pending and peer.asked_ms >= self._round_ms for peer in self._peers.values())
@@ -96,8 +98,7 @@ class ClusterStatus:
     # The document
 
     def document(self) -> dict[str, object]:
-        """Return what is known now. This never waits, but it may query the peers for the next call."""
-        self._begin_round()
+        """Return what is known now. This never waits for a peer."""
         config, node, now_ms = self._hub.config, self._hub.node, _now_ms()
         wall_ms = time.time() * 1000
         if abs(wall_ms - now_ms - self._wall_offset_ms) > CLOCK_STEP_MS:

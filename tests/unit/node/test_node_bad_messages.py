@@ -44,6 +44,7 @@ TYPES = [
 """A value of every type of msgpack."""
 COMPARE_ANSWER = 23
 RECORD = encode_record(0, 1, 1, 1, 0, [("SET", b"k", b"v")])
+EVENT = [1, 1, "start", "C started.", 1, 1]
 GOOD: list[tuple[str, Any]] = [
     ("data", [0, 1, 0, 0, 0, 1, 0, 1, RECORD.raw]),
     ("control", m.AppendReply(1, 1, True)),
@@ -70,6 +71,8 @@ GOOD: list[tuple[str, Any]] = [
     ("control", wire.CompareQuestion(1, 1, [1])),
     ("control", wire.CompareAnswer(1, [1], True)),
     ("control", wire.StandAside(1, 0, 0, 1, 1, "because")),
+    ("control", wire.StatusQuery(1, "run", 1)),
+    ("control", wire.StatusReport(1, "run", "0.3.0", "leader", "", *[1] * 14, [1], [True], [EVENT], False)),
 ]
 """One of each kind, with the channel where it belongs; `answers`: that of records, which the node itself has dialed."""
 

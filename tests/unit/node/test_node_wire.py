@@ -42,6 +42,14 @@ LISTS = {
     wire.CompareQuestion: st.lists(NUMBERS, min_size=1, max_size=64),
     wire.CompareAnswer: st.lists(st.none() | CHECKSUMS, min_size=1, max_size=64),
 }
+NAMES = st.text(st.characters(categories=["L", "N"]), max_size=8)
+EVENTS = st.tuples(TERMS, st.integers(0, 2**48 - 1), NAMES, NAMES, NUMBERS, NUMBERS).map(list)
+STATUS_VALUES: dict[Any, st.SearchStrategy[Any]] = {
+    str: NAMES,
+    list[int]: st.lists(NUMBERS, max_size=3),
+    list[bool]: st.lists(st.booleans(), max_size=3),
+    list[list[Any]]: st.lists(EVENTS, max_size=3),
+}
 
 
 def message_of(kind: type[Any]) -> st.SearchStrategy[Any]:
@@ -49,6 +57,8 @@ def message_of(kind: type[Any]) -> st.SearchStrategy[Any]:
     values = {field.name: VALUES.get(hints[field.name], LISTS.get(kind)) for field in fields(kind)}
     values |= {name: TERMS for name in values if "term" in name or name.endswith("_ms")}
     values |= {name: CHECKSUMS for name in values if name.endswith("checksum")}
+    if kind in (wire.StatusQuery, wire.StatusReport):
+        values |= {name: STATUS_VALUES[hints[name]] for name in values if hints[name] in STATUS_VALUES}
     if kind is not wire.Fetched:
         return st.builds(kind, **values)
     reasons = values | {"records": st.just(b""), "why": st.sampled_from([ENDS, DIFFERS, DAMAGED])}
@@ -109,7 +119,7 @@ def _fits(value: Any, hint: Any) -> bool:
         return type(value) is int and 0 <= value < 2**63
     if hint in (bool, bytes, str):
         return type(value) is hint
-    return value == [] or (value == [1] and hint != list[list[Any]])
+    return value == [] or (value == [1] and hint not in (list[list[Any]], list[bool]))
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
