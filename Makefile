@@ -72,9 +72,9 @@ $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
 	@ln -sfn ../../$(PROGRAMS)/node_modules tests/programs/node_modules
 	@touch $@
 
-run: $(READY)    ## start three local nodes and a client shell; exiting the shell stops them
+run: $(READY)    ## start three local nodes, their live page and a client shell; exiting the shell stops them
 	@$(LINK_UNLESS_BUILT)
-	@$(BIN)/kvnode cluster --shell
+	@$(BIN)/kvnode cluster --shell --http "$${KVNODE_HTTP:-:8080}"
 
 example-celery: $(VENV)/example-celery/.python  ## run Celery on three local nodes and kill the leader
 	@$(LINK_UNLESS_BUILT)

@@ -59,6 +59,7 @@ __all__ += [
     "WITHOUT_EFFECT",
     "load_members",
     "parse_address",
+    "parse_http",
     "parse_members",
     "without_ignored",
 ]

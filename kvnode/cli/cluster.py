@@ -30,6 +30,7 @@ from kvclient.requests import command
 from kvclient.security_options import SecurityOptions
 from kvclient.streams import exit_if_output_closed
 from kvnode.cli.cluster_access import ClusterAccess, access_options, choose_access
+from kvnode.cli.cluster_http import choose_addresses, describe_pages
 from kvnode.cli.common import (
     INTERRUPTED,
     Refusal,
@@ -40,7 +41,7 @@ from kvnode.cli.common import (
     warn,
 )
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
-from kvnode.config import LOG_LEVELS, Member, load, load_members, without_ignored
+from kvnode.config import LOG_LEVELS, Member, load, load_members, parse_http, without_ignored
 
 POLL_SECONDS = 0.05
 REPORT_INTERVAL_SECONDS = 5.0
@@ -111,6 +112,9 @@ class Node:
 @click.option("--cluster-name", metavar="NAME", help="Name of the cluster, for example the one given to `restore`.")
 @config_option
 @click.option("--log-level", metavar="LEVEL", help="Server log level: " + ", ".join(LOG_LEVELS) + ".")
+@click.option("--http", metavar="HOST:PORT",
+              help="Serve the live page, metrics and probes on consecutive ports from this one, such as :8080 for "
+              "loopback. A port that is taken is skipped.")  # fmt: skip
 @click.option("--shell", is_flag=True, help="Open a kvclient shell. Exiting the shell stops the nodes.")
 @access_options
 def cluster(
@@ -121,6 +125,7 @@ def cluster(
     cluster_name: str | None,
     file: Path | None,
     log_level: str | None,
+    http: str | None,
     shell: bool,
 ) -> None:
     """Run all members of a local cluster in this terminal until Ctrl-C.
@@ -140,7 +145,10 @@ def cluster(
     """
     members = load_members({"cluster": cluster}, os.environ, file, warn)
     access = choose_access(security, acl_file, file)
-    _check(members, data, {"cluster": cluster, "cluster_name": cluster_name, "log_level": log_level}, file)
+    options: dict[str, object] = {"cluster": cluster, "cluster_name": cluster_name, "log_level": log_level}
+    first_http = _first_http_address(http, options | {"id": members[0].id}, file)
+    _check(members, data, options | {"http": "off"}, file)
+    http_addresses = choose_addresses(first_http, members, say) if first_http else {}
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, exit_on_signal)
     arguments = ["--cluster", ",".join(map(str, members)), *access.node_arguments]
@@ -158,6 +166,7 @@ def cluster(
             output = (data / f"{member.id}.out").open("a", encoding="utf-8") if shell else None
             prefix = "" if shell else styled(f"{member.id} │ ", fg=colour)
             own = ["--id", member.id, "--data", str(data / member.id)]
+            own += ["--http", str(http_addresses.get(member.id, "off"))] if first_http or http is not None else []
             nodes.append(Node(member, own + arguments, prefix, output, access.node_environment))
         say(", ".join(f"{node.id} is process {node.process.pid} on {node.member.client_address}" for node in nodes))
         try:
@@ -166,6 +175,8 @@ def cluster(
             if shell or not access.connector.is_anonymous:
                 raise
             say("the nodes are running; to see the leader here, pass --user and --password-file")
+        if http_addresses:
+            say(describe_pages(http_addresses))
         code = _run_shell(nodes, data, access) if shell else _watch(nodes)
     except KeyboardInterrupt:
         code = INTERRUPTED
@@ -247,6 +258,16 @@ def _is_leader(connector: Connector, node: Node, data: Path) -> bool:
     if fields.get("process_id") != node.process.pid:
         raise NoAnswer(f"another process answers on {address}")
     return fields["role"] == "leader"
+
+
+def _first_http_address(option: str | None, options: dict[str, object], file: Path | None) -> str:
+    """Return the address from --http, or else from the environment or the config file. It is "" if HTTP is off."""
+    if option is None:
+        return load(options, os.environ, file).http
+    try:
+        return parse_http(option)
+    except ValueError as error:
+        raise Refusal(f"--http: {error}") from None
 
 
 def _check(members: Sequence[Member], data: Path, options: dict[str, object], file: Path | None) -> None:

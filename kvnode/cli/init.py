@@ -19,13 +19,24 @@ from kvnode.cli.common import interruptible
               help="Each node keeps its data in DIR/ID on its own machine.")  # fmt: skip
 @click.option("--listen", metavar="HOST", default="",
               help="Host that the nodes bind to, such as 0.0.0.0. [default: each member's own host]")  # fmt: skip
+@click.option("--http", metavar="HOST:PORT", default="",
+              help="Address at which each node serves metrics, probes and the live page, such as 0.0.0.0:8080. Members "
+              "on the same host get consecutive ports. This also creates the user `metrics`.")  # fmt: skip
 @click.option("--cluster-name", metavar="NAME", default="", help="Name that distinguishes this cluster from others.")
 @click.option("--host", "hosts", metavar="HOST", multiple=True,
               help="Another host for all member certificates, such as a load balancer. May be repeated.")  # fmt: skip
 @days_option
 @ca_days_option("--ca-days")
 def init(
-    cluster: str, out: Path, data: str, listen: str, cluster_name: str, hosts: tuple[str, ...], days: int, ca_days: int
+    cluster: str,
+    out: Path,
+    data: str,
+    listen: str,
+    http: str,
+    cluster_name: str,
+    hosts: tuple[str, ...],
+    days: int,
+    ca_days: int,
 ) -> None:
     """Write the files of a new cluster that requires TLS and a password, and print the commands that start it.
 
@@ -46,6 +57,6 @@ def init(
     with interruptible("nothing was written"):
         from kvnode.cli.init_folders import configure, next_steps, write_folders
 
-        configs = configure(cluster, data, listen, cluster_name)
+        configs = configure(cluster, data, listen, cluster_name, http)
         write_folders(out, configs, hosts, days, ca_days)
     click.echo(next_steps(out, configs))

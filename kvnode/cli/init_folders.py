@@ -18,9 +18,11 @@ from kvnode.cli.cert_files import refuse_existing, write_files
 from kvnode.cli.cert_options import CA_CERT, CA_KEY, member_hosts
 from kvnode.cli.common import Refusal
 from kvnode.config import Config, load, load_members
+from kvnode.members import Address, Member, parse_address
 from kvnode.parsing import clean
 
 _OPERATOR: Final = "operator"
+_METRICS_PASSWORD: Final = "metrics.password"
 
 _CONFIG: Final = """\
 # Start this node with: kvnode start --config kvnode.toml
@@ -59,21 +61,43 @@ unset kvnode_folder KVCLIENT_PASSWORD
 """
 
 
-def configure(cluster: str, data: str, listen: str, cluster_name: str) -> list[Config]:
+def configure(cluster: str, data: str, listen: str, cluster_name: str, http: str = "") -> list[Config]:
     """Validate the options as a node would, and return each member's settings. Raises ConfigError or Refusal."""
     members = load_members({"cluster": cluster}, {})
-    config = load({"id": members[0].id, "cluster": cluster, "listen": listen, "cluster_name": cluster_name}, {})
+    options = {"cluster": cluster, "listen": listen, "cluster_name": cluster_name}
+    first_http = load(options | {"id": members[0].id, "http": http}, {}).http
     data = clean(data)
     # Safety: With a relative path, a node that is started from another directory would not find its log.
     if not f"{data}/".startswith(("/", "~/")) or not data or not data.isprintable():
         raise Refusal(f"--data: {data!r} must be a printable path that starts with / or ~/")
-    return [replace(config, id=member.id, data=Path(data, member.id)) for member in members]
+    addresses = _http_addresses(first_http, members)
+    configs = [load(options | {"id": member.id, "http": addresses.get(member.id)}, {}) for member in members]
+    return [replace(config, data=Path(data, config.id)) for config in configs]
+
+
+def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
+    """Every member gets the same address, except that members on the same machine get consecutive ports."""
+    if not first:
+        return {}
+    host, port = parse_address(first)
+    machines = ["localhost" if _is_loopback(member.host) else member.host for member in members]
+    if host in machines and host != "localhost" and len(set(machines)) > 1:
+        raise Refusal(f"--http: {host} is the host of only one machine; use 0.0.0.0:{port} or [::]:{port}")
+    return {
+        member.id: str(Address(host, port + machines[:index].count(machines[index])))
+        for index, member in enumerate(members)
+    }
 
 
 def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], days: int, ca_days: int) -> None:
     ca = create_ca(configs[0].cluster_name or "kvnode", ca_days)
     password = secrets.token_hex(32).encode()
     users = f"user default off\nuser admin on #{hash_password(password)} ~* &* +@all\n"
+    for_scraping = {}
+    if configs[0].http:
+        metrics_password = secrets.token_hex(32).encode()
+        users += f"user metrics on #{hash_password(metrics_password)} +info\n"
+        for_scraping[_METRICS_PASSWORD] = metrics_password + b"\n"
     shared = {CA_CERT: ca.cert_pem, "admin.password": password + b"\n", "users.acl": users.encode()}
     backup = issue(ca, backup=True, days=days)
     folders = {
@@ -82,6 +106,7 @@ def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], da
             "backup.crt": backup.cert_pem,
             "backup.key": backup.key_pem,
             "env.sh": _environment(out / _OPERATOR, configs),
+            **for_scraping,
         }
     }
     for config in configs:
@@ -101,7 +126,7 @@ def _folder_name(config: Config) -> str:
 
 
 def _config_file(config: Config) -> bytes:
-    optional = {"cluster_name": config.cluster_name, "listen": config.listen}
+    optional = {"cluster_name": config.cluster_name, "listen": config.listen, "http": config.http}
     return _CONFIG.format(
         id=_toml(config.id),
         cluster=_toml(",".join(map(str, config.members))),
@@ -141,9 +166,25 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
         "  kvnode status",
         "  kvclient shell",
         "",
+        *_http_steps(out, configs[0]),
         f"Keep {out / _OPERATOR} private and back it up. You need its {CA_KEY} to renew the certificates.",
     ]
     return os.fsencode("\n".join(lines))
+
+
+def _http_steps(out: Path, config: Config) -> list[str]:
+    if not config.http:
+        return []
+    host, port = parse_address(config.http)
+    address = Address(config.me.host if host in ("0.0.0.0", "::") else host, port)
+    where = f" on the machine of {config.id}" if _is_loopback(host) and not _is_loopback(config.me.host) else ""
+    ca, password = (_shell_path(out / _OPERATOR / name) for name in (CA_CERT, _METRICS_PASSWORD))
+    url = shlex.quote(f"https://{address}/metrics")
+    return [
+        f"The user metrics may only read the metrics, the status and the live page. Try it{where}:",
+        f'  curl --cacert {ca} --user "metrics:$(cat {password})" {url}',
+        "",
+    ]
 
 
 def _shell_path(path: Path) -> str:

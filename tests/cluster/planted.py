@@ -25,6 +25,18 @@ def endless_turn() -> None:
     signal.signal(signal.SIGUSR1, lambda number, _: armed.append(number))
 
 
+def failing_status() -> None:
+    from kvnode.runtime.http.status import ClusterStatus
+
+    ClusterStatus.document = lambda self: {"ratio": 1 / 0}  # type: ignore[method-assign]
+
+
+def short_http_deadlines() -> None:
+    from kvnode.runtime.http import connection
+
+    connection.REQUEST_S, connection.IDLE_S = 0.5, 1.0  # type: ignore[misc]
+
+
 def thread_that_goes_on() -> None:
     """As one that looks for a name, and is not told that nobody waits for it."""
     threading.Thread(target=time.sleep, args=(60,)).start()
