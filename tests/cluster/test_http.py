@@ -196,6 +196,7 @@ def test_clients_that_never_read_take_bounded_memory_and_block_nobody(node):
         assert node.resident_bytes("A") < before + 16 * 1024 * 1024
 
 
+@pytest.mark.long
 def test_a_client_that_reads_late_gets_every_response(node):
     body = fetch(node, "A", "/page.js").body
     count = 8 * 1024 * 1024 // len(body)  # This is more than the kernel buffers.

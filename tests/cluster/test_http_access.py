@@ -81,11 +81,11 @@ def test_malformed_credentials_are_refused(node, value):
 
 
 def test_a_failed_login_is_refused_counted_and_logged(node):
-    before = node.info("A", "stats")["acl_access_denied_auth"]
+    before = node.info("A", "security")["acl_access_denied_auth"]
     for user, password in [("scraper", "wrong"), ("gone", "gone-pw"), ("default", ""), ("admin-pw", "admin")]:
         assert fetch(node, "A", "/status", basic(user, password)).status == 401
     assert denials(node) == [("auth", name, 1) for name in ("(hidden)", "default", "gone", "scraper")]
-    assert node.info("A", "stats")["acl_access_denied_auth"] == before + 4
+    assert node.info("A", "security")["acl_access_denied_auth"] == before + 4
     eventually(lambda: "authentication failed" in node.log_text("A"), "the failure is logged")
 
 
@@ -202,7 +202,7 @@ def test_the_curl_command_that_init_prints_scrapes_the_new_node(make_cluster, tm
     cluster.credentials |= {"username": "metrics", "password": password}
     cluster.http_ports = {}  # The address comes from the config file.
     cluster.start(config=out / "node-A/kvnode.toml")
-    (curl,) = [line for line in printed.decode().splitlines() if "curl" in line]
+    (curl,) = [line for line in printed.decode().splitlines() if line.startswith("  curl ")]
     assert "# TYPE kvnode_" in subprocess.check_output(curl + " -sSf --noproxy '*'", shell=True, text=True)
     with pytest.raises(redis.exceptions.NoPermissionError):
         cluster.client("A", **cluster.credentials).get("key")

@@ -30,7 +30,7 @@ IDLE_S: Final = 120.0
 """A connection is kept for this long after a response, which is more than the usual intervals between scrapes."""
 
 RESP_REFUSAL: Final = b"-ERR this is the node's HTTP port; connect to its client port\r\n"
-_PLAIN_REFUSAL: Final = error_response(HTTPStatus.BAD_REQUEST, "this node requires TLS; use https://")
+_TLS_REQUIRED: Final = error_response(HTTPStatus.BAD_REQUEST, "this node requires TLS; use https://").encode_as_last()
 _NOT_HTTP: Final = error_response(HTTPStatus.BAD_REQUEST, "this is not a valid HTTP/1.1 request")
 _TOO_LARGE: Final = error_response(
     HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"the request line and headers exceed {HEAD_BYTES_MAX} bytes"
@@ -45,8 +45,6 @@ _BEGINS_LIKE_HTTP: Final = re.compile(rb"[A-Za-z-]*(\Z| [^\n]*\Z| \S+ HTTP/)")
 """h11 waits for an empty line before it parses anything, and other protocols may never send one."""
 _PATH: Final = re.compile(r"(?:https?://[^/?]*)?([^?]*)", re.IGNORECASE)
 
-PLAIN_REFUSAL: Final = _PLAIN_REFUSAL.encode_as_last()
-
 
 class Server(Protocol):
     respond: Callable[[Request], Response | Deferred]
@@ -60,7 +58,7 @@ class HttpConnection:
     """`active_s` is the time at which the connection was opened or last got a response."""
 
     def __init__(self, server: Server, guard: TlsGuard) -> None:
-        self.stream = Stream(guard, self, PLAIN_REFUSAL)
+        self.stream = Stream(guard, self, _TLS_REQUIRED)
         self.active_s = time.monotonic()
         self._server = server
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
@@ -153,6 +151,9 @@ class HttpConnection:
     def _answer(self, request: h11.Request) -> None:
         parser, headers = self._parser, dict(request.headers)
         has_body = b"transfer-encoding" in headers or bool(headers.get(b"content-length", b"").strip(b"0"))
+        if not request.http_version.startswith(b"1."):
+            self._close(_NOT_HTTP.encode_as_last())
+            return
         if request.method not in (b"GET", b"HEAD"):
             response = _READ_ONLY
         elif has_body:

@@ -12,6 +12,8 @@ from kvnode.node.info import replication
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.login import refusal
 from kvnode.runtime.http.messages import Deferred, Request, Response, error_response, json_response
+from kvnode.runtime.http.metrics import Metrics
+from kvnode.runtime.http.status import ClusterStatus
 
 REUSE_S: Final = 0.1
 """A rendered body is reused for this long."""
@@ -19,14 +21,8 @@ REUSED_MAX: Final = 8
 """Limit on the bodies that are kept. /metrics has one for each Accept header."""
 ERROR_INTERVAL_S: Final = 60.0
 """Minimum interval between log lines about errors at the same path."""
-STATIC_FILES: Final = {
-    "/": ("index.html", "text/html; charset=utf-8"),
-    **{
-        f"/{module}.js": (f"{module}.js", "text/javascript; charset=utf-8")
-        for module in ("page", "axis", "charts", "dom", "members", "summary")
-    },
-    "/page.css": ("page.css", "text/css; charset=utf-8"),
-}
+CONTENT_TYPES: Final = {".html": "text/html", ".js": "text/javascript", ".css": "text/css"}
+"""The kinds of file in `static` that are served."""
 
 NOT_FOUND: Final = error_response(HTTPStatus.NOT_FOUND, "not found; try /, /status, /metrics, /healthz or /readyz")
 FAILED: Final = error_response(HTTPStatus.INTERNAL_SERVER_ERROR, "internal error; see the server log")
@@ -41,22 +37,9 @@ class Routes:
         self._reused: dict[tuple[str, str], tuple[float, Response]] = {}
         self._next_error_s: dict[str, float] = {}
         self._probes: dict[str, Handler] = {"/healthz": self._health, "/readyz": self._readiness}
-        self._pages: dict[str, Handler] = {}
-        if Path(__file__).with_name("metrics.py").exists():
-            from kvnode.runtime.http.metrics import Metrics
-
-            self._metrics = Metrics(hub)
-            self._pages["/metrics"] = self._get_metrics
-        if Path(__file__).with_name("status.py").exists():
-            from kvnode.runtime.http.status import ClusterStatus
-
-            self._status = ClusterStatus(hub)
-            self._pages["/status"] = self._get_status
-        # The files are read now, because the event loop must not wait for a disk, and an upgrade may replace them.
-        for path, (name, content_type) in STATIC_FILES.items():
-            file = Path(__file__).with_name("static") / name
-            if file.exists():
-                self._pages[path] = _constant(Response(HTTPStatus.OK, file.read_bytes(), content_type))
+        self._pages: dict[str, Handler] = {"/metrics": self._get_metrics, "/status": self._get_status, **_read_files()}
+        self._metrics = Metrics(hub)
+        self._status = ClusterStatus(hub)
 
     def respond(self, request: Request) -> Response | Deferred:
         path = request.path
@@ -105,6 +88,16 @@ class Routes:
         if reason := why_not_ready(self._hub):
             return json_response(HTTPStatus.SERVICE_UNAVAILABLE, {"ready": False, "reason": reason})
         return json_response(HTTPStatus.OK, {"ready": True})
+
+
+def _read_files() -> dict[str, Handler]:
+    """Read the live page once, because the event loop must not wait for a disk, and an upgrade may replace it."""
+    handlers = {}
+    for file in Path(__file__).with_name("static").iterdir():
+        if file.suffix in CONTENT_TYPES:
+            response = Response(HTTPStatus.OK, file.read_bytes(), f"{CONTENT_TYPES[file.suffix]}; charset=utf-8")
+            handlers["/" + file.name.removesuffix("index.html")] = _constant(response)
+    return handlers
 
 
 def _constant(response: Response) -> Handler:

@@ -18,6 +18,8 @@ CPU_SHARE: Final = 0.2
 """Requests may take this share of the event loop's time. Beyond it, they wait."""
 BURST_S: Final = 0.05
 """The period over which CPU_SHARE is averaged."""
+REST_S_MAX: Final = 0.25
+"""Limit on the wait after one step, so that an unusually slow one does not make a probe time out."""
 SWEEP_S: Final = 1.0
 
 
@@ -70,7 +72,7 @@ class HttpServer:
             except Exception as error:  # A step does not change the node's state, so the node can go on.
                 self._logger.error("HTTP connection closed after an internal error", reason=repr(error))
                 connection.stream.transport.abort()
-        self._rested_s = max(self._rested_s, started_s) + (time.thread_time() - cpu_s) / CPU_SHARE
+        self._rested_s = max(self._rested_s, started_s) + min((time.thread_time() - cpu_s) / CPU_SHARE, REST_S_MAX)
         self._is_step_due = False
         self._schedule_step()
 
