@@ -151,15 +151,16 @@ def test_a_leader_kill_moves_the_metrics_and_a_repair_at_startup_is_counted(clus
     wait_for(cluster, cluster.wait_for_leader(), {"members_available": 3})
 
 
-def test_a_divergence_is_still_counted_after_the_log_is_reopened(make_cluster):
-    cluster = started(make_cluster().with_http())
+def test_a_divergence_is_still_counted_after_the_log_is_reopened(cluster):
     wrong = cluster.followers()[0]
+    cluster.wait_until_equal()
+    seq = cluster.info(wrong)["last_seq"]
     client = cluster.client(cluster.wait_for_leader())
     for number in range(5):
         client.set("key", number)
     cluster.wait_until_equal()
     cluster.stop(wrong)
-    forge(cluster.data(wrong), wrong, cluster.ids, 1)
+    forge(cluster.data(wrong), wrong, cluster.ids, seq)
     cluster.start(wrong)
     eventually(lambda: "opening the log anew" in cluster.log_text(wrong), "the node resyncs")
     wait_for(cluster, wrong, {"divergences_total:log": 1, "is_voter": 1, "state:diverged": 0})
