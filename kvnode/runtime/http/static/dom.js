@@ -17,12 +17,6 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-export function duration(ms) {
-  const seconds = Math.floor(ms / 1000);
-  if (seconds < 120) return `${seconds} s`;
-  return seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${integer(Math.floor(seconds / 3600))} h`;
-}
-
 /** Return the smallest of ..., 0.5, 1, 2, 5, 10, ... that is at least `value`, which must be positive. */
 export function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(value));

@@ -1,7 +1,7 @@
 // Draws each member's positions along the shared log axis.
 
 import { Axis } from "./axis.js";
-import { byId, duration, entries, fromTemplate, integer, isNumber, setText, syncChildren } from "./dom.js";
+import { byId, entries, fromTemplate, integer, isNumber, setText, syncChildren } from "./dom.js";
 import { stateOf } from "./summary.js";
 
 const LANES = { durable: "durable_seq", committed: "commit_seq", applied: "applied_seq" };
@@ -36,7 +36,9 @@ function recentlyFetched(status, now) {
   const times = new Map();
   const ranges = new Map();
   for (const event of status.events) {
-    if (event.kind !== "catch-up" || !isNumber(event.from_seq) || !isNumber(event.to_seq)) continue;
+    // Other catch-up events name a range that was discarded.
+    const isFetch = event.kind === "catch-up" && event.text.startsWith(`${event.member} fetched `);
+    if (!isFetch || !isNumber(event.from_seq) || !isNumber(event.to_seq)) continue;
     // The members' clocks may differ, so timestamps matter only for events from before the page was opened.
     const firstSeen = catchUpTimes ? now : now - Math.max(0, status.time_ms - event.time_ms);
     const at = catchUpTimes?.get(event.id) ?? firstSeen;
@@ -63,20 +65,19 @@ function pin(element, seq) {
 }
 
 function describe(row, member, status) {
-  const state = stateOf(member);
+  const isUnknown = !member.reachable && !isNumber(status.term); // A node that is loading asks no one.
+  const state = isUnknown ? "unknown" : stateOf(member);
   const role = (member.reachable && member.role) || "";
-  const isSilent = !member.reachable && isNumber(member.report_age_ms);
   const details = [
     member.address,
     isNumber(member.term) && `term ${integer(member.term)}`,
     member.checkpoint_seq > 0 && `checkpoint ${integer(member.checkpoint_seq)}`,
   ];
   row.dataset.role = role;
-  row.dataset.health = member.reachable ? (state ? "warning" : "good") : "bad";
+  row.dataset.health = isUnknown ? "unknown" : !member.reachable ? "bad" : state ? "warning" : "good";
   setText(row.querySelector(".id"), member.id);
   setText(row.querySelector(".role"), role);
-  const suffix = isSilent ? ` for ${duration(member.report_age_ms)}` : "";
-  setText(row.querySelector(".state"), `${state || "up"}${suffix}${member.id === status.node ? ", serves this page" : ""}`);
+  setText(row.querySelector(".state"), `${state || "up"}${member.id === status.node ? ", serves this page" : ""}`);
   const createSpan = () => document.createElement("span");
   syncChildren(row.querySelector(".details"), details.filter(Boolean), String, createSpan, setText);
 }

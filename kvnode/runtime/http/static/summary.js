@@ -32,7 +32,8 @@ export function summarize(status) {
   const own = members.find((member) => member.id === node);
   if (own && isOffline(own)) {
     const activity = own.state.startsWith("loading") ? "loading" : "repairing";
-    return ["warning", `${node} is ${activity} its log`, `This page shows the cluster once ${node} has rejoined it.`];
+    const next = `This page shows the other members once ${node} has rejoined them.`;
+    return ["warning", `${node} is ${activity} its log`, `${why} ${next}`.trim()];
   }
   if (!leader) return ["bad", up < quorum ? "No quorum" : "No leader", why || "The members are holding an election."];
   if (why) return ["bad", "Not accepting writes", why];
