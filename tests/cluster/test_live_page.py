@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
 import threading
 from contextlib import closing
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import count
 
 import pytest
 
 from tests.cluster.browser import CHROMEDRIVER, CHROMIUM, Browser, HttpCluster, member
 from tests.cluster.conftest import started
-from tests.cluster.harness import HOST, eventually, free_ports
+from tests.cluster.harness import HOST, START_S, eventually, free_ports
 from tests.cluster.load import load
 
 pytestmark = pytest.mark.skipif(not (CHROMIUM and CHROMEDRIVER), reason="chromium or chromedriver is not installed")
@@ -94,10 +96,15 @@ def proxy(make):
         thread.join()
 
 
-def write(cluster, id, count):
+def write(cluster, id, entries):
     client = cluster.client(id)
-    for number in range(count):
+    for number in range(entries):
         client.set(f"key{number}", number)
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) == 0
 
 
 def at(seq):
@@ -123,7 +130,7 @@ def test_a_killed_member_falls_behind_and_then_fetches_exactly_what_it_missed(pa
     page.wait_for("#hint", "SET color green")
     assert page.text(member(leader, ".role")) == "leader"
     page.wait_for("#events", f"{leader} was elected leader")
-    page.run("getSelection().selectAllChildren(document.querySelector(arguments[0]))", member(leader, ".details span"))
+    page.run("getSelection().selectAllChildren(document.querySelector(arguments[0]))", member(leader, ".address"))
 
     write(cluster, leader, 10)
     cluster.wait_until_equal()
@@ -192,6 +199,21 @@ def test_the_data_is_marked_as_stale_until_the_node_is_back(page, make, number):
     cluster.restart("A")
     page.wait_for("#headline", "Healthy")
     assert page.texts(".stale") == []
+
+
+@pytest.mark.long
+def test_a_loading_node_says_so(page, make, tmp_path):
+    cluster = make("AB")
+    cluster.modules["A"] = ["tests.cluster.slow_opening", str(tmp_path / "loaded")]
+    cluster.launch("A")
+    eventually(lambda: is_listening(cluster.http_ports["A"]), "the HTTP port is open", START_S)
+    page.open(cluster.url("A"))
+    page.wait_for("#headline", "A is loading its log")
+    assert page.text(member("B", ".state")) == "unknown"
+    (tmp_path / "loaded").touch()
+    page.wait_for("#headline", "No quorum")
+    assert page.text(member("B", ".state")) == "unreachable"
+    assert page.console() == []
 
 
 @pytest.mark.long
@@ -268,18 +290,36 @@ def test_small_and_large_gaps_are_visible_on_a_long_log(page, proxy, lag):
 
 
 @pytest.mark.long
+def test_the_figures_ignore_the_jump_of_the_counters_at_a_restart(page, proxy):
+    polls = count()
+
+    def edit(status):
+        poll = next(polls)
+        run = poll // 3
+        steps = poll + 1000 * run
+        counters = {"commits": 10 * steps, "commit_total_us": 25_000 * steps + 10**8 * run, "fsyncs": 10 * steps}
+        status["members"][0].update(at(60 * steps), **counters, fsync_total_us=4000 * steps)
+        status["members"][0].update(run_id=str(run), uptime_ms=500 * poll)
+
+    proxy.edit = edit
+    page.open(proxy.url)
+    page.wait_for("[data-lane=durable]", "120,")  # after two restarts
+    assert [figure(page, chart) for chart in ("rate", "commit", "fsync")] == [120, 2.5, 0.4]
+
+
+@pytest.mark.long
 def test_the_axis_rarely_moves_while_a_gap_grows(page, proxy):
     page.open(proxy.url)
     windows = page.run("""
         return import("./axis.js").then(({ Axis }) => {
           const axis = new Axis();
           return Array.from({ length: 1200 }, (_, poll) => {
-            axis.fit(1e7, 1e7 + 500 * poll, 1000, 500 * poll);
+            axis.fit(1e7, 1e7 + 500 * poll, 500 * poll);
             return [axis.from, axis.to];
           });
         })""")
     assert all(low < 10**7 <= 10**7 + 500 * poll < high for poll, (low, high) in enumerate(windows))
-    assert len({tuple(window) for window in windows}) <= 12, "these are ten minutes of polls"
+    assert len({tuple(window) for window in windows}) <= 20, "these are ten minutes of polls"
 
 
 @pytest.mark.long

@@ -6,7 +6,6 @@
 import { roundUp } from "./dom.js";
 
 const MIN_ENTRIES = 10;
-const MIN_SECONDS = 20; // Under load, this keeps the small differences in the age of the reports from looking like lag.
 const MARGIN_BEFORE = 0.3;
 const MARGIN_AFTER = 0.5;
 const ZOOM_IN_FACTOR = 3;
@@ -17,9 +16,9 @@ export class Axis {
   to = 0;
   #tooWideSince = null;
 
-  /** Make the seqs from `low` to `high` visible, with room for `rate` more entries per second. */
-  fit(low, high, rate, now) {
-    const content = Math.max(high - low, rate * MIN_SECONDS, MIN_ENTRIES);
+  /** Make the seqs from `low` to `high` visible. */
+  fit(low, high, now) {
+    const content = Math.max(high - low, MIN_ENTRIES);
     const step = roundUp(content / 10);
     const from = Math.max(0, Math.floor((high - content * (1 + MARGIN_BEFORE)) / step) * step);
     const to = Math.ceil(Math.max(high + content * MARGIN_AFTER, from + content) / step) * step;

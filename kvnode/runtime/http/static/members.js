@@ -7,7 +7,7 @@ import { stateOf } from "./summary.js";
 const LANES = { durable: "durable_seq", committed: "commit_seq", applied: "applied_seq" };
 const FETCHED_SHOWN_MS = 60_000;
 const LAG_TOLERATED_MS = 1000;
-const HEADS_KEPT_MS = 10_000;
+const RECENT_MS = 30_000;
 const PIXELS_PER_DIGIT = 9;
 
 const axis = new Axis();
@@ -16,10 +16,10 @@ let catchUpTimes = null; // Maps each catch-up to its time on this page's clock.
 
 const numbers = (values) => values.filter(isNumber);
 
-/** Return the last seq of the cluster's log. A former leader may have later entries, but they will be discarded. */
+/** Return the last durable seq of the cluster's log. A former leader may have later entries, but they will be discarded. */
 function headOf(members) {
   const term = Math.max(0, ...numbers(members.map((member) => member.term)));
-  const seqs = members.map((member) => (member.term === term ? member.last_seq : member.commit_seq));
+  const seqs = members.map((member) => (member.term === term ? member.durable_seq : member.commit_seq));
   return Math.max(0, ...numbers(seqs));
 }
 
@@ -49,6 +49,7 @@ function recentlyFetched(status, now) {
     ranges.set(event.member, { from, to: event.to_seq });
   }
   catchUpTimes = times;
+  for (const member of status.members) if (!member.reachable) ranges.delete(member.id);
   return ranges;
 }
 
@@ -58,28 +59,24 @@ function cover(element, after, to) {
   element.style.width = `${axis.percent(to) - axis.percent(after)}%`;
 }
 
-/** Place a label at a seq. Shifting it by the same share of its own width keeps it inside its parent. */
+/** Centre a label on a seq, as far as its parent allows. */
 function pin(element, seq) {
-  element.style.left = `${axis.percent(seq)}%`;
-  element.style.transform = `translateX(-${axis.percent(seq)}%)`;
+  const width = element.offsetWidth;
+  element.style.left = `clamp(0px, ${axis.percent(seq)}% - ${width / 2}px, 100% - ${width}px)`;
 }
 
 function describe(row, member, status) {
   const isUnknown = !member.reachable && !isNumber(status.term); // A node that is loading asks no one.
   const state = isUnknown ? "unknown" : stateOf(member);
   const role = (member.reachable && member.role) || "";
-  const details = [
-    member.address,
-    isNumber(member.term) && `term ${integer(member.term)}`,
-    member.checkpoint_seq > 0 && `checkpoint ${integer(member.checkpoint_seq)}`,
-  ];
   row.dataset.role = role;
   row.dataset.health = isUnknown ? "unknown" : !member.reachable ? "bad" : state ? "warning" : "good";
   setText(row.querySelector(".id"), member.id);
   setText(row.querySelector(".role"), role);
-  setText(row.querySelector(".state"), `${state || "up"}${member.id === status.node ? ", serves this page" : ""}`);
-  const createSpan = () => document.createElement("span");
-  syncChildren(row.querySelector(".details"), details.filter(Boolean), String, createSpan, setText);
+  setText(row.querySelector(".term"), isNumber(member.term) ? `term ${integer(member.term)}` : "");
+  setText(row.querySelector(".state"), state || "up");
+  setText(row.querySelector(".address"), member.address ?? "");
+  setText(row.querySelector(".saved"), member.checkpoint_seq ? `checkpoint ${integer(member.checkpoint_seq)}` : "");
 }
 
 function draw(row, member, lag, fetched) {
@@ -125,10 +122,14 @@ export function drawTicks() {
 export function drawMembers(status, rate, now) {
   const { members } = status;
   const head = headOf(members);
-  heads = [...heads.filter((past) => now - past.at < HEADS_KEPT_MS), { at: now, seq: head }];
+  heads = [...heads.filter((past) => now - past.at < RECENT_MS), { at: now, seq: head }];
   const fetched = recentlyFetched(status, now);
-  const seqs = members.flatMap((member) => [member.durable_seq, member.last_seq, fetched.get(member.id)?.from - 1]);
-  axis.fit(Math.min(head, ...numbers(seqs)), Math.max(head, ...numbers(seqs)), rate, now);
+  const highs = members.flatMap((member) => [member.durable_seq, member.commit_seq]);
+  const lows = members.flatMap((member) => [member.durable_seq, fetched.get(member.id)?.from - 1]);
+  // While writes go on, the recent ones stay in view. Otherwise the entries in flight would look like a large gap.
+  const recent = Math.min(head - heads[0].seq, (rate * RECENT_MS) / 1000);
+  axis.fit(Math.min(head, head - recent, ...numbers(lows)), Math.max(head, ...numbers(highs)), now);
+  byId("members").classList.toggle("zoomed", axis.from > 0);
   drawTicks();
   const create = () => fromTemplate("member-template").firstElementChild;
   syncChildren(byId("members"), members, (member) => member.id, create, (row, member) => {

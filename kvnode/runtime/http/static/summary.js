@@ -16,6 +16,13 @@ const isOffline = (member) => /^(loading|set aside)/.test(member.state ?? "");
 const isUp = (member) => member.reachable && !isOffline(member);
 const ids = (members) => list(members.map((member) => member.id));
 
+/** Capitalize and end one of the node's explanations. A member id at its start keeps its spelling. */
+function sentence(text, members) {
+  const startsWithId = members.some((member) => text.startsWith(`${member.id} `));
+  const start = startsWithId ? text : text.replace(/^./, (letter) => letter.toUpperCase());
+  return start.replace(/([^.])$/, "$1.");
+}
+
 /** Return the member's problems, or "" if it is healthy. */
 export function stateOf(member) {
   if (!member.reachable) return "unreachable";
@@ -28,12 +35,12 @@ export function summarize(status) {
   const { members, node, leader } = status;
   const quorum = Math.floor(members.length / 2) + 1;
   const up = members.filter(isUp).length;
-  const why = status.why_no_writes ? `Reason: ${status.why_no_writes.replace(/\.$/, "")}.` : "";
+  const why = sentence(status.why_no_writes ?? "", members);
   const own = members.find((member) => member.id === node);
   if (own && isOffline(own)) {
-    const activity = own.state.startsWith("loading") ? "loading" : "repairing";
+    const activity = own.state === "set aside" || why.includes("repairing") ? "repairing" : "loading";
     const next = `This page shows the other members once ${node} has rejoined them.`;
-    return ["warning", `${node} is ${activity} its log`, `${why} ${next}`.trim()];
+    return ["warning", `${node} is ${activity} its log`, next];
   }
   if (!leader) return ["bad", up < quorum ? "No quorum" : "No leader", why || "The members are holding an election."];
   if (why) return ["bad", "Not accepting writes", why];
