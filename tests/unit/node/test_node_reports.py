@@ -1,0 +1,246 @@
+"""Tests status reports and the timeline: what is sent to whom, and what the asking node makes of it."""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import kvnode
+from kvnode.net.frames import FrameError
+from kvnode.node import wire
+from kvnode.node.compatibility import PeerInfo
+from kvnode.node.reports import sentences
+from kvnode.node.reports.messages import EVENTS_MAX, TEXT_CHARS_MAX, StatusQuery, StatusReport
+from kvnode.node.reports.timeline import EVENTS_PER_KIND, Timeline
+from kvnode.runtime.http import status
+from kvnode.runtime.http.status_peer import QUERIES_PER_ROUND_MAX, PeerStatus
+from tests.unit.node.small_cluster import Cluster, led_by
+
+
+class Viewer:
+    """Runs the ClusterStatus of the node `id` on the cluster's virtual time."""
+
+    def __init__(self, cluster: Cluster, id: str) -> None:
+        self.cluster = cluster
+        node = cluster[id]
+        hub = SimpleNamespace(
+            config=node.config, node=node, timeline=node.reporter.timeline, post=cluster.hosts[id].post
+        )
+        self.hub: Any = hub
+        self.status = status.ClusterStatus(self.hub)
+
+    def refresh(self) -> asyncio.Future[None] | None:
+        async def refresh() -> asyncio.Future[None] | None:
+            return self.status.refresh()
+
+        return asyncio.run(refresh())
+
+    def get(self) -> dict[str, Any]:
+        """Run one round of queries. Return the document, with its members also listed under their ids."""
+        self.cluster.run(status.ROUND_MS)
+        answered = self.refresh()
+        self.cluster.settle()
+        self.status._end_wait(answered)  # The timer that does this belongs to an event loop that has ended.
+        document: dict[str, Any] = self.status.document()
+        return document | {member["id"]: member for member in document["members"]}
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    cluster = led_by("A")
+    monkeypatch.setattr(status, "_now_ms", lambda: cluster.now_ms)
+    return cluster
+
+
+def texts(document: dict[str, Any], member: str) -> list[str]:
+    return [event["text"] for event in document["events"] if event["member"] == member]
+
+
+def test_nothing_is_sent_unless_someone_asks_and_many_requests_share_a_query(cluster: Cluster) -> None:
+    viewer = Viewer(cluster, "B")
+    cluster.hold("B>C")
+    cluster.run(2000)
+    assert not cluster.messages("B>C", StatusQuery)
+    assert len({viewer.refresh() for _ in range(10)}) == 1
+    cluster.settle()
+    assert len(cluster.messages("B>C", StatusQuery)) == 1
+
+
+def test_the_wait_ends_when_all_peers_have_answered(cluster: Cluster) -> None:
+    cluster.hold("C>B")
+    answered = Viewer(cluster, "B").refresh()
+    cluster.settle()
+    assert answered is not None
+    assert not answered.done()
+    cluster.heal()
+    assert answered.done()
+
+
+def test_a_report_does_not_wait_behind_records(cluster: Cluster) -> None:
+    cluster.hold_link(cluster.links["A", "B", wire.DATA])
+    assert cluster.client("A").ask("SET k v") == b"OK"
+    document = Viewer(cluster, "B").get()
+    assert document["A"]["commit_seq"] == document["C"]["durable_seq"] == document["B"]["last_seq"] + 1
+
+
+@pytest.mark.parametrize("older", ["handshake", "welcome"])
+def test_neither_message_is_sent_to_an_older_member(cluster: Cluster, older: str) -> None:
+    links = cluster["B"].peers.links
+    if older == "handshake":
+        links.levels["C"] = 1
+    else:
+        links.dialed["C", wire.CONTROL].info = PeerInfo(supported=1)
+    cluster.hold("B>C")
+    cluster.inject("C", "B", StatusQuery(1, "", 0))
+    old = Viewer(cluster, "B").get()["C"]
+    assert not cluster.messages("B>C", StatusQuery) + cluster.messages("B>C", StatusReport)
+    assert (old["reachable"], old["durable_seq"], old["applied_seq"]) == (True, cluster["C"].raft.durable_seq, None)
+
+
+def test_a_silent_member_turns_unreachable_and_keeps_its_positions(cluster: Cluster) -> None:
+    viewer = Viewer(cluster, "B")
+    before = viewer.get()["C"]
+    cluster.hold("C")
+    assert cluster.client("A").ask("SET k v") == b"OK"
+    silent = [viewer.get()["C"] for _ in range(10)][-1]
+    assert (before["reachable"], silent["reachable"], silent["role"]) == (True, False, None)
+    assert silent["applied_seq"] == before["applied_seq"]
+    assert len(cluster.messages("B>C", StatusQuery)) == 2, "It is asked only once per second."
+
+
+def test_a_loading_node_shows_what_it_knew(cluster: Cluster) -> None:
+    viewer = Viewer(cluster, "B")
+    before = viewer.get()
+    viewer.hub.node = None
+    loading = viewer.get()
+    assert (loading["leader"], loading["B"]["state"], loading["B"]["last_seq"]) == (None, "loading", None)
+    assert (loading["A"]["reachable"], loading["A"]["last_seq"]) == (False, before["A"]["last_seq"])
+    assert texts(loading, "A") == texts(before, "A")
+
+
+def test_events_are_sent_once_and_those_of_earlier_runs_are_kept(cluster: Cluster) -> None:
+    viewer = Viewer(cluster, "B")
+    cluster["C"].reporter.timeline.record(cluster.now_ms, "stopping", {})
+    first = texts(viewer.get(), "C")
+    assert first[1:] == ["C began to shut down."]
+    cluster.hold("C>B")
+    viewer.get()
+    assert [report.events for report in cluster.messages("C>B", StatusReport)] == [[]]
+    cluster.heal()
+    cluster["C"].reporter.timeline = Timeline("C", "second run", cluster.now_ms)
+    assert texts(viewer.get(), "C") == [*first, first[0]]
+
+
+def test_the_time_of_an_event_does_not_depend_on_the_clocks_of_its_member(cluster: Cluster) -> None:
+    host = cluster.hosts["C"]
+    cluster.crash("C")
+    host.wall_offset_ms, host.monotonic_offset_ms = 3_600_000, 77_000
+    cluster.start("C")
+    cluster["B"].reporter.timeline.record(cluster.now_ms, "stopping", {})
+    cluster.run(500)
+    times = {event["text"][:9]: event["time_ms"] for event in Viewer(cluster, "B").get()["events"]}
+    assert times["C started"] == times["B began t"]
+
+
+def test_a_full_timeline_arrives_in_frames_that_the_control_channel_accepts(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = led_by("A", "ABCDEFG")
+    monkeypatch.setattr(status, "_now_ms", lambda: cluster.now_ms)
+    timeline = cluster["A"].reporter.timeline
+    for number in range(10):
+        for event in sentences.SENTENCES:
+            fields = {"member": "m" * 64, "from_members": "é" * 400, "entries": 2**62, "to_seq": 2**62 + number}
+            timeline.record(cluster.now_ms, event, fields)
+    viewer = Viewer(cluster, "B")
+    viewer.get()
+    assert texts(viewer.get(), "A") == [event.text for event in timeline.events.all()]
+    assert len(timeline.events.all()) == EVENTS_PER_KIND * len(sentences.KINDS)
+    assert not [event for _, event, _ in cluster.hosts["B"].log_events if event == "link dropped"]
+
+
+def test_a_peer_that_always_has_more_events_is_not_asked_forever(cluster: Cluster) -> None:
+    peer, report = PeerStatus(), replace(cluster["A"].reporter.report(), has_more_events=True)
+    query, count = peer.begin_round(0), 0
+    while query is not None and count < 100:
+        query, count = peer.on_report(0, replace(report, token=query.token)), count + 1
+    assert count == QUERIES_PER_ROUND_MAX
+
+
+def test_a_report_that_is_late_or_was_not_requested_is_ignored(cluster: Cluster) -> None:
+    peer, report = PeerStatus(), cluster["A"].reporter.report(token=1)
+    peer.on_report(0, report)
+    peer.begin_round(0)
+    peer.on_report(0, replace(report, token=2))
+    peer.on_report(60_000, report)
+    assert peer.report is None
+
+
+EVENT = [1, 0, "start", "A started.", 0, 0]
+
+
+def decoded(report: StatusReport, **changes: Any) -> Any:
+    return wire.decode(wire.encode(replace(report, **changes))[4:])
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"events": [EVENT] * (EVENTS_MAX + 1)},
+        {"events": [EVENT[:5]]},
+        {"events": [[0, *EVENT[1:]]]},
+        {"events": [[1, 2**48, *EVENT[2:]]]},
+        {"events": [[1, 0, "start", "x" * (TEXT_CHARS_MAX + 1), 0, 0]]},
+        {"events": [[1, 0, "start", "\x1b[2J", 0, 0]]},
+        {"state": "x" * 101},
+        {"role": "two\nlines"},
+    ],
+)
+def test_a_report_is_bounded(cluster: Cluster, changes: dict[str, Any]) -> None:
+    with pytest.raises(FrameError, match="StatusReport"):
+        decoded(cluster["A"].reporter.report(), **changes)
+
+
+def test_what_a_later_release_adds_to_events_is_ignored(cluster: Cluster) -> None:
+    peer = PeerStatus()
+    peer.begin_round(0)
+    events = [[*EVENT, "more"], [2, 0, "new kind", "text", 0, 0]]
+    peer.on_report(0, decoded(cluster["A"].reporter.report(token=1), events=events))
+    assert [event.text for event in peer.events.all()] == ["A started."]
+
+
+def test_frequent_events_do_not_displace_an_election() -> None:
+    timeline = Timeline("A", "run", 0)
+    timeline.record(1, "leadership won", {"term": 2})
+    for number in range(1000):
+        timeline.record(2, "checkpoint made", {"seq": number})
+        timeline.record(2, sentences.MEMBER_LOST, {"member": "B"})
+    found = [event.text for event in timeline.events.all()]
+    assert found[1] == "A was elected leader in term 2."
+    assert len(found) == 2 + 2 * EVENTS_PER_KIND
+
+
+def test_no_sentence_quotes_a_free_text_field() -> None:
+    fields = dict.fromkeys(("reason", "what", "why", "answer", "verdict", "directory", "address"), "secret")
+    for event in sentences.SENTENCES:
+        described = sentences.describe("A", event, {**fields, "entries": 2})
+        assert described is not None
+        assert "secret" not in described[1]
+
+
+def source_strings() -> Iterator[str]:
+    for package in ("node", "raft", "runtime"):
+        for path in (Path(kvnode.__file__).parent / package).rglob("*.py"):
+            text = path.read_text(encoding="utf-8")
+            if path.name != "sentences.py" and ("log_event" in text or "logger" in text):
+                constants = (each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.Constant))
+                yield from (each.value.removesuffix(": ") for each in constants if isinstance(each.value, str))
+
+
+def test_every_sentence_belongs_to_an_event_that_is_logged() -> None:
+    assert not set(sentences.SENTENCES).difference(source_strings())
