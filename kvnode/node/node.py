@@ -228,6 +228,8 @@ class Node:
         if not self.restart.is_over:
             self._do_what_is_due()
             self._settle()
+            if self.reporter.queries:
+                self.reporter.answer()
             self.long_turns.end_turn(self.batches.deadline_ms())
         outputs, turn.outputs = turn.outputs, Outputs()
         outputs.deadline_ms = now_ms + INTERVAL_MS if self.restart.is_over else self._deadline_ms()

@@ -153,7 +153,7 @@ def test_the_fetched_range_is_exact_while_clients_write(make_cluster: MakeCluste
 
 
 @pytest.mark.long
-def test_a_suspended_member_is_unreachable_and_delays_no_pipelined_request(make_cluster: MakeCluster) -> None:
+def test_a_suspended_member_is_unreachable_and_responses_stay_in_order(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     viewer, _, _, other = watched(cluster)
     before = viewer.get()
@@ -161,7 +161,7 @@ def test_a_suspended_member_is_unreachable_and_delays_no_pipelined_request(make_
     frozen = viewer.until(lambda document: not document[other]["reachable"], "it is unreachable")
     assert frozen[other]["applied_seq"] == before[other]["applied_seq"]
     with Wire(viewer.address, 10) as connection:
-        connection.socket.sendall(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\nGET /healthz HTTP/1.0\r\n\r\n")
+        connection.socket.sendall(b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\nGET /healthz HTTP/1.0\r\n\r\n")
         replies = connection.socket.makefile("rb").read()
     assert replies.index(b'"members"') < replies.index(b'"alive"')
     cluster.send_signal(other, signal.SIGCONT)

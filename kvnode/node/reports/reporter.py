@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvnode import __version__, versions
 from kvnode.node.peers import Peers
-from kvnode.node.reports.messages import EVENTS_MAX, StatusQuery, StatusReport
+from kvnode.node.reports.messages import EVENTS_MAX, NAME_CHARS_MAX, StatusQuery, StatusReport
 from kvnode.node.reports.timeline import Timeline
 from kvnode.node.status import NodeStatus
 from kvnode.node.wire import CONTROL
@@ -47,13 +47,13 @@ class Reporter:
         self.timeline = Timeline(peers.raft.id, "", status.turn.now_ms)
         self.on_report: Callable[[str, StatusReport], None] = lambda peer, report: None
         self.silence_ms = max(SILENCE_MS, status.config.election_timeout_ms)
+        self.queries: dict[str, StatusQuery] = {}
         self._peers = peers
         self._status = status
         self._turn = status.turn
-        self._answered_turn: dict[str, int] = {}
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
-        return {StatusQuery: self._on_query, StatusReport: lambda peer, report: self.on_report(peer, report)}
+        return {StatusQuery: self.queries.__setitem__, StatusReport: lambda peer, report: self.on_report(peer, report)}
 
     def can_exchange(self, peer: str) -> bool:
         """Whether there is a link to the peer on which both sides allow these messages.
@@ -70,12 +70,13 @@ class Reporter:
         if self.can_exchange(peer):
             self._peers.send(peer, query)
 
-    def _on_query(self, peer: str, query: StatusQuery) -> None:
-        """Answer one query per peer and turn, because many can pile up while this process is suspended."""
-        if self.can_exchange(peer) and self._answered_turn.get(peer) != self._turn.number:
-            self._answered_turn[peer] = self._turn.number
-            after_event = query.after_event if query.run_id == self.timeline.run_id else 0
-            self._peers.send(peer, self.report(query.token, after_event))
+    def answer(self) -> None:
+        """Answer each peer's latest query. Call this at the end of a turn, when the node's state is consistent."""
+        for peer, query in self.queries.items():
+            if self.can_exchange(peer):
+                after_event = query.after_event if query.run_id == self.timeline.run_id else 0
+                self._peers.send(peer, self.report(query.token, after_event))
+        self.queries.clear()
 
     def report(self, token: int = 0, after_event: int | None = None) -> StatusReport:
         """Return this node's report. It has no events if `after_event` is None."""
@@ -88,7 +89,7 @@ class Reporter:
             run_id=self.timeline.run_id,
             version=__version__,
             role=str(raft.role),
-            state=info["state"],
+            state=info["state"][:NAME_CHARS_MAX],
             uptime_ms=max(0, int(now_ms - self.timeline.started_ms)),
             match_seqs=match_seqs,
             responsive=responsive,

@@ -13,6 +13,7 @@ from typing import Final
 from kvnode import __version__
 from kvnode.node.reports.messages import StatusQuery, StatusReport
 from kvnode.node.reports.timeline import TimelineEvent
+from kvnode.node.wire import CONTROL
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.status_peer import PeerStatus
 from kvnode.runtime.loading import PROGRESS
@@ -68,7 +69,8 @@ class ClusterStatus:
         self._round_ms = now_ms
         node.reporter.on_report = self._on_report
         for member, peer in self._peers.items():
-            if node.reporter.can_exchange(member):
+            can_answer = (member, CONTROL) in node.peers.links.accepted
+            if can_answer and node.reporter.can_exchange(member):
                 self._send(member, peer.begin_round(now_ms))
             else:
                 peer.is_answer_pending = False

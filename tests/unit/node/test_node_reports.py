@@ -115,6 +115,14 @@ def test_a_silent_member_turns_unreachable_and_keeps_its_positions(cluster: Clus
     assert len(cluster.messages("B>C", StatusQuery)) == 2, "It is asked only once per second."
 
 
+def test_only_the_latest_of_the_queries_that_have_piled_up_is_answered(cluster: Cluster) -> None:
+    link, host = cluster.links["B", "C", wire.CONTROL], cluster.hosts["C"]
+    cluster.hold("C>B")
+    host.post("on_link_bytes", link.ids[host], b"".join(wire.encode(StatusQuery(n, "", 0)) for n in range(100)))
+    cluster.settle()
+    assert [report.token for report in cluster.messages("C>B", StatusReport)] == [99]
+
+
 def test_a_loading_node_shows_what_it_knew(cluster: Cluster) -> None:
     viewer = Viewer(cluster, "B")
     before = viewer.get()
