@@ -19,7 +19,7 @@ from tests.cluster.test_dns import Names
 
 PROCEDURE = (ROOT / "docs/TROUBLESHOOTING.md").read_text().partition("## Replace a machine\n")[2].partition("\n## ")[0]
 CONFIG_FILE = "/etc/kvnode/kvnode.toml"
-SYSTEMD_UNIT = (ROOT / "docs/DEPLOYMENT.md").read_text()
+SYSTEMD_UNIT = (ROOT / "deploy/systemd/kvnode.service").read_text()
 
 
 def block(language: str) -> str:

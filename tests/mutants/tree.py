@@ -16,7 +16,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 STOP_S = 15.0
-COPIED_DIRECTORIES = ("benchmarks", "docs", "kvclient", "kvnode", "tests")
+COPIED_DIRECTORIES = ("benchmarks", "deploy", "docs", "kvclient", "kvnode", "tests")
 
 
 class Interrupted(Exception):

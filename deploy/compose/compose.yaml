@@ -1,0 +1,58 @@
+# Three secured nodes on one machine. docs/DEPLOYMENT.md has the commands that write kvnode-cluster/ and .env.
+name: kvnode
+
+x-node: &node
+  build:
+    context: ../..
+    dockerfile: deploy/docker/Dockerfile
+  # Only its owner can read a node's folder. The image's group 10001 can write to the volume.
+  user: "${OWNER_UID:?write .env as docs/DEPLOYMENT.md describes}:10001"
+  environment:
+    KVNODE_MAXMEMORY: 256MiB
+  mem_limit: 1536m # Twice maxmemory, plus 1 GiB.
+  ulimits:
+    nofile: 65536
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  restart: unless-stopped
+  stop_grace_period: 30s
+  healthcheck:
+    test: [CMD, python, /opt/kvnode/probe.py, /readyz]
+    interval: 5s
+    timeout: 10s
+    retries: 3
+    start_period: 5m
+
+# Each node mounts its whole folder, because a mount of a single file would not follow a renewed certificate.
+services:
+  node-a:
+    <<: *node
+    ports:
+      - 127.0.0.1:3000:3000
+      - 127.0.0.1:8080:8080
+    volumes:
+      - {type: bind, source: ./kvnode-cluster/node-A, target: /etc/kvnode, read_only: true, bind: {create_host_path: false}}
+      - {type: volume, source: data-a, target: /var/lib/kvnode}
+  node-b:
+    <<: *node
+    ports:
+      - 127.0.0.1:3001:3001
+      - 127.0.0.1:8081:8080
+    volumes:
+      - {type: bind, source: ./kvnode-cluster/node-B, target: /etc/kvnode, read_only: true, bind: {create_host_path: false}}
+      - {type: volume, source: data-b, target: /var/lib/kvnode}
+  node-c:
+    <<: *node
+    ports:
+      - 127.0.0.1:3002:3002
+      - 127.0.0.1:8082:8080
+    volumes:
+      - {type: bind, source: ./kvnode-cluster/node-C, target: /etc/kvnode, read_only: true, bind: {create_host_path: false}}
+      - {type: volume, source: data-c, target: /var/lib/kvnode}
+
+volumes:
+  data-a:
+  data-b:
+  data-c:

@@ -1,0 +1,37 @@
+# Build from the root of the checkout: docker build -f deploy/docker/Dockerfile -t kvnode .
+# Do not use Alpine: google-crc32c has no fast checksums there.
+FROM python:3.13-trixie AS build
+ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
+WORKDIR /src
+
+# This step checks the hashes. The next one uses only these wheels, and installs those that kvnode needs to run.
+COPY requirements.lock ./
+RUN python -m pip wheel --require-hashes --requirement requirements.lock --wheel-dir /wheels
+
+# Compiling takes a few minutes. `--build-arg KVNODE_PURE=1` skips it.
+ARG KVNODE_PURE=""
+COPY . ./
+RUN python -m venv --without-pip /opt/kvnode \
+ && python -m pip --python /opt/kvnode/bin/python install --no-index --find-links /wheels . \
+ && { [ -n "$KVNODE_PURE" ] || ls /opt/kvnode/lib/*/site-packages/kvnode/raft/core.*.so; } \
+ && install -m 644 deploy/docker/probe.py /opt/kvnode/probe.py
+
+FROM python:3.13-slim-trixie
+# The group may write to the volume, so that a container can run as whichever user owns its key.
+RUN groupadd --gid 10001 kvnode \
+ && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin kvnode \
+ && install -d -o 10001 -g 10001 -m 770 /var/lib/kvnode
+COPY --from=build /opt/kvnode /opt/kvnode
+ENV PATH=/opt/kvnode/bin:$PATH \
+    KVNODE_CONFIG=/etc/kvnode/kvnode.toml \
+    KVNODE_LISTEN=0.0.0.0 \
+    KVNODE_HTTP=0.0.0.0:8080 \
+    KVNODE_PROTECTED=true
+USER 10001:10001
+WORKDIR /var/lib/kvnode
+VOLUME /var/lib/kvnode
+EXPOSE 3000 8080 13000
+# This is not /readyz, because an orchestrator that replaces unhealthy containers must not stop a node that catches up.
+HEALTHCHECK --interval=10s --timeout=10s --retries=6 CMD ["python", "/opt/kvnode/probe.py", "/healthz"]
+ENTRYPOINT ["kvnode"]
+CMD ["start"]
