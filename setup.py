@@ -21,8 +21,8 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
-    "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops links long_turns "
-    "node peers record_validation storage tail turn voter_admission wire",
+    "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops error_stats links "
+    "long_turns node peers record_validation storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "changes fold renames runs",
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
     "kvnode/node/pubsub": "counts subscriptions",

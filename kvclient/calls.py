@@ -209,6 +209,10 @@ class Calls:
         commands = [(name, *map(encode, names)) for name, some in given if (names := as_tuple(some))]
         if not commands:
             raise TypeError("a channel or pattern is required")
+        return await self._open_stream(class_, commands)
+
+    async def _open_stream(self, class_: type[S], commands: Sequence[Sequence[bytes]]) -> S:
+        """Send commands that turn a new connection into a stream, with failover until a node has confirmed them."""
         attempts = Attempts(self._nodes, self._current, is_read=True, deadline=monotonic() + self.timeouts.call_s)
         connecting: dict[Node, Link] = {}
         try:

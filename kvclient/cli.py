@@ -19,7 +19,7 @@ from kvclient import collection_requests, requests
 from kvclient.listening import listen
 from kvclient.options import COMMON_OPTIONS, Group, Options, pass_options, word
 from kvclient.output import Form, status_of
-from kvclient.request_base import SUBSCRIBES, Request
+from kvclient.request_base import STREAMS, Request
 from kvclient.streams import exit_if_output_closed
 
 
@@ -52,7 +52,7 @@ def send_and_print(options: Options, request: Request[Any], show: Callable[[Any]
 
 
 def print_messages(options: Options, *command: bytes) -> None:
-    """Subscribe, and print messages until Ctrl-C, which is not an error."""
+    """Subscribe or monitor, and print messages until Ctrl-C, which is not an error."""
     with options.client() as client, suppress(KeyboardInterrupt):
         listen(client, command, options.output())
 
@@ -104,7 +104,7 @@ def shell(options: Options, ends_at_error: bool) -> None:
 @pass_options
 def raw(options: Options, command: bytes, args: tuple[bytes, ...]) -> None:
     """Send any command, for example: raw SET k v NX."""
-    if command.upper() in SUBSCRIBES:
+    if command.upper() in STREAMS:
         print_messages(options, command, *args)
     else:
         send_and_print(options, requests.command(command, *args))
@@ -278,6 +278,14 @@ def subscriber(name: str, what: str, metavar: str) -> None:
 subscriber("subscribe", "channels", "CHANNEL...")
 subscriber("psubscribe", "matching channels", "PATTERN...")
 subscriber("ssubscribe", "shard channels", "CHANNEL...")
+
+
+@main.command()
+@pass_options
+def monitor(options: Options) -> None:
+    """Print the commands that one node receives until Ctrl-C."""
+    print_messages(options, b"MONITOR")
+
 
 # --- several keys ---
 

@@ -32,6 +32,7 @@ ENDS_TRANSACTION = frozenset((b"EXEC", b"DISCARD", b"RESET"))
 SCRIPTS = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b"FCALL_RO"))
 """Commands whose error replies can be chosen by user code."""
 SUBSCRIBES = frozenset((b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"))
+STREAMS = SUBSCRIBES | {b"MONITOR"}
 UNSUBSCRIBES = frozenset((b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"))
 
 _TIMEOUT_AT = {
@@ -104,12 +105,14 @@ def _stream_timeout_ms(args: Sequence[bytes]) -> float:
 
 
 def reject_subscription(name: bytes) -> None:
-    """Raise CommandError if the uppercase `name` changes subscriptions.
+    """Raise CommandError if the uppercase `name` changes subscriptions or is MONITOR.
 
     Safety: these commands get several replies. On a pooled connection, later commands would take them for their own.
     """
     if name in SUBSCRIBES:
         raise CommandError(f"ERR {name.decode()} needs its own connection; use `subscribe`, outside a transaction")
+    if name == b"MONITOR":
+        raise CommandError("ERR MONITOR needs its own connection; use `kvclient monitor`, outside a transaction")
     if name in UNSUBSCRIBES:
         raise CommandError(f"ERR {name.decode()} is not needed; end a subscription with `close`, or with Ctrl-C")
 

@@ -25,7 +25,7 @@ from kvclient.output import DONE, FAILED, Output, status_of
 from kvclient.redaction import HIDDEN, is_secret
 from kvclient.render import printable
 from kvclient.replies import ErrorReply
-from kvclient.request_base import READS, SUBSCRIBES
+from kvclient.request_base import READS, STREAMS
 from kvclient.script import read_lines
 from kvclient.streams import exit_if_output_closed
 
@@ -110,7 +110,7 @@ def execute(client: Conversation, command: Sequence[bytes]) -> Any:
 
 
 def _subscribes(conversation: Conversation, command: Sequence[bytes]) -> bool:
-    return command[0].upper() in SUBSCRIBES and not conversation.in_transaction
+    return command[0].upper() in STREAMS and not conversation.in_transaction
 
 
 def _listen(client: KVClient, command: Sequence[bytes], output: Output) -> ErrorReply:

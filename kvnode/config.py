@@ -113,6 +113,7 @@ def load(
 
 CHANGEABLE: Final = (
     "checkpoint_min_bytes",
+    "log_level",
     "maxmemory",
     "maxmemory_policy",
     "partial_request_ms",

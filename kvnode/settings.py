@@ -20,6 +20,9 @@ TLS_PEER_MODES = ("accept", "dial", "required")
 # effects) together with the largest batch (16 MiB).
 RECORD_BYTES_MAX = 128 * MIB
 
+SLOW_US = 10_000
+"""The default threshold for a SLOWLOG entry, which is the same as Redis's."""
+
 WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
 
 
@@ -39,6 +42,9 @@ class Config:
     data: Path
     members: tuple[Member, ...]
     encoding_thresholds: dict[str, int] = field(default_factory=dict, compare=False, kw_only=True)  # from CONFIG SET
+    slowlog_threshold_us: int = field(default=SLOW_US, compare=False, kw_only=True)  # from CONFIG SET
+    slowlog_len_max: int = field(default=128, compare=False, kw_only=True)  # from CONFIG SET
+    redis_log_level: str = field(default="", compare=False, kw_only=True)  # the name given to CONFIG SET loglevel
 
     cluster_name: str = _setting(
         "", "name that distinguishes clusters with the same member ids; part of the cluster id"

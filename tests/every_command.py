@@ -40,7 +40,7 @@ def as_inline(request):
 
 
 GUARDED = [spec for spec in SPECS if spec.name not in ALWAYS_ALLOWED]
-ALL_KEYS = {"RANGE", "SCAN", "KEYS", "RANDOMKEY", "DBSIZE", "DEBUG|DIGEST", "FLUSHALL", "FLUSHDB"}
+ALL_KEYS = {"RANGE", "SCAN", "KEYS", "RANDOMKEY", "DBSIZE", "DEBUG|DIGEST", "MONITOR", "FLUSHALL", "FLUSHDB"}
 USING_KEYS = [spec for spec in GUARDED if spec.name in ALL_KEYS or b"secret" in request_for(spec)]
 
 USERS = b"""

@@ -32,7 +32,7 @@ OTHER_REDIS_COMMANDS: Final = _names(
     georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hgetdel
     hgetex hotkeys hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl latency|graph lolwut memory|doctor
     memory|malloc-stats memory|purge migrate module module|help module|list module|load module|loadex module|unload
-    monitor msetex pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore-asking save script|debug
+    msetex pfadd pfcount pfdebug pfmerge pfselftest psync replconf replicaof restore-asking save script|debug
     script|kill script|show sentinel|config sentinel|debug sentinel|flushconfig sentinel|get-primary-addr-by-name
     sentinel|info-cache sentinel|is-master-down-by-addr sentinel|is-primary-down-by-addr sentinel|monitor
     sentinel|pending-scripts sentinel|primaries sentinel|primary sentinel|remove sentinel|reset sentinel|set

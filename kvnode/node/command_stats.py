@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
+from kvnode.node.error_stats import ErrorStats
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.table import find, resolve
 from kvnode.store.nested_calls import NestedCalls
@@ -35,6 +36,7 @@ class CommandStats:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.clock = clock
+        self.errors = ErrorStats()
         self.misses = 0
         self._mget_keys = 0
         self._calls: defaultdict[str, Calls] = defaultdict(Calls)
@@ -48,6 +50,7 @@ class CommandStats:
             calls.calls = calls.timed = calls.failed = calls.rejected = 0
             calls.seconds = 0.0
         self.misses = self._mget_keys = 0
+        self.errors.counts.clear()
 
     def of(self, name: str) -> Calls:
         """Return the counters of a command, given its name in the command table."""

@@ -14,7 +14,6 @@ from typing import Final
 
 from kvnode import __version__
 from kvnode.config import SETTINGS, Config, Member
-from kvnode.node.slow_log import ENTRIES_MAX, SLOW_US
 from kvnode.reply import Reply
 from kvnode.store.database import DATABASES
 
@@ -179,8 +178,6 @@ def settings(config: Config) -> dict[bytes, bytes]:
         "appendfsync": "always",
         "databases": str(DATABASES),
         "maxmemory-policy": config.maxmemory_policy,
-        "slowlog-log-slower-than": SLOW_US,
-        "slowlog-max-len": ENTRIES_MAX,
         "maxclients": config.clients_max,
         "proto-max-bulk-len": config.request_bytes_max,
         "port": config.me.client_port,

@@ -19,6 +19,7 @@ from kvnode.node import info
 from kvnode.node.commands.connection import NOTHING
 from kvnode.node.commands.host import CommandContext, Host
 from kvnode.node.commands.table import answer
+from kvnode.node.error_stats import ErrorStats
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
 from kvnode.node.sessions.session import Command, Session
@@ -40,9 +41,12 @@ UNAVAILABLE_SECTIONS: Final = {"stats", "raft", "commandstats", "keyspace"}
 
 
 class Progress:
-    """The reason for the loading state and the progress of the replay. A process reads only one log at a time."""
+    """The reason for the loading state and the progress of the replay. A process reads only one log at a time.
+
+    `errors` counts the error replies until a node takes over."""
 
     def __init__(self) -> None:
+        self.errors = ErrorStats()
         self.begin()
 
     def begin(self) -> None:
@@ -137,7 +141,9 @@ class LoadingClient(Host):
         if session.requests.fault is not None and not session.is_ending:
             replies.append(session.encode(CommandError(session.requests.fault), 0))
             session.is_ending = True
-        self.transport.write(b"".join(replies))
+        data = b"".join(replies)
+        PROGRESS.errors.scan(data)
+        self.transport.write(data)
         if session.is_ending:
             self.transport.close()
 
@@ -208,6 +214,7 @@ class LoadingClient(Host):
             "Persistence": [*PROGRESS.fields(), *about],
             "Replication": info.replication(info.ReplicationInfo()),
             "CPU": info.cpu(),
+            "Errorstats": PROGRESS.errors.fields(),
         }
 
 

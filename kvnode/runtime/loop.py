@@ -79,6 +79,7 @@ class Runtime:
         else:
             self.hub.node.peers.links.compatibility.run_id = self.hub.timeline.run_id
             self.hub.node.reporter.timeline = self.hub.timeline
+            self.hub.node.sessions.stats.errors.take(PROGRESS.errors)
         self.over = self.loop.create_future()
         self._log = log
         self._writer = Worker("log writer", LogWriter(log, self._post_from_thread), self._fail_from_thread)

@@ -10,6 +10,7 @@ import os
 import sys
 import threading
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from queue import Full, Queue
 from typing import Any, TextIO
@@ -21,6 +22,8 @@ import structlog  # noqa: E402
 
 if sys.modules["rich"] is None:
     del sys.modules["rich"]
+
+from kvnode.settings import LOG_LEVELS  # noqa: E402
 
 LINES_MAX = 10_000
 FLUSH_S_MAX = 1.0
@@ -41,16 +44,38 @@ def make_logger(node_id: str, level: str, log_format: str) -> Any:
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,
+            _filter,
             structlog.processors.TimeStamper(fmt="%H:%M:%S" if is_text else "iso", utc=not is_text),
             _escape,
             renderer,
         ],
-        wrapper_class=structlog.make_filtering_bound_logger(level),
+        wrapper_class=structlog.make_filtering_bound_logger("debug"),
         logger_factory=structlog.PrintLoggerFactory(_lines),  # type: ignore[arg-type]
         cache_logger_on_first_use=True,
     )
+    follow_level(lambda: level)
     _lines.open(sys.stderr)
     return structlog.get_logger(node=node_id)
+
+
+def follow_level(level: Callable[[], str]) -> None:
+    """Have every logger ask `level` for each line, so that CONFIG SET takes effect at once."""
+    _filter.level = level
+
+
+class _Filter:
+    """A structlog processor that drops the lines below the current level."""
+
+    def __init__(self) -> None:
+        self.level: Callable[[], str] = lambda: "info"
+
+    def __call__(self, _logger: Any, _method: str, event: Any) -> Any:
+        if event["level"] in LOG_LEVELS[: LOG_LEVELS.index(self.level())]:
+            raise structlog.DropEvent
+        return event
+
+
+_filter = _Filter()
 
 
 def log_traceback(error: BaseException) -> None:

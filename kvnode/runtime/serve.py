@@ -30,7 +30,7 @@ from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
 from kvnode.runtime.garbage import release_memory
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.opening import StartError, open_machine
-from kvnode.runtime.operator_log import make_logger
+from kvnode.runtime.operator_log import follow_level, make_logger
 from kvnode.runtime.tuning.huge_pages import HugePages
 
 BACKLOG = 1024
@@ -148,6 +148,7 @@ async def _serve(
     logger = make_logger(config.id, config.log_level, config.log_format)
     address_book = AddressBook(_within_file_limit(config, logger), logger)
     config = address_book.config
+    follow_level(lambda: config.log_level)
     runtime = Runtime(config, loop, logger)
     access_files.attach(runtime.hub, logger)
     loop.set_exception_handler(lambda _, context: runtime.on_loop_error(context))

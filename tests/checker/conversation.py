@@ -19,7 +19,7 @@ one reply, in order, and only invalid commands get errors. The exceptions are:
 - A command that depends on chance or on the clock, such as SPOP, also makes the fuzzer switch to new keys.
 - A blocking command may end the connection. That is how a node reports an unknown outcome or cancels the wait.
 
-The fuzzer stays in database 0 and subscribes to nothing.
+The fuzzer stays in database 0, subscribes to nothing and does not start MONITOR.
 """
 
 from __future__ import annotations
@@ -182,6 +182,8 @@ class Conversation:
                 return command[-1] in self._victims and len(command) < 5
             if row.name == "FAILOVER":
                 return len(command) > 1  # It names no member then. Leader changes belong to the fault schedule.
+            if row.name == "MONITOR":
+                return False
             if row.name.endswith("SUBSCRIBE") or (row.name == "SELECT" and command[1].isdigit() and int(command[1])):
                 return False
             if (wait := row.wait_of(command)) is not None and not 0 < wait.timeout_ms <= BLOCK_MS_MAX:

@@ -18,7 +18,7 @@ LIMITS = Limits(key_bytes_max=200, value_bytes_max=2000)
 REQUEST_BYTES_MAX = 4096
 SEEDS = range(6)
 ENDS = ("QUIT", "CLIENT|KILL")
-NOT_ONE_REPLY = ("CLIENT|REPLY", *(row.name for row in ROWS if row.name.endswith("SUBSCRIBE")))
+NOT_ONE_REPLY = ("CLIENT|REPLY", "MONITOR", *(row.name for row in ROWS if row.name.endswith("SUBSCRIBE")))
 CREATE = {
     "hash": [[b"HSET", b"5", b"5"]],
     "list": [[b"RPUSH", b"5"]],

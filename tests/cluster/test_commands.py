@@ -258,7 +258,12 @@ def test_asyncio(shared: Cluster, node: str, protocol: int, name: str) -> None:
 
 def test_no_command_is_left_out(shared: Cluster) -> None:
     """Each command of the table is part of a conversation above or named here, with the test that has it."""
-    elsewhere = {"QUIT": "test_quit", "RESET": "test_reset", "SENTINEL": "test_sentinel.py"}
+    elsewhere = {
+        "QUIT": "test_quit",
+        "RESET": "test_reset",
+        "SENTINEL": "test_sentinel.py",
+        "MONITOR": "test_monitor.py",
+    }
     elsewhere |= dict.fromkeys(("MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"), "test_transactions")
     compared = [row.name for row in rows_to_compare() if row.group in ("list", "set", "sorted-set", "stream", "pubsub")]
     elsewhere |= {name.partition("|")[0]: "test_against_redis.py" for name in (*compared, "SORT", "SORT_RO")}

@@ -121,8 +121,8 @@ DIFFERENCES = (
     Difference(
         "MULTI",
         "A transaction has [size limits](LIMITS.md#transactions). It cannot contain `WAIT`, `BGSAVE`, `FAILOVER`, "
-        "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, or an `ACL` "
-        "subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
+        "`DEBUG DIGEST`, `AUTH`, `HELLO`, `READONLY`, `READWRITE`, `CLIENT REPLY`, `CLIENT REPLYSEQ`, `MONITOR`, "
+        "or an `ACL` subcommand other than `WHOAMI`, `CAT`, `DRYRUN` and `HELP`.",
         is_same=True,
     ),
     Difference("EXEC", "Outside a transaction, `EXEC` with extra arguments does not unwatch keys.", is_same=True),
@@ -210,6 +210,12 @@ DIFFERENCES = (
     Difference("CONFIG|SET", "Changes [some settings](CONFIGURATION.md) on this node until it restarts."),
     Difference("DEBUG|DIGEST", "Covers this node's data, which may lag. Digests cannot be compared with Redis's."),
     Difference("INFO", "The [fields](MONITORING.md) differ."),
+    Difference(
+        "MONITOR",
+        "Shows the commands of [this node's clients](MONITORING.md) as they arrive, without the calls of scripts. "
+        "It needs access to all keys and channels. The connection may still use keys.",
+    ),
+    Difference("SLOWLOG|GET", "At the default threshold, only [some commands](MONITORING.md) are timed."),
     Difference("LATENCY|HISTOGRAM", "Always empty."),
     # These replies describe the server or the connection, so they cannot be compared.
     Difference("ACL CLIENT COMMAND CONFIG DEBUG HELLO LATENCY MEMORY QUIT RESET ROLE SLOWLOG TIME", ""),

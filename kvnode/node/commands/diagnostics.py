@@ -1,7 +1,8 @@
-"""Commands that help to diagnose a running node: SLOWLOG, LATENCY, MEMORY STATS and DEBUG DIGEST."""
+"""Commands that help to diagnose a running node: MONITOR, SLOWLOG, LATENCY, MEMORY STATS and DEBUG DIGEST."""
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any, Final
 
 from kvnode.node import info
@@ -14,20 +15,33 @@ from kvnode.store.digest import digest
 from kvnode.store.view import View
 
 ENTRIES_SHOWN: Final = 10
+ENTRIES_AT_ONCE: Final = 128
 ADVICE: Final = {
     "command": "SLOWLOG GET shows the commands",
     "fsync": "every write waits for an fsync, so check what else is using this disk",
 }
 
 
+@command("MONITOR", SESSION, "Stream the commands that this node receives from its clients", sets_mode=True)
+def monitor(host: NodeHost, session: Session, args: Command) -> Reply:
+    host.sessions.monitors.start(session)
+    return OK
+
+
 @command("SLOWLOG|GET [count]", SESSION, "Return the newest slow commands, 10 by default")
-def slowlog_get(host: NodeHost, session: Session, args: Command) -> Reply:
+def slowlog_get(host: NodeHost, session: Session, args: Command) -> Reply | Reading:
     """A count of -1 returns all entries."""
     count = parse_int64(args[2]) if len(args) > 2 else ENTRIES_SHOWN
     if count < -1 or len(args) > 3:
         raise CommandError("ERR count should be greater than or equal to -1")
-    entries: list[Reply] = list(host.slow_log.entries)
-    return entries if count == -1 else entries[:count]
+    entries: list[Reply] = list(islice(host.slow_log.entries, None if count == -1 else count))
+    return entries if len(entries) <= ENTRIES_AT_ONCE else _in_slices(entries)
+
+
+def _in_slices(reply: Reply) -> Reading:
+    """The node encodes the reply of a Reading in slices."""
+    yield
+    return reply
 
 
 @command("SLOWLOG|LEN", SESSION, "Count the recorded slow commands")

@@ -57,7 +57,7 @@ class Host(ABC):
         return False
 
     def unsubscribe_all(self, session: Session) -> None:  # noqa: B027 - Without a running node, there are none.
-        """End the connection's subscriptions."""
+        """End the connection's subscriptions and its MONITOR."""
 
     @abstractmethod
     def close_when_answered(self, session: Session) -> None: ...
@@ -116,7 +116,11 @@ class NodeHost(Host):
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
         sections = self.status.sections()
         names = "pubsub_channels", "pubsub_patterns", "pubsubshard_channels"
-        sections["Stats"] = chain(sections["Stats"], zip(names, map(len, self.subscriptions.by_name), strict=True))
+        errors = self.sessions.stats.errors
+        channels = zip(names, map(len, self.subscriptions.by_name), strict=True)
+        sections["Stats"] = chain(sections["Stats"], channels, [("total_error_replies", errors.total)])
+        sections["Errorstats"] = errors.fields()
+        sections["Keyspace"] = sections.pop("Keyspace")  # Keep Redis's order.
         return sections
 
     def is_blocked(self, session: Session) -> bool:
@@ -124,6 +128,7 @@ class NodeHost(Host):
 
     def unsubscribe_all(self, session: Session) -> None:
         self.subscriptions.unsubscribe_all(session)
+        self.sessions.monitors.stop(session)
 
     def topology(self) -> info.Topology:
         return self.status.topology()
@@ -140,3 +145,4 @@ class NodeHost(Host):
     def apply_settings(self) -> None:
         self.store.scripts.set_time_max(self.sessions.config.script_time_max_ms)
         self.store.memory_limit.bytes_max = self.sessions.config.maxmemory
+        self.slow_log.configure(self.sessions.config.slowlog_threshold_us, self.sessions.config.slowlog_len_max)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.config import CHANGEABLE, ConfigError, change
 from kvnode.members import parse_new_addresses
 from kvnode.node import info
-from kvnode.node.commands import sentinel, thresholds
+from kvnode.node.commands import log_settings, sentinel, thresholds
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
@@ -24,7 +24,7 @@ def config_get(host: Host, session: Session, args: Command) -> Reply:
     if size > limit:
         text = f"ERR the patterns are too long ({size} bytes in total, the limit is {limit}: pattern_bytes_max)"
         raise CommandError(text)
-    settings = info.settings(context.config) | thresholds.values(context.config)
+    settings = info.settings(context.config) | thresholds.values(context.config) | log_settings.values(context.config)
     wanted = {pattern.lower() for pattern in args[2:]}
     matches = [matcher(pattern) for pattern in wanted - settings.keys()]
     return {name: value for name, value in settings.items() if name in wanted or any(match(name) for match in matches)}
@@ -46,10 +46,17 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
     settings = info.settings(config)
     wanted: dict[str, str] = {}
     new_thresholds: dict[str, int] = {}
+    new_fields: dict[str, object] = {}
+    seen: set[str] = set()
     for name, value in zip(args[2::2], args[3::2], strict=True):
         key = printable(name).lower()
-        if key.replace("-", "_") in wanted:
+        setting = "log_level" if key == "loglevel" else key.replace("-", "_")
+        if setting in seen:
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - duplicate parameter")
+        seen.add(setting)
+        if key in log_settings.NAMES:
+            new_fields |= log_settings.parse(key, value)
+            continue
         if key in thresholds.NAMES:
             new_thresholds[thresholds.NAMES[key]] = thresholds.parse(key, value)
             continue
@@ -58,8 +65,8 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{key}') - {reason}")
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
-        if key.replace("-", "_") in (*CHANGEABLE, "cluster"):  # Redis spells maxmemory-policy with a hyphen.
-            wanted[key.replace("-", "_")] = value.decode(errors="replace") if key == "cluster" else printable(value)
+        if setting in (*CHANGEABLE, "cluster"):  # Redis spells maxmemory-policy with a hyphen.
+            wanted[setting] = value.decode(errors="replace") if key == "cluster" else printable(value)
         elif value != settings[key.encode()]:
             hint = "; change the node's config file, which it reloads" if key in ACCESS_SETTINGS else ""
             reason = f"can't set immutable config{hint}"
@@ -72,12 +79,14 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
         object.__setattr__(config, "members", members)  # Update in place, as `change` does.
     except ConfigError as error:
         raise CommandError(f"ERR CONFIG SET failed - {'; '.join(error.faults)}") from None
+    for field, new in new_fields.items():
+        object.__setattr__(config, field, new)
     config.encoding_thresholds.update(new_thresholds)
     host.apply_settings()
     return OK
 
 
-@command("CONFIG|RESETSTAT", SESSION, "Reset this node's command statistics")
+@command("CONFIG|RESETSTAT", SESSION, "Reset this node's command and error statistics")
 def config_resetstat(host: NodeHost, session: Session, args: Command) -> Reply:
     host.sessions.stats.reset()
     return OK

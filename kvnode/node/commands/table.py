@@ -53,7 +53,7 @@ register(
     _container("PUBSUB", "pubsub", "Inspect the channels and subscribers of the whole cluster"),
     _container("SCRIPT", "scripting", "Manage Lua scripts"),
     _container("SENTINEL", "sentinel", "Find the leader and the other members with the Redis Sentinel protocol"),
-    _container("SLOWLOG", "server", "Inspect the commands that took 10 ms or more on this node"),
+    _container("SLOWLOG", "server", "Inspect the commands that were slow on this node"),
     _container("XGROUP", "stream", "Manage a stream's consumer groups"),
     _container("XINFO", "stream", "Inspect a stream, its consumer groups and their consumers"),
     _transaction("MULTI", "Start a transaction; later commands are queued until EXEC", loading=True),

@@ -159,6 +159,7 @@ class ForwardSender:
         session = pending.session
         session.last_write_seq = max(session.last_write_seq, last_write_seq)
         pending.replies = [b"" if session.drops_reply() else data]
+        pending.is_joined = done > 1
         pending.conditions = 0
         if (rest := pending.commands[done:]) and not session.is_gone:
             session.batches.insert(0, RequestBatch(rest, pending.deadline_ms, 0))

@@ -20,6 +20,7 @@ from kvnode.node.sessions.session import (
     Session,
 )
 from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.running import check_collection_changes
 from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, is_scalar
@@ -39,13 +40,14 @@ class Executor:
     is uncommitted or it raised NotYet. `takes_long`: it must run in slices. `is_cut_short`: the forwarded request must
     end here (see UNLOGGED_BYTES_MAX). `written`: the number of commands up to the last one that wrote."""
 
-    def __init__(self, sessions: Sessions, batches: Batches) -> None:
+    def __init__(self, sessions: Sessions, batches: Batches, slow_log: SlowLog) -> None:
         self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = self.is_cut_short = False
         self.written = 0
         self._sessions = sessions
         self._raft = sessions.raft
         self._turn = sessions.turn
         self._stats = sessions.stats
+        self._slow_log = slow_log
         self._evaluation = sessions.applier.evaluation
         self._memory_limit = self._evaluation.memory_limit
         self._batches = batches
@@ -72,6 +74,7 @@ class Executor:
         # If all of the request fits in the open batch, its writes need not be measured one by one.
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
         reply_bytes = 0
+        times_all, began_s = self._slow_log.times_all, 0.0
         # The request is cut short when `reply_bytes` exceeds `cut_at`. Each write moves that point.
         logs_outcome, cut_at = False, NEVER
         if isinstance(session, RemoteSession) and session.logs_outcome:
@@ -81,6 +84,9 @@ class Executor:
                 break
             command = batch.commands[i]
             self._has_written = False
+            if times_all:
+                began_s = self._stats.clock()
+            has_run = True
             reply: Reply
             try:
                 spec = self._spec_of(command)
@@ -92,8 +98,11 @@ class Executor:
                 if self._runs_later(error, batch):
                     break
                 reply = CommandError(command.text) if isinstance(command, Refused) else error
-                if not self._stats.refused(command):
+                has_run = not self._stats.refused(command)
+                if has_run:
                     self._last_calls.calls += 1
+            if times_all and has_run:
+                self._slow_log.note(session, command, self._stats.clock() - began_s)
             if is_plain:
                 encoded = encode(reply, session.protocol)
             else:

@@ -74,7 +74,7 @@ class LeaderService:
         self._session_commands = session_commands
         self._transactions = transactions
         self._slow_log = slow_log
-        self._executor = Executor(sessions, batches)
+        self._executor = Executor(sessions, batches, slow_log)
         self._reply_bytes_max = REPLY_BYTES_MAX
         self.wide: list[PendingReply] = []  # the large writes, oldest first
         self._wide_ended_in = 0  # the turn in which the last large write finished

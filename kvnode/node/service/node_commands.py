@@ -84,7 +84,8 @@ class NodeCommands:
         pending = self._sessions.start(session, batch)
         stats, cost = self._sessions.stats, COSTS.get(spec.name, 0)
         self._turn.budget -= cost
-        began = stats.clock() if cost else 0.0
+        times_all = self._slow_log.times_all
+        began = stats.clock() if cost or times_all else 0.0
         reply: Reply | Reading
         try:
             reply = answer(self.host, session, spec, command)
@@ -98,6 +99,8 @@ class NodeCommands:
             self._slow_log.took(session, command, stats.clock() - began)
         elif not isinstance(reply, Generator):
             stats.of(spec.name).calls += 1
+            if times_all:
+                self._slow_log.note(session, command, stats.clock() - began)
         if reply is NOTHING:
             pending.replies, pending.conditions = [b""], 0
             self._sessions.release(session)

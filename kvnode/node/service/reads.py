@@ -243,6 +243,7 @@ class Reads:
         seq = self._seq_of(view.seen)
         reply: Any = None
         reply_bytes = count = 0
+        times_all, began_s = self._slow_log.times_all, 0.0
         self._keyspace.select(session.database)
         for command in pending.commands:
             spec = resolve(command)
@@ -251,9 +252,13 @@ class Reads:
             if (is_enough and count > 0) or self.is_for_leader(session, spec, command):
                 break
             count += 1
+            if times_all:
+                began_s = self._stats.clock()
             reply = self._read(view, spec, command)
             if not is_scalar(reply) and isinstance(reply, Generator):
                 break
+            if times_all:
+                self._slow_log.note(session, command, self._stats.clock() - began_s)
             pending.replies.append(self._encode(pending, reply, seq))
             reply_bytes += len(pending.replies[-1])
         self._keyspace.select(0)

@@ -89,6 +89,8 @@ class Services:
         self.scheduler.run()
         if self.leader.wide:
             self.leader.run_wide()
+        if self._sessions.monitors.backlog:
+            self._sessions.bytes_sent += self._sessions.monitors.deliver()
         if self.counts.has_changes:
             self.counts.flush()  # Counts precede this turn's forwards, so a PUBLISH counts earlier subscriptions.
 

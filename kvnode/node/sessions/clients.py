@@ -37,6 +37,7 @@ class Clients:
         self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
         self._sweep_due_ms = self._warning_due_ms = self._turn.now_ms
         self._gate = sessions.gate
+        self._monitors = sessions.monitors
         self._failures_logged = self._gate.access.denials.totals[AUTH]
         sessions.on_held_done = self._on_held_done
 
@@ -63,10 +64,13 @@ class Clients:
         if len(sessions.clients) >= self.config.clients_max or sessions.is_draining:
             self.connections_rejected += 1
             reason = SHUTTING_DOWN if sessions.is_draining else TOO_MANY_CLIENTS
-            outputs.client_writes.append((session_id, encode_error(reason)))
+            refusal = encode_error(reason)
+            sessions.stats.errors.scan(refusal)
+            outputs.client_writes.append((session_id, refusal))
             outputs.client_closes.append(session_id)
             return
         session.local_host = local_host
+        session.errors = sessions.stats.errors
         sessions.clients[session_id] = session
 
     def on_bytes(self, session_id: int, data: bytes) -> None:
@@ -96,6 +100,8 @@ class Clients:
             batch = RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms, size)
             session.queued_bytes += size
             if not session.is_held and need_no_check(session, commands):
+                if self._monitors.watching:
+                    self._monitors.add(session, batch)
                 session.batches.append(batch)
             else:
                 session.unchecked.append(batch)
@@ -166,7 +172,10 @@ class Clients:
                 size = min(batch.size, sum([sum(map(len, command)) for command in checked]))
                 batch.size -= size
             # The time that the commands were held does not count toward their timeout.
-            session.batches.append(RequestBatch(checked, now_ms + self.config.request_timeout_ms, size))
+            passed = RequestBatch(checked, now_ms + self.config.request_timeout_ms, size)
+            if self._monitors.watching:
+                self._monitors.add(session, passed)  # Safety: Monitors see only what has passed the gate.
+            session.batches.append(passed)
             if closes:
                 session.is_ending = True
                 session.unchecked.clear()

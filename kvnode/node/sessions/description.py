@@ -14,7 +14,8 @@ def describe(session: Session, config: Config, now_ms: float, is_blocked: bool =
     age_s, idle_s = (int((now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
     unanswered = session.queued_bytes + session.requests.buffered_bytes
     channels, patterns, shard_channels = map(len, (session.subscriber or Subscriber()).names)
-    flags = "P" * (session.subscriber is not None) + "b" * is_blocked + "r" * session.is_readonly
+    flags = "O" * session.is_monitor
+    flags += "P" * (session.subscriber is not None) + "b" * is_blocked + "r" * session.is_readonly
     return (
         f"id={session.id} addr={session.address.replace(' ', '-')} laddr={config.me.client_address} "
         f"name={session.name.decode()} age={age_s} idle={idle_s} flags={flags or 'N'} "

@@ -33,6 +33,7 @@ TOO_MUCH_INPUT: Final = (
     f"NOAUTH Authentication required. A connection may send only {UNAUTHENTICATED_BYTES_MAX} bytes before that."
 )
 SUBSCRIBE_COMMANDS: Final = (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE")
+MONITOR: Final = [b"MONITOR"]
 
 
 class Throttled(CommandError):
@@ -94,6 +95,8 @@ class Gate:
         # Safety: A reload checks only the current user, so a subscription could otherwise outlive its own.
         if any(user.permissions.check(resolve(command), command) is not None for command in _subscriptions(session)):
             raise CommandError("NOPERM that user may not have this connection's subscriptions; unsubscribe first")
+        if session.is_monitor and user.permissions.check(resolve(MONITOR), MONITOR) is not None:
+            raise CommandError("NOPERM that user may not run MONITOR; send RESET first")
         _become(session, user, password_hash)
 
     # Commands
@@ -141,7 +144,7 @@ class Gate:
         """Give the session its user's current permissions. Return False if the connection must be closed.
 
         Safety: That is so if its credentials are no longer valid, or if it has passed the gate with something that is
-        now denied and not finished, such as a blocking command or a subscription."""
+        now denied and not finished, such as a blocking command, a subscription or MONITOR."""
         before = session.permissions
         user = self.access.users.find(session.username, session.password_hash)
         if user is None and _is_about_to_authenticate(session):
@@ -194,6 +197,8 @@ def _unfinished(session: Session) -> Iterator[Command]:
     if session.queue is not None:
         yield from session.queue.commands
     yield from _subscriptions(session)
+    if session.is_monitor:
+        yield MONITOR
 
 
 def _subscriptions(session: Session) -> Iterator[Command]:

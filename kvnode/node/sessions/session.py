@@ -17,6 +17,7 @@ from kvnode.access.permissions import Permissions
 from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
+from kvnode.node.error_stats import MAY_HOLD_ERRORS, ErrorStats
 from kvnode.reply import Reply
 from kvnode.store.script_sources import RecentScripts
 
@@ -105,6 +106,8 @@ class PendingReply:
     """Whether the commands are reads that `Reads` evaluates, rather than the leader on arrival."""
     is_detached = False
     """Whether the long read in progress no longer accesses the live key space."""
+    is_joined = False
+    """Whether `replies` holds the replies to several forwarded commands as one element."""
     read_seq = 0
     """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed."""
 
@@ -161,6 +164,8 @@ class Session:
         self.library: dict[bytes, bytes] = {}
         self.scripts = RecentScripts()
         self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
+        self.is_monitor = False
+        self.errors: ErrorStats | None = None  # counts the error replies, if this is a client of a running node
         self.reset()
 
     def reset(self) -> None:
@@ -254,6 +259,11 @@ class Session:
             pending: PendingReply = take_first(self.pending_replies)
             self.done += len(pending.commands)
             self.pending_bytes -= pending.reply_bytes
+            if self.errors is not None:
+                for data in pending.replies:  # On the hot path, a reply costs only this test of its first byte.
+                    if pending.is_joined or (data and MAY_HOLD_ERRORS[data[0]]):
+                        self.errors.count(pending.commands, pending.replies, pending.is_joined or self.tells_seq)
+                        break
             if replies is None:
                 replies = pending.replies  # usually the only one, so avoid a copy
             else:

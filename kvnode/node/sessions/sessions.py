@@ -17,6 +17,7 @@ from kvnode.node.applying import Applier
 from kvnode.node.command_stats import CommandStats
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.sessions.gate import Gate
+from kvnode.node.sessions.monitors import Monitors
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
     WORDS_COST_SHIFT,
@@ -69,6 +70,7 @@ class Sessions:
         self.applier = applier
         self.disk = disk
         self.stats = stats
+        self.monitors = Monitors(turn, applier.evaluation.stopwatch, self.close_when_answered)
         self.clients: dict[int, Session] = {}
         self.runnable: list[Session] = []
         self.outcomes: dict[str, list[list[Any]]] = {}
@@ -307,6 +309,7 @@ class Sessions:
             session.is_gone = True
             session.end_input()
             self.waiting.pop(id(session), None)
+            self.monitors.stop(session)
             self.on_input_end(session)
 
     @property

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from kvnode.reply import OK, CommandAborted, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value
@@ -58,6 +59,14 @@ def commands_in(command: list[bytes]) -> list[list[bytes]]:
         with suppress(CommandError):  # The leader reports a malformed transaction.
             return list(_unpack(command))
     return [command]
+
+
+def first_commands_in(transaction: list[bytes], count: int) -> list[list[bytes]]:
+    """Return up to `count` commands of a packed transaction, or none if it is malformed."""
+    try:
+        return list(islice(_unpack(transaction), count))
+    except CommandError:
+        return []
 
 
 def has_script(command: list[bytes]) -> bool:

@@ -64,7 +64,7 @@ def test_keys_and_their_access(line, expected):
 def test_the_commands_that_use_all_keys():
     found = {spec.name: all_keys_access(spec, [b"x"] * abs(spec.arity)) for spec in ROWS}
     assert {name: access for name, access in found.items() if access != NO_ACCESS} == {
-        **dict.fromkeys(("DBSIZE", "DEBUG|DIGEST", "KEYS", "RANDOMKEY", "RANGE", "SCAN"), READS),
+        **dict.fromkeys(("DBSIZE", "DEBUG|DIGEST", "KEYS", "MONITOR", "RANDOMKEY", "RANGE", "SCAN"), READS),
         **dict.fromkeys(("FLUSHALL", "FLUSHDB"), WRITES),
     }
 
@@ -89,6 +89,7 @@ def test_channels():
         **dict.fromkeys(("PUBLISH", "SPUBLISH"), ([b"a"], False)),
         **dict.fromkeys(("SUBSCRIBE", "SSUBSCRIBE"), ([b"a", b"b"], False)),
         "PSUBSCRIBE": ([b"a", b"b"], True),
+        "MONITOR": ([b"*"], True),
     }
 
 
