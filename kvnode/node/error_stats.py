@@ -12,10 +12,11 @@ from typing import Final
 CODES_MAX: Final = 128
 """The limit on distinct codes, because a script can invent any number. Further ones are counted as OTHER."""
 CODE_BYTES_MAX: Final = 32
-OWN_CODES: Final = (
-    *("BUSYGROUP", "BUSYKEY", "CLUSTERDOWN", "ERR", "EXECABORT", "LOADING", "MISCONF", "NOAUTH", "NOGROUP", "NOPERM"),
-    *("NOPROTO", "NOQUORUM", "NOSCRIPT", "OOM", "UNBLOCKED", "UNKNOWN", "WRONGPASS", "WRONGTYPE"),
-)
+_OWN_CODES: Final = """
+    BUSYGROUP BUSYKEY CLUSTERDOWN ERR EXECABORT LOADING MISCONF NOAUTH NOGROUP NOPERM NOPROTO NOQUORUM NOSCRIPT OOM
+    UNBLOCKED UNKNOWN WRONGPASS WRONGTYPE
+"""
+OWN_CODES: Final = frozenset(_OWN_CODES.split())
 """These are counted under their own names even beyond CODES_MAX, because alerts depend on them."""
 ELEMENTS_MAX: Final = 100_000
 """Errors behind this many elements of one reply are not counted, because finding them would stall the node."""

@@ -69,7 +69,7 @@ def test_command_line_tools(shared, follower, tool):
     if tool == "redis-cli":
         command = ["redis-cli", "-h", HOST, "-p", str(port), "monitor"]
     else:
-        command = [*program("kvclient"), "--nodes", f"{HOST}:{port}", tool.split()[1]]
+        command = [*program("kvclient"), "--node", f"{HOST}:{port}", tool.split()[1]]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen(command, env=node_environment(), **pipes) as process:
         try:
