@@ -245,6 +245,7 @@ def test_a_loading_node_is_alive_and_not_ready(make_cluster):
     assert cluster.info("A", "replication")["serving"] == 1
 
 
+@pytest.mark.long
 def test_a_node_without_a_vote_or_a_quorum_is_alive_and_not_ready(make_cluster):
     cluster = started(make_cluster("ABCDE").with_http())
     leader, (wiped, away, other, _) = cluster.wait_for_leader(), cluster.followers()

@@ -67,6 +67,13 @@ def test_a_protected_node_needs_its_acl_file_to_define_the_default_user_even_on_
         AccessFiles(config, Origin({}, None, lambda: config)).check_exposure(Exposure())
 
 
+def test_a_protected_node_refuses_an_open_http_port():
+    config = load({"id": "A", "protected": "true"}, {})
+    with pytest.raises(StartError, match="anyone who reaches the HTTP port is the default user"):
+        AccessFiles(config, Origin({}, None, lambda: config)).check_exposure(Exposure(http=True))
+    AccessFiles(config, Origin({"KVNODE_PASSWORD": "pw"}, None, lambda: config)).check_exposure(Exposure(http=True))
+
+
 def test_a_reload_cannot_open_a_port_of_a_protected_node(files, tmp_path):
     append(tmp_path / "kvnode.toml", 'tls_peers = "dial"\n')
     (tmp_path / "users.acl").write_text("user default on nopass ~* &* +@all\n")
