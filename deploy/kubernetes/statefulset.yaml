@@ -8,7 +8,9 @@ spec:
   serviceName: members
   replicas: 3 # The members of a cluster are fixed, so do not scale this.
   podManagementPolicy: Parallel # A new cluster elects a leader only after all members have started.
-  minReadySeconds: 30 # A pod gets a new IP address. Let DNS caches expire before an update stops the next pod.
+  # A new pod has a new IP address, so let DNS caches expire before an update stops the next one. Some Kubernetes
+  # releases ignore this with the Parallel policy.
+  minReadySeconds: 30
   selector:
     matchLabels:
       app.kubernetes.io/name: kvnode

@@ -147,6 +147,11 @@ class Deployment(Cluster):
     def perform(self, line: str) -> None:
         raise NotImplementedError
 
+    def start(self, *ids: str, **options: object) -> None:
+        """Allow more time than the harness does, because a node starts slowly under strace."""
+        self.launch(*(ids or self.ids))
+        eventually(lambda: all(map(self._accepts, ids or self.ids)), "the nodes accept connections", 120, poll_s=0.1)
+
     def start_all(self) -> None:
         password, ca = ((self.operator / name).read_text() for name in ("admin.password", "ca.crt"))
         self.credentials = {"username": "admin", "password": password.strip(), "ssl": True, "ssl_ca_data": ca}
