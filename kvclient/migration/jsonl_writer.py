@@ -1,0 +1,231 @@
+"""Writes an export as JSON Lines, to a file that appears only when it is complete, or to a pipe."""
+
+from __future__ import annotations
+
+import codecs
+import errno
+import json
+import os
+import re
+import select
+import stat
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from json.encoder import encode_basestring
+from pathlib import Path
+from typing import Any, Self
+
+from kvclient.migration.jsonl_streams import encode_stream
+from kvclient.migration.jsonl_values import FORMAT, LINE_MAX, VERSION, encode, encode_bytes
+from kvclient.migration.pieces import (
+    NO_EXPIRY,
+    STREAM,
+    STRING,
+    Batch,
+    Large,
+    MigrationError,
+    Outcome,
+    Report,
+    Uncopyable,
+)
+
+_STDOUT = 1
+_BUFFER_BYTES = 256 * 1024
+_CONTROLS = re.compile("[\x7f-\x9f\u2028\u2029]")
+"""JSON allows these unescaped, but terminals act on them and some programs take them for line breaks."""
+_OTHER_FORMATS = (".rdb", ".aof", ".gz", ".zst", ".xz", ".bz2", ".zip")
+_dumps = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circular=False).encode
+
+
+def is_stdout(path: str | Path) -> bool:
+    """Whether `path` is "-" or another name of standard output, such as /dev/stdout."""
+    try:
+        return str(path) == "-" or os.path.samestat(Path(path).stat(), os.fstat(_STDOUT))
+    except OSError:
+        return False
+
+
+def is_stream(path: str | Path) -> bool:
+    """Whether `path` is a pipe, a device or an open descriptor, which is written in place and cannot be read back."""
+    if is_stdout(path) or re.fullmatch(r"/dev/stderr|/(dev|proc/self)/fd/\d+", str(path)):
+        return True
+    try:
+        mode = Path(path).stat().st_mode
+    except OSError:
+        return False
+    return not stat.S_ISREG(mode) and not stat.S_ISDIR(mode)
+
+
+class JsonLinesTarget:
+    """A Target and a context manager. Leaving the context without `finish` removes the partial file."""
+
+    def __init__(self, path: str | Path, *, replace: bool = False) -> None:
+        self._path = Path(path)
+        self._name = "standard output" if str(path) == "-" else str(path)
+        self._replace = replace
+        self._is_stream = is_stream(path)
+        self._partial: Path | None = None
+        self._descriptor = -1
+        self._buffer = bytearray()
+        self._keys = 0
+
+    def __enter__(self) -> Self:
+        with self._explaining_errors():
+            if is_stdout(self._path):
+                self._descriptor = os.dup(_STDOUT)
+            elif self._is_stream:
+                self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
+            else:
+                self._create_partial()
+        self._add(_dumps({"format": FORMAT, "version": VERSION}) + "\n")
+        return self
+
+    def _create_partial(self) -> None:
+        if self._path.suffix.lower() in _OTHER_FORMATS:
+            raise MigrationError(
+                f"{self._name}: an export is uncompressed JSON Lines, so give it a name such as export.jsonl. "
+                "To compress it, export to - and use a pipe. For an RDB file, export to a Redis server and send SAVE."
+            )
+        self._path = Path(os.path.realpath(self._path))
+        if self._path.is_dir():
+            raise MigrationError(f"{self._name} is a directory; name the file to create")
+        if self._path.exists() and not self._replace:
+            raise FileExistsError
+        prefix = f".{self._path.name[:40]}."
+        self._descriptor, partial = tempfile.mkstemp(".partial", prefix, self._path.parent)  # The mode is 0600.
+        self._partial = Path(partial)
+
+    def __exit__(self, *_: object) -> None:
+        if self._partial is not None:
+            with suppress(OSError):
+                self._partial.unlink()
+        with suppress(OSError):
+            os.close(self._descriptor)
+
+    def write(self, item: Batch | Large, report: Report) -> None:
+        if isinstance(item, Batch):
+            self._add("".join(_small_lines(item)))
+            count = len(item.keys)
+        else:
+            try:
+                for line in _large_lines(item):
+                    self._add(line)
+            except Uncopyable as error:
+                report.problem(str(error), item.db, item.key)
+                return
+            count = 1
+        self._keys += count
+        report.count(Outcome.COPIED, count)
+
+    def finish(self, report: Report) -> None:
+        self._add(_dumps({"end": FORMAT, "keys": self._keys, "failed": report.counts[Outcome.FAILED]}) + "\n")
+        self._flush()
+        with self._explaining_errors():
+            if stat.S_ISREG(os.fstat(self._descriptor).st_mode):
+                os.fsync(self._descriptor)
+            if self._partial is not None:
+                self._publish(self._partial)
+                self._partial = None
+                _sync_directory(self._path.parent)
+
+    def _publish(self, partial: Path) -> None:
+        if not self._replace:
+            try:
+                os.link(partial, self._path)  # Unlike a rename, this fails if the file has appeared in the meantime.
+            except OSError:  # Some file systems have no hard links.
+                if self._path.exists():
+                    raise FileExistsError from None
+            else:
+                partial.unlink()
+                return
+        partial.replace(self._path)
+
+    def _add(self, text: str) -> None:
+        if not text.isascii() or "\x7f" in text:
+            text = _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+        self._buffer += text.encode()
+        if len(self._buffer) >= _BUFFER_BYTES:
+            self._flush()
+
+    def _flush(self) -> None:
+        with self._explaining_errors():
+            while self._buffer:
+                try:
+                    del self._buffer[: os.write(self._descriptor, self._buffer)]
+                except BlockingIOError:  # Another process made the pipe non-blocking.
+                    select.select([], [self._descriptor], [])
+
+    @contextmanager
+    def _explaining_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except FileExistsError:
+            raise MigrationError(f"{self._name} already exists; add --replace to overwrite it") from None
+        except BrokenPipeError:
+            raise MigrationError(f"the reader of {self._name} closed the pipe, so the export is incomplete") from None
+        except OSError as error:
+            result = "The export is incomplete" if self._is_stream else "No export was saved"
+            raise MigrationError(f"cannot write {self._name}: {error.strerror}. {result}.") from None
+
+
+def _sync_directory(path: Path) -> None:
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EINVAL):  # The directory is write-only, or cannot be synced.
+            raise
+
+
+def _small_lines(batch: Batch) -> Iterator[str]:
+    start = f'{{"db":{batch.db},"key":'
+    for key, type_, expires_ms, value in batch.keys:
+        expiry = "" if expires_ms == NO_EXPIRY else f',"expires_ms":{expires_ms}'
+        try:
+            name = encode_basestring(key.decode())
+            text = encode_basestring(value.decode()) if type_ == STRING else _dumps(encode(type_, value))
+        except UnicodeDecodeError:
+            name, text = _dumps(encode_bytes(key)), _dumps(encode(type_, value))
+        yield f'{start}{name},"type":"{type_.decode()}"{expiry},"value":{text}}}\n'
+
+
+def _large_lines(item: Large) -> Iterator[str]:
+    """Yield one line for each part. The last part is marked only after the source has delivered the whole value."""
+    head: dict[str, Any] = {"db": item.db, "key": encode_bytes(item.key), "type": item.type.decode()}
+    if item.expires_ms != NO_EXPIRY:
+        head["expires_ms"] = item.expires_ms
+    pieces = _at_character_boundaries(item.pieces) if item.type == STRING else item.pieces
+    values = encode_stream(pieces) if item.type == STREAM else (encode(item.type, piece) for piece in pieces if piece)
+    value = next(values, "" if item.type == STRING else None)
+    if value is None:
+        raise Uncopyable("the key was deleted while it was being read")
+    part = 1
+    for following in values:
+        yield _line(head | {"part": part, "value": value})
+        value, part = following, part + 1
+    yield _line(head | ({"part": part, "last": True} if part > 1 else {}) | {"value": value})
+
+
+def _line(fields: dict[str, Any]) -> str:
+    line = _dumps(fields) + "\n"
+    if len(line) > LINE_MAX:
+        raise Uncopyable(f"one element needs a line of more than {LINE_MAX:,} characters")
+    return line
+
+
+def _at_character_boundaries(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Move an incomplete UTF-8 character to the next piece, so that long text does not turn into base64."""
+    rest = b""
+    for piece in pieces:
+        data = rest + piece
+        try:
+            end = codecs.utf_8_decode(data, "strict", False)[1]
+        except UnicodeDecodeError:
+            end = len(data)
+        yield data[:end]
+        rest = data[end:]
+    yield rest
