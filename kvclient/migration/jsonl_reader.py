@@ -139,7 +139,7 @@ class _Reader:
         skipped: set[int] = set()
         while (fields := self._next()) is not None:
             try:
-                if "key" not in fields and self._is_marker(fields):
+                if "value" not in fields and self._is_marker(fields):
                     continue
                 line = _key_line(fields)
                 self._keys += line.is_last

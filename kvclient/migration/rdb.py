@@ -36,6 +36,8 @@ _DATABASES = 1024
 _SOCKET_PATH_MAX = 100
 _NOBODY = 65534
 _POLL_S = 0.02
+_GAVE_UP = re.compile(r"Internal error in RDB reading|crashed by signal|Guru Meditation|ASSERTION FAILED")
+"""After one of these messages, a server runs diagnostics that can take long, or forever on truncated module data."""
 _JANITOR = 'trap "" HUP INT TERM; read -r line; rm -rf -- "$1"; kill -s KILL 0'
 """Waits until its standard input is closed, which happens however kvclient ends, and then cleans up."""
 
@@ -232,10 +234,14 @@ def _load_with(program: str, path: Path, sandbox: _Sandbox) -> str:
     while server.poll() is None:
         if sandbox.is_ready():
             return sandbox.log()
+        if _GAVE_UP.search(sandbox.log()):
+            server.kill()
+            server.wait()
         time.sleep(_POLL_S)
     log = sandbox.log()
-    reason = _reason(log, server.returncode)
-    if server.returncode == -signal.SIGKILL or "Out Of Memory" in log:
+    was_killed = server.returncode == -signal.SIGKILL and not _GAVE_UP.search(log)
+    reason = "the server was killed, probably for lack of memory" if was_killed else _reason(log, server.returncode)
+    if was_killed or "Out Of Memory" in log:
         cause = "The whole data set must fit in this machine's memory"
     elif "module" in reason.lower():
         cause = "kvnode has no modules. Load the file in a server that has them, and import from that server's URL"
@@ -250,8 +256,6 @@ def _load_with(program: str, path: Path, sandbox: _Sandbox) -> str:
 
 def _reason(log: str, status: int) -> str:
     """Return the server's own explanation of why it exited."""
-    if status == -signal.SIGKILL:
-        return "the server was killed, probably for lack of memory"
     before_report, _, report = log.partition("BUG REPORT START")
     loading = before_report.rpartition("Server initialized")[2]
     warnings = [line for line in re.findall(r"(?m)^\d+:\w .*? # (.+)$", loading) if not line.startswith("WARNING")]

@@ -31,7 +31,7 @@ def restore(
 
     The source is a FILE written by `kvnode backup`, or a COPY of a data directory. The copy may have been taken while
     its node was running, or be the only surviving directory. If you give several sources, the most up-to-date one is
-    used.
+    used. To load a dump.rdb of Redis or Valkey, use `kvclient import` instead.
 
     \b
       kvnode restore monday.backup --cluster-name new --id A --data data/A

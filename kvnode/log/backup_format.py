@@ -12,6 +12,8 @@ The header ensures that a truncated backup is never mistaken for a backup withou
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +23,7 @@ import msgpack
 
 from kvnode.log.checkpoint import MAGIC as CHECKPOINT
 from kvnode.log.checkpoint import Checkpoint, blocks, key_entries, read_checkpoint
-from kvnode.log.errors import ForeignLogError
+from kvnode.log.errors import ForeignLogError, LogError
 from kvnode.log.files import Files, read_piece
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, frame, unframe
@@ -49,6 +51,17 @@ def is_backup(files: Files, path: Path) -> bool:
     except (BadRecord, ValueError):
         return False
     return type(head) is list and head[:1] in ([MAGIC], [CHECKPOINT])
+
+
+def refuse_imports(files: Files, path: Path) -> None:
+    """Raise LogError if the file is one that `kvclient import` reads. May also raise OSError."""
+    head = read_piece(files, path, 0, 64)
+    is_rdb = re.match(rb"REDIS\d{4}|VALKEY\d{3}", head)
+    if is_rdb or head.startswith(b'{"format":"kvclient-export"'):
+        raise LogError(
+            f"{path} is {'an RDB file of Redis or Valkey' if is_rdb else 'a JSON Lines export'}, not a kvnode backup. "
+            f"Start a cluster, and load the file with `kvclient import {shlex.quote(str(path))}`."
+        )
 
 
 @dataclass(frozen=True, slots=True)

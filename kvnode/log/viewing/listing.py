@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvnode.log import directory
-from kvnode.log.backup_format import Backup, is_backup, open_backup
+from kvnode.log.backup_format import Backup, is_backup, open_backup, refuse_imports
 from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL, Files, file_size
@@ -135,6 +135,7 @@ def _look_at_backup(files: Files, path: Path) -> Listing:
 
 
 def _look_at_file(files: Files, path: Path) -> Listing:
+    refuse_imports(files, path)
     fd = files.open_read(path)
     try:
         size = written_size(files, fd)
