@@ -14,10 +14,11 @@ from kvnode.runtime.http.messages import Deferred, Request, Response
 from kvnode.runtime.http.routes import Routes
 from kvnode.runtime.http.stream import Stream
 
-CPU_SHARE: Final = 0.2
-"""Requests may take this share of the event loop's time. Beyond it, they wait."""
+TIME_SHARE: Final = 0.2
+"""Requests may take this share of the event loop's time. Beyond it, they wait. This is elapsed time, because on a busy
+machine the same share of a CPU could be all that the process gets."""
 BURST_S: Final = 0.05
-"""The period over which CPU_SHARE is averaged."""
+"""The period over which TIME_SHARE is averaged."""
 REST_S_MAX: Final = 0.25
 """Limit on the wait after one step, so that an unusually slow one does not make a probe time out."""
 SWEEP_S: Final = 1.0
@@ -63,7 +64,7 @@ class HttpServer:
             self._loop.call_later(max(0.0, self._rested_s - BURST_S - time.monotonic()), self._step)
 
     def _step(self) -> None:
-        started_s, cpu_s = time.monotonic(), time.thread_time()
+        started_s = time.monotonic()
         if self._waiting:
             connection = next(iter(self._waiting))
             del self._waiting[connection]
@@ -72,7 +73,7 @@ class HttpServer:
             except Exception as error:  # A step does not change the node's state, so the node can go on.
                 self._logger.error("HTTP connection closed after an internal error", reason=repr(error))
                 connection.stream.transport.abort()
-        self._rested_s = max(self._rested_s, started_s) + min((time.thread_time() - cpu_s) / CPU_SHARE, REST_S_MAX)
+        self._rested_s = max(self._rested_s, started_s) + min((time.monotonic() - started_s) / TIME_SHARE, REST_S_MAX)
         self._is_step_due = False
         self._schedule_step()
 
