@@ -107,10 +107,10 @@ class Browser:
         events = [json.loads(entry["message"])["message"] for entry in self.driver.get_log("performance")]
         return [event["params"]["request"]["url"] for event in events if event["method"] == "Network.requestWillBeSent"]
 
-    def screenshot(self, height: float | None = None) -> bytes:
-        """Return a PNG of the page, down to `height` or to its end."""
-        clip = {"x": 0, "y": 0, "width": self.run("return innerWidth"), "scale": 1}
-        clip["height"] = height or self.box("html")["height"]
+    def screenshot(self) -> bytes:
+        """Return a PNG of the whole page."""
+        size = self.box("html")
+        clip = {"x": 0, "y": 0, "width": size["width"], "height": size["height"], "scale": 1}
         shot = self.driver.execute_cdp_cmd("Page.captureScreenshot", {"clip": clip, "captureBeyondViewport": True})
         return base64.b64decode(shot["data"])
 

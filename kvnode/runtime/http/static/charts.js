@@ -54,7 +54,7 @@ class Chart {
     const current = this.current(now);
     part(".line").setAttribute("d", line);
     part(".area").setAttribute("d", area);
-    setText(part(".top"), FIGURE.format(top));
+    setText(part(".top"), `${FIGURE.format(top)} ${this.#unit}`.replace(" entries", ""));
     setText(part(".figure strong"), isNumber(current) ? FIGURE.format(current) : UNKNOWN);
     setText(part(".figure span"), this.#unit);
   }
