@@ -308,6 +308,22 @@ def test_the_figures_ignore_the_jump_of_the_counters_at_a_restart(page, proxy):
 
 
 @pytest.mark.long
+def test_only_recently_fetched_entries_are_highlighted(page, proxy):
+    def edit(status):
+        status["members"][0].update(at(100))
+        add_members(status, B={}, C={})
+        for id, age_ms, verb in (("A", 0, "fetched"), ("B", 0, "discarded"), ("C", 120_000, "fetched")):
+            event = {"id": id, "member": id, "kind": "catch-up", "text": f"{id} {verb} seq 9.", "from_seq": 9}
+            status["events"].append(event | {"to_seq": 9, "time_ms": status["time_ms"] - age_ms})
+
+    page.open(proxy.url)
+    page.wait_for("#headline", "Healthy")
+    proxy.edit = edit
+    page.wait_for(member("A", ".note"), "Fetched")
+    assert page.texts(".note") == ["Fetched 1 entry: seq 9", "", ""]
+
+
+@pytest.mark.long
 def test_the_axis_rarely_moves_while_a_gap_grows(page, proxy):
     page.open(proxy.url)
     windows = page.run("""

@@ -12,7 +12,6 @@ const PIXELS_PER_DIGIT = 9;
 
 const axis = new Axis();
 let heads = []; // The end of the cluster's log at recent polls, oldest first.
-let catchUpTimes = null; // Maps each catch-up to its time on this page's clock. It is null before the first poll.
 
 const numbers = (values) => values.filter(isNumber);
 
@@ -32,23 +31,17 @@ function lagOf(member, head, now) {
 }
 
 /** Return a map from member ids to the range that each fetched recently. */
-function recentlyFetched(status, now) {
-  const times = new Map();
+function recentlyFetched(status) {
   const ranges = new Map();
   for (const event of status.events) {
     // Other catch-up events name a range that was discarded.
     const isFetch = event.kind === "catch-up" && event.text.startsWith(`${event.member} fetched `);
     if (!isFetch || !isNumber(event.from_seq) || !isNumber(event.to_seq)) continue;
-    // The members' clocks may differ, so timestamps matter only for events from before the page was opened.
-    const firstSeen = catchUpTimes ? now : now - Math.max(0, status.time_ms - event.time_ms);
-    const at = catchUpTimes?.get(event.id) ?? firstSeen;
-    times.set(event.id, at);
-    if (now - at >= FETCHED_SHOWN_MS || event.to_seq < event.from_seq) continue;
+    if (status.time_ms - event.time_ms >= FETCHED_SHOWN_MS) continue; // Both times are on the serving node's clock.
     const earlier = ranges.get(event.member);
     const from = earlier?.to + 1 === event.from_seq ? earlier.from : event.from_seq;
     ranges.set(event.member, { from, to: event.to_seq });
   }
-  catchUpTimes = times;
   for (const member of status.members) if (!member.reachable) ranges.delete(member.id);
   return ranges;
 }
@@ -123,7 +116,7 @@ export function drawMembers(status, rate, now) {
   const { members } = status;
   const head = headOf(members);
   heads = [...heads.filter((past) => now - past.at < RECENT_MS), { at: now, seq: head }];
-  const fetched = recentlyFetched(status, now);
+  const fetched = recentlyFetched(status);
   const highs = members.flatMap((member) => [member.durable_seq, member.commit_seq]);
   const lows = members.flatMap((member) => [member.durable_seq, fetched.get(member.id)?.from - 1]);
   // While writes go on, the recent ones stay in view. Otherwise the entries in flight would look like a large gap.
