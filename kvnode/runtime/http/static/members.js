@@ -15,7 +15,7 @@ let heads = []; // The end of the cluster's log at recent polls, oldest first.
 
 const numbers = (values) => values.filter(isNumber);
 
-/** Return the last durable seq of the cluster's log. A former leader may have later entries, but they will be discarded. */
+/** Return the last durable seq of the log. A former leader may have later entries, but they may be discarded. */
 function headOf(members) {
   const term = Math.max(0, ...numbers(members.map((member) => member.term)));
   const seqs = members.map((member) => (member.term === term ? member.durable_seq : member.commit_seq));
