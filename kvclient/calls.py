@@ -392,3 +392,8 @@ def document_method(method: F, request: Callable[..., Any]) -> F:
         return_annotation=given.return_annotation.removeprefix("Request[").removesuffix("]"),
     )
     return method
+
+
+def access_of(client: Calls) -> tuple[tuple[Node, ...], Credentials, ssl.SSLContext | None]:
+    """Return a client's nodes, credentials and TLS context, for tools that open their own connections."""
+    return client._nodes, client._credentials, client._tls

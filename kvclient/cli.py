@@ -338,6 +338,65 @@ one_shot("dbsize", requests.dbsize, "Print the number of keys in the database.")
 IF_SURE = click.confirmation_option(prompt="Delete every key in the cluster?")
 one_shot("flushall", requests.flushall, "Delete every key in every database.", IF_SURE)
 
+# --- import and export ---
+
+_COPY_HELP = """
+
+All databases are copied, unless --db names one. Stop all writers first, or the copy will not be consistent. A key that
+already exists with another value or expiry time is named and left alone. An interrupted run can be repeated.
+
+The --remote-* options apply to the server in the URL. All other options and KVCLIENT_* variables apply to the cluster.
+
+The exit code is 1 if anything was not copied, or if the comparison found a difference."""
+_COPY_OPTIONS = (
+    click.option("--replace", is_flag=True, help="Overwrite keys, or a file, that already exist."),
+    click.option("--verify", is_flag=True, help="Compare both sides after the copy."),
+    click.option("--verify-only", is_flag=True, help="Compare both sides and write nothing."),
+    click.option("--remote-user", metavar="NAME", help="User at the other server. Default: the one in the URL."),
+    click.option(
+        "--remote-password-file",
+        metavar="FILE",
+        help="File that holds the other server's password. Default: the password in the URL, else in "
+        "$KVCLIENT_REMOTE_PASSWORD.",
+    ),
+    click.option("--remote-ca-file", metavar="FILE", help="CA certificates for the other server. Implies TLS."),
+    click.option("--remote-cert-file", metavar="FILE", help="Client certificate for the other server. Implies TLS."),
+    click.option("--remote-key-file", metavar="FILE", help="Private key of that certificate."),
+    click.option("--remote-insecure", is_flag=True, help="Use TLS, but accept any certificate from the other server."),
+)
+
+
+def copy_command(name: str, text: str, *parameters: Any) -> None:
+    """Register `import` or `export`. Their package is imported only when one of them runs."""
+
+    def run(options: Options, /, **given: Any) -> None:
+        from kvclient.migration.remote import RemoteOptions
+        from kvclient.migration.run import Job, run
+
+        remote = {key.removeprefix("remote_"): given.pop(key) for key in list(given) if key.startswith("remote_")}
+        raise SystemExit(run(Job(is_import=name == "import", remote=RemoteOptions(**remote), **given), options))
+
+    command: Any = pass_options(run)
+    for parameter in reversed((*parameters, *_COPY_OPTIONS)):
+        command = parameter(command)
+    main.command(name=name, help=text + _COPY_HELP)(command)
+
+
+copy_command(
+    "import",
+    "Copy keys from Redis or a file into the cluster.\n\nSOURCE is a redis:// or rediss:// URL, a JSON Lines file, "
+    '"-" for JSON Lines on standard input, or an RDB file such as dump.rdb.',
+    click.argument("place", metavar="SOURCE"),
+    click.option("--rdb-server", metavar="PROGRAM", help="The redis-server or valkey-server that loads an RDB file."),
+)
+copy_command(
+    "export",
+    "Copy the cluster's keys to Redis or a file.\n\nTARGET is a redis:// or rediss:// URL, a JSON Lines file, or "
+    '"-" for JSON Lines on standard output.',
+    click.argument("place", metavar="TARGET"),
+)
+
+
 # --- the nodes ---
 
 one_shot("ping", requests.ping, "Check that a node responds.")

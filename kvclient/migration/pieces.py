@@ -18,10 +18,13 @@ As with SCAN, a source may yield a key twice, and a member of a large set, hash 
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from enum import Enum
+from hashlib import sha256
+from threading import Lock
 from typing import Any, NamedTuple, Protocol
 
 from kvclient.errors import KVError
@@ -99,6 +102,29 @@ class StreamEnd(NamedTuple):
     max_deleted_entry_id: bytes
 
 
+def size_of(elements: list[bytes]) -> int:
+    return sum(map(len, elements))
+
+
+def id_order(id: bytes) -> tuple[int, int]:
+    """The sort key of a stream ID."""
+    time_ms, _, sequence = id.partition(b"-")
+    return int(time_ms), int(sequence)
+
+
+TEMPORARY_PATTERN, STEP_SUFFIX = b"*:kvclient-partial-*", b":step"
+_TEMPORARY = re.compile(rb":kvclient-partial-[0-9a-f]{16}(?::step)?\Z")
+
+
+def temporary_name(key: bytes) -> bytes:
+    """Return the name under which a Large is built. It starts like the key, so that an ACL prefix covers both."""
+    return b"%b:kvclient-partial-%b" % (key[:200], sha256(key).hexdigest()[:16].encode())
+
+
+def is_temporary(key: bytes) -> bool:
+    return _TEMPORARY.search(key) is not None
+
+
 class MigrationError(KVError):
     """The run cannot continue. The command prints the text and exits with 1."""
 
@@ -139,16 +165,18 @@ class Report:
         self.has_problems = False
         self._show = show
         self._warnings: set[str] = set()
+        self._lock = Lock()  # The source is read in another thread.
 
     def count(self, outcome: Outcome, keys: int = 1) -> None:
         """Count keys that need no message. A target counts the keys that it has written as COPIED."""
-        self.counts[outcome] += keys
+        with self._lock:
+            self.counts[outcome] += keys
 
     def problem(
         self, reason: str, db: int | None = None, key: bytes | None = None, outcome: Outcome = Outcome.FAILED
     ) -> None:
         """Name and count something that was not copied, or that differs. The run continues."""
-        self.counts[outcome] += 1
+        self.count(outcome)
         self.has_problems = True
         self._show(Problem(outcome, reason, db, key))
 

@@ -1,0 +1,158 @@
+"""Compares keys from a source with those in a server, one batch or piece at a time."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from hashlib import sha256
+from typing import Any, NamedTuple
+
+from kvclient.migration.connection import ReplyTooLarge
+from kvclient.migration.paging import PAGE_BYTES_MAX
+from kvclient.migration.pieces import (
+    HASH,
+    LIST,
+    NO_EXPIRY,
+    SET,
+    STRING,
+    ZSET,
+    Batch,
+    Entries,
+    Group,
+    Large,
+    Outcome,
+    Small,
+    Uncopyable,
+    size_of,
+)
+from kvclient.migration.server import fields
+from kvclient.migration.server_source import ServerSource
+from kvclient.wire import pack
+
+
+class Difference(NamedTuple):
+    """Why a key is not equal. `outcome` is MISSING, DIFFERENT, or FAILED if the server's key cannot be read."""
+
+    outcome: Outcome
+    reason: str = ""
+
+
+MISSING = Difference(Outcome.MISSING)
+_VALUES = Difference(Outcome.DIFFERENT, "the values differ")
+
+
+def compare_small(other: ServerSource, db: int, keys: list[Small]) -> dict[bytes, Difference]:
+    """Return the keys that are not equal in `other`. Raises NoDatabase."""
+    ours = {row[0]: row for row in keys}
+    found: dict[bytes, Difference] = {}
+
+    def unread(key: bytes, reason: str | None) -> None:
+        found[key] = MISSING if reason is None else Difference(Outcome.FAILED, reason)
+
+    for item in other.fetch(db, list(ours), unread):
+        if isinstance(item, Batch):
+            for theirs in item.keys:
+                row = ours[theirs[0]]
+                if row != theirs and (difference := _compare_rows(row, theirs)):
+                    found[row[0]] = difference
+            continue
+        key, type, expires_ms, value = ours[item.key]
+        length = len(value) if type == STRING else len(_canonical(type, value))
+        try:
+            if difference := _compare_pieces(other, Large(db, key, type, expires_ms, iter([value]), length), item):
+                found[key] = difference
+        except Uncopyable as error:
+            unread(key, str(error))
+    return found
+
+
+def compare_large(other: ServerSource, ours: Large) -> Difference | None:
+    """Return None if the key is equal in `other`. No piece is read if it is missing. Raises Uncopyable."""
+
+    def unread(_: bytes, reason: str | None) -> None:
+        if reason is not None:
+            raise Uncopyable(reason)
+
+    for theirs in other.fetch(ours.db, [ours.key], unread, in_pieces=True):
+        assert isinstance(theirs, Large)
+        return _compare_pieces(other, ours, theirs)
+    return MISSING
+
+
+def _compare_heads(type: bytes, other_type: bytes, expires_ms: int, other_expires_ms: int) -> Difference | None:
+    if type != other_type:
+        return Difference(Outcome.DIFFERENT, f"the types differ ({type.decode()} and {other_type.decode()})")
+    if expires_ms != other_expires_ms:
+        times = " and ".join("none" if each == NO_EXPIRY else str(each) for each in (expires_ms, other_expires_ms))
+        return Difference(Outcome.DIFFERENT, f"the expiry times differ ({times})")
+    return None
+
+
+def _compare_rows(ours: Small, theirs: Small) -> Difference | None:
+    if difference := _compare_heads(ours[1], theirs[1], ours[2], theirs[2]):
+        return difference
+    return None if _canonical(ours[1], ours[3]) == _canonical(ours[1], theirs[3]) else _VALUES
+
+
+def _canonical(type: bytes, value: Any) -> Any:
+    """Servers order members and format scores differently. The scores -0 and 0 are equal."""
+    if type == ZSET:
+        return dict(zip(value[::2], map(float, value[1::2]), strict=True))
+    return set(value) if type == SET else fields(value) if type == HASH else value
+
+
+def _compare_pieces(other: ServerSource, ours: Large, theirs: Large) -> Difference | None:
+    if difference := _compare_heads(ours.type, theirs.type, ours.expires_ms, theirs.expires_ms):
+        return difference
+    if ours.length not in (None, theirs.length):
+        return Difference(Outcome.DIFFERENT, f"the lengths differ ({ours.length} and {theirs.length})")
+    if ours.type in (SET, HASH, ZSET):
+        return None if _has_same_members(other, ours, theirs.length or 0) else _VALUES
+    left, right = _digests(ours.type, ours.pieces), _digests(ours.type, theirs.pieces)
+    parts = sorted({part[0] for part in left.keys() | right.keys() if left.get(part) != right.get(part)})
+    return Difference(Outcome.DIFFERENT, f"the {' and the '.join(parts)} differ") if parts else None
+
+
+def _has_same_members(other: ServerSource, ours: Large, length: int) -> bool:
+    """Look each member up, because the two sides return members in different orders, and some of them twice."""
+    name = {SET: b"SMISMEMBER", HASH: b"HMGET", ZSET: b"ZMSCORE"}[ours.type]
+
+    def has(piece: list[bytes]) -> bool:
+        command = pack((name, ours.key, *(piece if ours.type == SET else piece[::2])))
+        bytes_max = size_of(piece) + PAGE_BYTES_MAX
+        try:
+            [reply] = other.server.retry(lambda: other.server.exchange(ours.db, [command], bytes_max))
+        except ReplyTooLarge:
+            return False
+        other.server.check([reply])
+        if ours.type == ZSET:
+            return None not in reply and [*map(float, reply)] == [*map(float, piece[1::2])]
+        return all(reply) if ours.type == SET else bool(reply == piece[1::2])
+
+    seen = 0
+    for piece in filter(None, ours.pieces):
+        if not has(piece):
+            return False
+        seen += len(piece) if ours.type == SET else len(piece) // 2
+    return seen >= length
+
+
+def _digests(type: bytes, pieces: Iterator[Any]) -> dict[tuple[str, bytes], bytes]:
+    """Return a digest for each part of an ordered value. It does not depend on where the pieces end."""
+    parts: dict[tuple[str, bytes], Any] = defaultdict(sha256)
+    for piece in filter(None, pieces):
+        if type == STRING:
+            parts["values", b""].update(piece)
+        elif type == LIST:
+            parts["values", b""].update(pack(tuple(piece)).partition(b"\r\n")[2])
+        elif isinstance(piece, Group):
+            read = -1 if piece.entries_read is None else piece.entries_read
+            parts["consumer groups", piece.name].update(pack((piece.last_delivered_id, read, *sorted(piece.consumers))))
+        elif isinstance(piece, Entries):
+            for id, flat in piece.entries:
+                parts["entries", b""].update(pack((id, *flat)))
+            for pending in piece.pending:
+                parts["pending entries", pending.group].update(pack(tuple(pending)))
+        else:
+            parts["stream counters", b""].update(pack(tuple(piece)))
+    return {part: digest.digest() for part, digest in parts.items()}

@@ -1,0 +1,119 @@
+"""What an import or export prints: problems and a progress bar on standard error, and a closing summary."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, TextIO
+
+from kvclient.migration.pieces import HASH, STREAM, ZSET, Batch, Entries, Large, Outcome, Problem, Report
+from kvclient.render import printable, quoted
+
+KEY_BYTES_SHOWN = 200
+REMEMBERED_MAX = 10_000
+Items = Iterator[Batch | Large]
+_COPY = {
+    Outcome.COPIED: "copied",
+    Outcome.ALREADY_COPIED: "already in the target",
+    Outcome.EXPIRED: "expired or deleted meanwhile",
+    Outcome.CONFLICT: "different in the target and left alone",
+    Outcome.FAILED: "not copied",
+}
+_VERIFY = {
+    Outcome.EQUAL: "equal",
+    Outcome.EXPIRED: "expired or deleted meanwhile",
+    Outcome.DIFFERENT: "different",
+    Outcome.MISSING: "missing in the target",
+    Outcome.EXTRA: "only in the target",
+    Outcome.FAILED: "not compared",
+}
+
+
+class Display:
+    """Holds the reports of the copy and of the comparison. Each is None until its phase starts."""
+
+    def __init__(self) -> None:
+        self.copy: Report | None = None
+        self.verify: Report | None = None
+        self._shown: set[Problem | str] = set()
+
+    def show(self, message: Problem | str) -> None:
+        """Print a problem or a warning. The comparison does not repeat what the copy has said."""
+        if message in self._shown:
+            return
+        if isinstance(message, str):
+            self._shown.add(message)
+            line = f"(warning) {message}"
+        else:
+            if len(self._shown) < REMEMBERED_MAX and len(message.key or b"") <= KEY_BYTES_SHOWN:
+                self._shown.add(message)
+            place = [] if message.db is None else [f"database {message.db}"]
+            if (key := message.key) is not None:
+                rest = f"... ({len(key):,} bytes)" if len(key) > KEY_BYTES_SHOWN else ""
+                place.append(f"key {quoted(key[:KEY_BYTES_SHOWN])}{rest}")
+            line = f"(error) {', '.join(place)}{': ' if place else ''}{message.reason}"
+        sys.stderr.write(printable(line) + "\n")
+
+    @property
+    def has_problems(self) -> bool:
+        return any(report.has_problems for report in (self.copy, self.verify) if report)
+
+    def summarize(self, file: TextIO, *, as_json: bool, is_complete: bool) -> None:
+        phases = [("copy", self.copy, _COPY), ("verify", self.verify, _VERIFY)]
+        if as_json:
+            summary: dict[str, object] = {"ok": is_complete and not self.has_problems, "complete": is_complete}
+            for name, report, labels in phases:
+                summary[name] = report and {outcome.value: report.counts[outcome] for outcome in labels}
+            file.write(json.dumps(summary) + "\n")
+            return
+        for name, report, labels in phases:
+            if report is not None:
+                first = next(iter(labels))
+                counts = [
+                    f"{report.counts[o]:,} {text}" for o, text in labels.items() if report.counts[o] or o is first
+                ]
+                is_cut = not is_complete and report is (self.verify or self.copy)
+                file.write(f"{name.capitalize()}{' (incomplete)' if is_cut else ''}: {', '.join(counts)}.\n")
+        if self.copy is not None and self.copy.counts[Outcome.CONFLICT]:
+            file.write("Pass --replace to overwrite the keys that differ.\n")
+
+
+@contextmanager
+def progress(label: str, total: int | None, items: Items) -> Iterator[Items]:
+    """Show a progress bar while the items are consumed, if standard error is a terminal."""
+    if not sys.stderr.isatty() or os.environ.get("TERM", "dumb") == "dumb":
+        yield items
+        return
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    console = Console(file=sys.stderr, soft_wrap=True, markup=False, emoji=False, highlight=False)
+    with Progress(*columns, console=console, transient=True, redirect_stdout=False, refresh_per_second=5) as bar:
+        keys = bar.add_task(f"{label} keys", total=total)
+        value = bar.add_task("", visible=False)
+
+        def pieces(item: Large) -> Iterator[Any]:
+            for number, piece in enumerate(item.pieces):
+                if item.type != STREAM:
+                    done = len(piece) // 2 if item.type in (HASH, ZSET) else len(piece)
+                else:
+                    done = len(piece.entries) if isinstance(piece, Entries) else 0
+                bar.update(value, advance=done, visible=number > 2)
+                yield piece
+
+        def counted() -> Items:
+            for item in items:
+                if isinstance(item, Batch):
+                    yield item
+                    bar.advance(keys, len(item.keys))
+                    continue
+                bar.update(value, description=quoted(item.key[:30]), completed=0, total=item.length)
+                yield item._replace(pieces=pieces(item))
+                bar.update(value, visible=False)
+                bar.advance(keys)
+
+        yield counted()

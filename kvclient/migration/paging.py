@@ -1,0 +1,181 @@
+"""Reads a large value from a server as pieces. Pages are sized by bytes, whatever the size of the elements."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from heapq import merge
+from typing import Any
+
+from kvclient.migration.connection import ReplyTooLarge
+from kvclient.migration.pieces import (
+    HASH,
+    LIST,
+    PIECE_BYTES,
+    PIECE_ELEMENTS,
+    SET,
+    STREAM,
+    STRING,
+    ZSET,
+    Entries,
+    Group,
+    Pending,
+    StreamEnd,
+    Uncopyable,
+    id_order,
+    size_of,
+)
+from kvclient.migration.server import Server, fields
+from kvclient.replies import ErrorReply
+from kvclient.wire import pack
+
+LENGTH = {STRING: b"STRLEN", LIST: b"LLEN", SET: b"SCARD", HASH: b"HLEN", ZSET: b"ZCARD", STREAM: b"XLEN"}
+PAGE_BYTES_MAX = 16 * PIECE_BYTES
+"""A larger page is abandoned and requested again with fewer elements."""
+MEASURED_MAX = 100_000
+"""MEMORY USAGE examines at most this many elements, because it blocks Redis meanwhile."""
+CHANGED = "it changed while it was being read; stop its writers and repeat the command"
+
+
+class Vanished(Uncopyable):
+    """The key expired while it was being read."""
+
+
+class Pages:
+    """The pieces of one value, which has `length` elements."""
+
+    def __init__(self, server: Server, db: int, key: bytes, type: bytes, expires_ms: int, length: int) -> None:
+        self._server, self._db, self._key, self._type = server, db, key, type
+        self._expires_ms, self._length = expires_ms, length
+        self._count = 16
+        self._count_max = PIECE_ELEMENTS
+
+    def __iter__(self) -> Iterator[Any]:
+        try:
+            if self._type == STRING:
+                for start in range(0, self._length, PIECE_BYTES):
+                    yield self._ask(b"GETRANGE", self._key, start, start + PIECE_BYTES - 1)
+            else:
+                self._measure()
+                readers = {LIST: self._ranges, ZSET: self._ranges, STREAM: self._stream}
+                yield from readers.get(self._type, self._scan)()
+            if self._ask(LENGTH[self._type], self._key) != self._length:
+                raise Uncopyable(CHANGED)
+        except Uncopyable:
+            if self._expires_ms > 0 and self._server.ask(self._db, b"EXISTS", self._key) == 0:
+                raise Vanished("it expired while it was being read") from None
+            raise
+
+    def _ask(self, *command: bytes | int) -> Any:
+        reply = self._server.ask(self._db, *command)
+        self._server.check([reply])
+        return reply
+
+    def _measure(self) -> None:
+        if self._length > 1:
+            size = self._server.ask(self._db, b"MEMORY", b"USAGE", self._key, b"SAMPLES", MEASURED_MAX)
+            if isinstance(size, int) and size > 0:
+                self._count = self._count_max = max(1, min(PIECE_ELEMENTS, PIECE_BYTES * self._length // size))
+
+    def _page(self, command: Callable[[int], tuple[bytes | int, ...]], size: Callable[[Any], int]) -> Any:
+        """Return the reply to `command(count)`, and choose the next count from the size of that reply."""
+
+        def attempt() -> Any:
+            count = self._count
+            self._count = max(1, count // 8)  # for the next attempt, if this one fails
+            try:
+                [reply] = self._server.exchange(self._db, [pack(command(count))], PAGE_BYTES_MAX if count > 1 else None)
+            except ReplyTooLarge:
+                return None
+            if isinstance(reply, ErrorReply) and count > 1:  # kvnode limits the size of a reply.
+                return None
+            self._server.check([reply])
+            self._count = max(1, min(self._count_max, 4 * count, PIECE_BYTES * count // (size(reply) + 1)))
+            return reply
+
+        while (page := self._server.retry(attempt)) is None:
+            pass
+        return page
+
+    def _ranges(self) -> Iterator[list[bytes]]:
+        name, options = (b"LRANGE", ()) if self._type == LIST else (b"ZRANGE", (b"WITHSCORES",))
+        start = 0
+
+        def command(count: int) -> tuple[bytes | int, ...]:
+            return name, self._key, start, min(start + count, self._length) - 1, *options
+
+        while start < self._length:
+            if not (page := self._page(command, size_of)):
+                raise Uncopyable(CHANGED)
+            start += len(page) // (1 + len(options))
+            yield page
+
+    def _scan(self) -> Iterator[list[bytes]]:
+        name, cursor = b"HSCAN" if self._type == HASH else b"SSCAN", b"0"
+
+        def command(count: int) -> tuple[bytes | int, ...]:
+            return name, self._key, cursor, b"COUNT", count
+
+        while True:
+            cursor, page = self._page(command, lambda reply: size_of(reply[1]))
+            if page:
+                yield page
+            if cursor == b"0":
+                return
+
+    def _stream(self) -> Iterator[Group | Entries | StreamEnd]:
+        stream = fields(self._ask(b"XINFO", b"STREAM", self._key, b"FULL", b"COUNT", 1))
+        groups = [fields(group) for group in stream[b"groups"]]
+        for group in groups:
+            consumers = [fields(consumer)[b"name"] for consumer in group[b"consumers"]]
+            yield Group(group[b"name"], group[b"last-delivered-id"], group[b"entries-read"], consumers)
+        count = max(10, PIECE_ELEMENTS // max(1, len(groups)))
+        pending = [self._pending(group[b"name"], group[b"pending"][0], count) for group in groups if group[b"pending"]]
+        piece, size, last_id = Entries([], []), 0, b""
+        items: Iterator[Any] = merge(self._entries(), *pending, key=lambda item: id_order(item[0]))
+        for item in items:
+            is_full = size >= PIECE_BYTES or len(piece.entries) + len(piece.pending) >= PIECE_ELEMENTS
+            if is_full and item[0] != last_id:
+                yield piece
+                piece, size = Entries([], []), 0
+            last_id = item[0]
+            if isinstance(item, Pending):
+                piece.pending.append(item)
+            else:
+                piece.entries.append(item)
+                size += size_of(item[1])
+        if last_id:
+            yield piece
+        if fields(self._ask(b"XINFO", b"STREAM", self._key))[b"entries-added"] != stream[b"entries-added"]:
+            raise Uncopyable(CHANGED)
+        yield StreamEnd(stream[b"last-generated-id"], stream[b"entries-added"], stream[b"max-deleted-entry-id"])
+
+    def _entries(self) -> Iterator[tuple[bytes, list[bytes]]]:
+        start, left = b"-", self._length
+
+        def command(count: int) -> tuple[bytes | int, ...]:
+            return b"XRANGE", self._key, start, b"+", b"COUNT", min(count, left)
+
+        while left:
+            if not (page := self._page(command, lambda reply: sum(size_of(entry[1]) for entry in reply))):
+                raise Uncopyable(CHANGED)
+            start, left = b"(" + page[-1][0], left - len(page)
+            yield from map(tuple, page)
+
+    def _pending(self, group: bytes, first: list[Any], count: int) -> Iterator[Pending]:
+        """Yield a group's pending entries, of which XINFO STREAM FULL has returned the first.
+
+        XPENDING gives idle times and not delivery times. Each page therefore starts with an entry whose delivery time
+        is known, which reveals the exact time at which the server computed the page.
+        """
+        known = Pending(first[0], group, *first[1:4])
+        yield known
+        while True:
+            page = self._ask(b"XPENDING", self._key, group, known.id, b"+", count + 1)
+            if not page or (page[0][0], page[0][3]) != (known.id, known.deliveries):
+                raise Uncopyable(CHANGED)
+            now_ms = known.delivered_ms + page[0][2]
+            for id, consumer, idle_ms, deliveries in page[1:]:
+                known = Pending(id, group, consumer, now_ms - idle_ms, deliveries)
+                yield known
+            if len(page) <= count:
+                return

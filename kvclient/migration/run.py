@@ -1,0 +1,170 @@
+"""Runs `kvclient import` and `kvclient export`: opens both sides, copies, compares and prints the summary."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass
+
+import click
+
+from kvclient.calls import access_of
+from kvclient.migration import rdb
+from kvclient.migration.connection import Endpoint
+from kvclient.migration.display import Display, Items, progress
+from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
+from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
+from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
+from kvclient.migration.read_ahead import read_ahead
+from kvclient.migration.remote import RemoteOptions, is_url, remote_endpoint
+from kvclient.migration.server import Server
+from kvclient.migration.server_source import ServerSource
+from kvclient.migration.server_target import ServerTarget
+from kvclient.nodes import DB_VARIABLE, Node
+from kvclient.options import Options
+from kvclient.output import DONE, FAILED, Form
+from kvclient.wire import Timeouts
+
+SKEW_MS_MAX = 5000
+SWITCH_INTERVAL_S = 0.0005
+"""By default a thread whose reply has arrived would wait up to 5 ms for the other one, and its server would idle."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Job:
+    """The arguments of the command. `place` is its SOURCE or TARGET."""
+
+    is_import: bool
+    place: str
+    remote: RemoteOptions
+    replace: bool
+    verify: bool
+    verify_only: bool
+    rdb_server: str | None = None
+
+
+def run(job: Job, options: Options) -> int:
+    """Return the exit code. Raises click.UsageError or MigrationError."""
+    try:
+        remote = remote_endpoint(job.place, job.remote, options.timeouts) if is_url(job.place) else None
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    _check_usage(job, is_file=remote is None)
+    nodes, credentials, tls = access_of(options.client())
+    cluster = Endpoint("the cluster", nodes, credentials, tls, options.timeouts, is_remote=False)
+    display = Display()
+    addresses = (*nodes, *(remote.addresses if remote else ()))
+    has_db = os.environ.get(DB_VARIABLE) or any(isinstance(each, Node) and each.db is not None for each in addresses)
+    if has_db and options.db is None:
+        display.show(f"the database in a URL or in {DB_VARIABLE} is ignored, and all are used; pass --db to choose one")
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    signal.signal(signal.SIGTERM, _interrupt)
+    is_complete = False
+    try:
+        with ExitStack() as stack:
+            _Run(job, None if options.db is None else [options.db], display, stack).run(cluster, remote)
+        is_complete = True
+    except KeyboardInterrupt as interrupt:
+        click.echo("(error) interrupted; repeat the command to continue", err=True)
+        return 128 + int(interrupt.args[0] if interrupt.args else signal.SIGINT)
+    except Uncopyable as error:
+        raise MigrationError(str(error)) from None
+    finally:
+        if display.copy or display.verify:
+            carries_data = not job.is_import and remote is None and is_stdout(job.place)
+            file = sys.stderr if carries_data else sys.stdout
+            display.summarize(file, as_json=options.form is Form.JSON, is_complete=is_complete)
+            file.flush()
+    return FAILED if display.has_problems else DONE
+
+
+def _interrupt(number: int, _: object) -> None:
+    raise KeyboardInterrupt(number)
+
+
+def _check_usage(job: Job, *, is_file: bool) -> None:
+    if job.verify_only and job.replace:
+        raise click.UsageError("--verify-only and --replace are mutually exclusive")
+    if not is_file:
+        return
+    if job.remote != RemoteOptions():
+        raise click.UsageError("the --remote-* options apply only to a redis:// or rediss:// URL")
+    if job.is_import and job.verify and not job.verify_only and is_pipe(job.place):
+        raise click.UsageError("--verify cannot read a pipe twice; import it, then send it again with --verify-only")
+    if not job.is_import and (job.verify or job.verify_only) and is_stream(job.place):
+        raise click.UsageError("a pipe cannot be read back to verify it; export to a file")
+
+
+class _Run:
+    """Holds what the phases of one run share. `stack` closes the servers and files."""
+
+    def __init__(self, job: Job, databases: Collection[int] | None, display: Display, stack: ExitStack) -> None:
+        self._job, self._databases, self._display, self._stack = job, databases, display, stack
+        self._report = Report(display.show)
+        """The report of the first phase."""
+
+    def run(self, cluster_endpoint: Endpoint, remote_endpoint: Endpoint | None) -> None:
+        job = self._job
+        cluster = self._stack.enter_context(Server(cluster_endpoint))
+        if remote_endpoint is not None:
+            remote = self._stack.enter_context(Server(remote_endpoint))
+            self._check_pair(cluster, remote)
+            source, target = (remote, cluster) if job.is_import else (cluster, remote)
+            self._to_server(ServerSource(source), target)
+        elif job.is_import:
+            self._to_server(self._open_file(cluster_endpoint.timeouts), cluster)
+        else:
+            if not job.verify_only:
+                with JsonLinesTarget(job.place, replace=job.replace) as file:
+                    self._copy(ServerSource(cluster), file)
+            if job.verify or job.verify_only:
+                self._verify(self._open_file(cluster_endpoint.timeouts), cluster, is_reversed=True)
+
+    def _check_pair(self, cluster: Server, remote: Server) -> None:
+        if cluster.is_same_as(remote):
+            raise MigrationError(f"{remote.name} is the cluster itself; name the cluster with --node")
+        if abs(skew_ms := remote.now_ms() - cluster.now_ms()) > SKEW_MS_MAX:
+            self._display.show(
+                f"the clock of {remote.name} is {abs(skew_ms) // 1000} s {'ahead of' if skew_ms > 0 else 'behind'} the "
+                "cluster's; expiry times are absolute, so keys will expire that much earlier or later"
+            )
+
+    def _open_file(self, timeouts: Timeouts) -> Source:
+        job = self._job
+        if not rdb.is_rdb(job.place):
+            return JsonLinesSource(job.place)
+        path = self._stack.enter_context(rdb.temporary_server(job.place, self._report, job.rdb_server))
+        return ServerSource(self._stack.enter_context(Server(Endpoint("the RDB file", (path,), timeouts=timeouts))))
+
+    def _to_server(self, source: Source, target: Server) -> None:
+        job = self._job
+        if not job.verify_only:
+            self._copy(source, ServerTarget(target, self._databases, self._report, replace=job.replace))
+        if job.verify or job.verify_only:
+            self._verify(source, target)
+
+    def _copy(self, source: Source, target: Target) -> None:
+        report = self._display.copy = self._report
+        with self._items("Copying", source, report) as items:
+            for item in items:
+                target.write(item, report)
+        target.finish(report)
+
+    def _verify(self, source: Source, server: Server, *, is_reversed: bool = False) -> None:
+        from kvclient.migration.verifying import Verification
+
+        report = self._display.verify = self._report if self._job.verify_only else Report(self._display.show)
+        with self._items("Comparing", source, report) as items:
+            Verification(ServerSource(server), report, is_reversed=is_reversed).run(items, self._databases)
+
+    @contextmanager
+    def _items(self, label: str, source: Source, report: Report) -> Iterator[Items]:
+        total = source.count(self._databases) if sys.stderr.isatty() else None
+        items = source.read(self._databases, report)
+        # Python cannot exit while another thread waits for standard input.
+        may_block = isinstance(source, JsonLinesSource) and is_pipe(self._job.place)
+        with nullcontext(items) if may_block else read_ahead(items) as ahead, progress(label, total, ahead) as shown:
+            yield shown

@@ -1,0 +1,336 @@
+"""One side of a copy that is a server or a cluster: logging in, retrying at another node, and what kind it is."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import ssl
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Self, TypeVar
+
+from kvclient.credentials import ANONYMOUS
+from kvclient.migration.connection import Connection, Endpoint, ReplyTooLarge
+from kvclient.migration.pieces import MigrationError, Uncopyable
+from kvclient.nodes import Node
+from kvclient.redaction import without_echo
+from kvclient.replies import ErrorReply
+from kvclient.requests import parse_info
+from kvclient.tls import OMIT_TLS, USE_TLS, explain
+from kvclient.wire import FAILURES, pack, reason_of
+
+T = TypeVar("T")
+REMOTE_PASSWORD_VARIABLE = "KVCLIENT_REMOTE_PASSWORD"
+WINDOW_MAX = 4000
+"""The most commands in one pipeline. kvnode gives a whole pipeline one `request_timeout_ms`."""
+PATIENCE = 3
+"""An operation is retried for this many times the timeout of a call, so for 30 s by default."""
+PAUSE_S = 0.1
+_DISCARDED = "EXECABORT Transaction discarded because of: "
+_TRANSIENT = ("CLUSTERDOWN ", "UNKNOWN ", "LOADING ", "BUSY ", "TRYAGAIN ", "MASTERDOWN ")
+_FATAL = {
+    "OOM": "is out of memory; raise its maxmemory or free some memory",
+    "MISCONF": "cannot write to its disk; free some disk space",
+    "READONLY": "is a read-only replica; name its primary",
+    "NOREPLICAS": "refuses writes",
+    "NOAUTH": "no longer accepts the login",
+    "MOVED": "is a Redis Cluster, which is not supported",
+}
+
+
+class Interrupted(Exception):
+    """An exchange failed in a way that a retry may cure. Any of its commands may have been applied, or be later."""
+
+
+class NoDatabase(Uncopyable):
+    """SELECT failed."""
+
+
+class RequestTooLarge(Uncopyable):
+    """The server has closed the connection after the error `reply`. Earlier commands of the pipeline were applied."""
+
+    def __init__(self, text: str, reply: ErrorReply) -> None:
+        super().__init__(text)
+        self.reply = reply
+
+
+class Server:
+    """A connection that moves to another address when it fails. Creating it raises MigrationError.
+
+    `info` holds the fields of INFO, and is empty if the user may not run that command.
+    """
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self.name = endpoint.name
+        self.endpoint = endpoint
+        self.info: dict[str, Any] = {}
+        self._addresses = list(endpoint.addresses)
+        self._connection: Connection | None = None
+        self._window = WINDOW_MAX
+        try:
+            self._connect()
+        except Interrupted as error:
+            raise MigrationError(f"cannot connect to {self.name}: {error}") from None
+        try:
+            self._check_kind()
+            if self.is_kvnode:
+                self._prefer_leader()
+            self._clock_offset_ms = self._read_clock_offset()
+        except BaseException:
+            self.close()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection. The next command opens a new one."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+    @property
+    def is_kvnode(self) -> bool:
+        return "kvnode_version" in self.info
+
+    def now_ms(self) -> int:
+        """Return the time by the server's clock, which decides when its keys expire."""
+        return int(time.time() * 1000) + self._clock_offset_ms
+
+    # --- commands ---
+
+    def exchange(self, db: int, commands: Sequence[bytes], bytes_max: int | None = None) -> list[Any]:
+        """Send packed commands once. Raises Interrupted, NoDatabase, ReplyTooLarge or MigrationError."""
+        connection = self._connection or self._connect()
+        if connection.db != db:
+            # Safety: SELECT is never pipelined, because after a failure the commands would run in another database.
+            [reply] = self._exchange(connection, [pack((b"SELECT", db))], None)
+            if isinstance(reply, ErrorReply):
+                raise NoDatabase(f"database {db} is not available in {self.name}: {reply}")
+            connection.db = db
+        return self._exchange(connection, commands, bytes_max)
+
+    def _exchange(self, connection: Connection, commands: Sequence[bytes], bytes_max: int | None) -> list[Any]:
+        try:
+            replies = connection.exchange(b"".join(commands), len(commands), bytes_max)
+        except ReplyTooLarge:
+            self.close()
+            raise
+        except FAILURES as failure:
+            self._check_errors(connection)
+            raise self._move_on(reason_of(failure)) from None
+        self._check_errors(connection)
+        return replies
+
+    def _check_errors(self, connection: Connection) -> None:
+        for error in connection.errors:
+            text = error.removeprefix(_DISCARDED)
+            if text.startswith(_TRANSIENT):
+                raise self._move_on(text)
+            if text.startswith("ERR Protocol error"):
+                self.close()
+                raise RequestTooLarge(self.refusal(error), error)
+            if advice := _FATAL.get(text.partition(" ")[0]):
+                self.close()
+                raise MigrationError(f"{self.name} {advice}, then repeat the command ({text})")
+
+    def _move_on(self, reason: str) -> Interrupted:
+        self.close()
+        self._addresses.append(address := self._addresses.pop(0))
+        self._window = max(1, self._window // 2)
+        return Interrupted(f"{address}: {reason}")
+
+    def retry(self, operation: Callable[[], T]) -> T:
+        """Call `operation` until it is not interrupted. It must be safe to repeat after an unknown outcome."""
+        deadline = None
+        while True:
+            try:
+                return operation()
+            except Interrupted as error:
+                patience_s = PATIENCE * self.endpoint.timeouts.call_s
+                deadline = deadline or time.monotonic() + patience_s
+                if time.monotonic() > deadline:
+                    text = f"{self.name} has been unavailable for {patience_s:g} s ({error})"
+                    raise MigrationError(f"{text}; repeat the command when it is back") from None
+                time.sleep(PAUSE_S)
+
+    def each(self, db: int, commands: Sequence[bytes]) -> list[Any]:
+        """Return the replies to packed commands that are safe to repeat. Pipelines get shorter after a failure."""
+        replies: list[Any] = []
+
+        def next_window() -> list[Any]:
+            return self.exchange(db, commands[len(replies) : len(replies) + self._window])
+
+        while len(replies) < len(commands):
+            replies += self.retry(next_window)
+            self._window = min(WINDOW_MAX, self._window + self._window // 8 + 1)
+        return replies
+
+    def ask(self, db: int, *command: bytes | int) -> Any:
+        """Return the reply to one command that is safe to repeat. It may be an ErrorReply."""
+        return self.each(db, [pack(command)])[0]
+
+    def transact(
+        self, db: int, watched: Sequence[bytes], reads: Sequence[bytes], plan: Callable[[list[Any]], list[bytes]]
+    ) -> list[Any]:
+        """Run the commands that `plan` makes of the replies to `reads` as a transaction, and return their replies.
+
+        After an unknown outcome `plan` is called again, and must see from the replies whether the transaction was
+        applied. Safety: WATCH ensures that an earlier attempt that is still on its way cannot be applied as well.
+
+        Raises Uncopyable if nothing was applied because the server refused a command.
+        """
+
+        def attempt() -> list[Any]:
+            watch = [pack((b"WATCH", *watched))] if watched else []
+            _, *replies = self.exchange(db, [_UNWATCH, *watch, *reads])
+            self.check(replies)
+            if not (commands := plan(replies[len(watch) :])):
+                return []
+            # Safety: if a pipelined MULTI failed, the commands after it would run one by one.
+            if isinstance(reply := self.exchange(db, [_MULTI])[0], ErrorReply):
+                raise MigrationError(f"{self.name} does not allow transactions, which the copy needs ({reply})")
+            *queued, results = self.exchange(db, [*commands, _EXEC])
+            if isinstance(results, ErrorReply):
+                self.close()  # A denied EXEC may leave the transaction open.
+                self.check([*queued, results])
+            if results is None:
+                raise Interrupted("another client keeps changing the keys")
+            return list(results)
+
+        return self.retry(attempt)
+
+    def check(self, replies: Sequence[Any]) -> None:
+        """Raise Uncopyable if one of the replies is an error."""
+        for reply in replies:
+            if isinstance(reply, ErrorReply):
+                raise Uncopyable(self.refusal(reply))
+
+    def refusal(self, error: ErrorReply) -> str:
+        return f"{self.name} replied: {without_echo(error)}"
+
+    # --- connecting ---
+
+    def _connect(self) -> Connection:
+        reasons = []
+        for _ in range(len(self._addresses)):
+            try:
+                self._connection = self._log_in(self._addresses[0])
+            except Interrupted as error:
+                reasons.append(str(self._move_on(str(error))))
+            else:
+                return self._connection
+        raise Interrupted("; ".join(reasons))
+
+    def _log_in(self, address: Node | str) -> Connection:
+        credentials, connection = self.endpoint.credentials, None
+        login = (b"PING",) if credentials == ANONYMOUS else (b"AUTH", credentials.username, credentials.password)
+        try:
+            connection = Connection(address, self.endpoint)
+            [reply] = connection.exchange(pack(login), 1)
+            if isinstance(reply, ErrorReply) and not reply.startswith(("NOPERM", *_TRANSIENT)):
+                raise Interrupted(self._explain_login(reply))
+            [text] = connection.exchange(pack((b"INFO",)), 1)
+            info = {} if isinstance(text, ErrorReply) else parse_info(text)
+            if not self.is_kvnode and self.info.get("run_id") not in (
+                None,
+                info.get("run_id", self.info.get("run_id")),
+            ):
+                # Safety: Redis may have lost acknowledged writes, and a SCAN cursor does not survive a restart.
+                raise MigrationError(f"{self.name} has restarted or was replaced during the run; repeat the command")
+        except BaseException as error:
+            if connection is not None:
+                connection.close()
+            if isinstance(error, (*FAILURES, ValueError)):
+                raise Interrupted(self._explain_failure(error, address)) from None
+            raise
+        self.info = info or self.info
+        return connection
+
+    def _explain_login(self, reply: str) -> str:
+        if not reply.startswith(("NOAUTH", "WRONGPASS")):
+            hint = f"; {'use a rediss:// URL' if self.endpoint.is_remote else USE_TLS}" if "TLS" in reply else ""
+            return without_echo(reply) + hint
+        if not self.endpoint.is_remote:
+            return self.endpoint.credentials.explain(reply)
+        if not self.endpoint.credentials.password:
+            return f"it requires a password; pass --remote-password-file, or set {REMOTE_PASSWORD_VARIABLE}"
+        return f"{reply} Check {self.endpoint.credentials.source}, and the user in the URL or in --remote-user"
+
+    def _explain_failure(self, failure: Exception, address: Node | str) -> str:
+        if isinstance(failure, ssl.SSLError) and isinstance(address, Node):
+            text: str = explain(failure, address.host)
+            if not self.endpoint.is_remote:
+                return text
+            text = text.replace(OMIT_TLS, "use a redis:// URL").replace("--tls-", "--remote-")
+            return re.sub(r" \([^()]* in Python\)|, or set \w+", "", text).replace("the node", "the server")
+        is_mismatch = self.endpoint.is_remote and isinstance(failure, TimeoutError | ConnectionError)
+        if not is_mismatch or isinstance(failure, ConnectionRefusedError):
+            return reason_of(failure)
+        return f"{reason_of(failure)} (use rediss:// if the server requires TLS, and redis:// if it has none)"
+
+    def _check_kind(self) -> None:
+        hello = [] if self.info else self.ask(0, b"HELLO", b"2")
+        facts = fields(hello) if isinstance(hello, list) else {}
+        mode = self.info.get("redis_mode") or self.info.get("server_mode") or facts.get(b"mode", b"").decode()
+        if mode == "cluster":
+            raise MigrationError(
+                f"{self.name} is part of a Redis Cluster, which is not supported. To import one, save each primary "
+                "with `redis-cli --rdb FILE` and import the files one after another"
+            )
+        if mode == "sentinel":
+            raise MigrationError(f"{self.name} is a Sentinel; name the primary that it monitors")
+        version = str(self.info.get("redis_version") or facts.get(b"version", b"").decode())
+        if re.match(r"[0-6]\.", version):
+            raise MigrationError(
+                f"{self.name} runs Redis {version}, but exact expiry times and stream counters need 7.0 or newer. To "
+                "import its data, save it with `redis-cli --rdb dump.rdb` and import that file"
+            )
+
+    def _prefer_leader(self) -> None:
+        """A follower would forward every command. Only addresses that the user gave are used."""
+        leader = re.search(rf"(?:^|,){re.escape(str(self.info.get('leader')))}=([^/,]+)", str(self.info.get("members")))
+        if leader and str(self._addresses[0]) != leader[1] and leader[1] in map(str, self._addresses):
+            self.close()
+            self._addresses.sort(key=lambda address: str(address) != leader[1])
+
+    def _read_clock_offset(self) -> int:
+        reply = self.ask(0, b"TIME")
+        if isinstance(reply, ErrorReply):
+            return 0
+        return int(reply[0]) * 1000 + int(reply[1]) // 1000 - int(time.time() * 1000)
+
+    def refresh_info(self) -> None:
+        if not isinstance(text := self.ask(0, b"INFO"), ErrorReply):
+            self.info = parse_info(text)
+
+    def is_same_as(self, other: Server) -> bool:
+        """Whether both are one server or one cluster, even if they are reached at different addresses."""
+        if set(self.endpoint.addresses) & set(other.endpoint.addresses):
+            return True
+        if self.info and other.info:
+            if not (self.is_kvnode and other.is_kvnode):
+                return self.info.get("run_id", 0) == other.info.get("run_id", 1)
+            if self.info.get("members") != other.info.get("members"):
+                return False
+        # Two clusters can have the same member list. Only the same cluster knows of a subscription to a new channel.
+        channel = b"kvclient-" + secrets.token_hex(8).encode()
+        try:
+            subscribed = self.ask(0, b"SUBSCRIBE", channel)
+            counted = other.ask(0, b"PUBSUB", b"NUMSUB", channel)
+        finally:
+            self.close()
+        if isinstance(subscribed, ErrorReply) or isinstance(counted, ErrorReply):
+            return bool(self.info and other.info)
+        return bool(counted[1])
+
+
+_UNWATCH, _MULTI, _EXEC = (pack((name,)) for name in (b"UNWATCH", b"MULTI", b"EXEC"))
+
+
+def fields(flat: Sequence[Any]) -> dict[bytes, Any]:
+    """Convert [name, value, …] to a dict."""
+    return dict(zip(flat[::2], flat[1::2], strict=True))

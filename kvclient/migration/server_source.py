@@ -1,0 +1,245 @@
+"""Reads keys from a server. It learns each value's size before it asks for the value, so that memory stays bounded."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterator
+from itertools import count, repeat
+from typing import Any
+
+from kvclient.migration.paging import LENGTH, Pages
+from kvclient.migration.pieces import (
+    BATCH_BYTES,
+    BATCH_KEYS,
+    HASH,
+    LIST,
+    PIECE_BYTES,
+    PIECE_ELEMENTS,
+    SET,
+    STREAM,
+    STRING,
+    ZSET,
+    Batch,
+    Large,
+    MigrationError,
+    Outcome,
+    Report,
+    Small,
+    Uncopyable,
+    is_temporary,
+    size_of,
+)
+from kvclient.migration.server import NoDatabase, Server, fields
+from kvclient.replies import ErrorReply
+from kvclient.wire import pack
+
+_WHOLE = {
+    LIST: (b"LRANGE", b"0", b"-1"),
+    SET: (b"SMEMBERS",),
+    HASH: (b"HGETALL",),
+    ZSET: (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
+}
+ASSUMED_ELEMENT_BYTES = 1000
+"""The size of an element if the server does not allow MEMORY USAGE."""
+MGET_KEYS = 1000
+DATABASES_MAX = 10_000
+FIELD_EXPIRY = "some of its fields have an expiry time, which cannot be copied; remove those with HPERSIST"
+
+Unread = Callable[[bytes, str | None], None]
+"""Called with a key that cannot be read and the reason, or with None if the key does not exist."""
+
+
+def for_each(keys: list[bytes], name: bytes, *arguments: bytes) -> list[bytes]:
+    """Pack the command `name KEY arguments…` for each key. `name` may have two words."""
+    words = name.split()
+    head, tail = (b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in part) for part in (words, arguments))
+    template = b"*%d\r\n%b$%%d\r\n%%b\r\n%b" % (len(words) + 1 + len(arguments), head, tail)
+    return [template % (len(key), key) for key in keys]
+
+
+class ServerSource:
+    """A Source that is a server. The comparison also reads its target through this class."""
+
+    def __init__(self, server: Server) -> None:
+        self.server = server
+        self._may_have_field_expiry = not server.is_kvnode
+
+    def count(self, databases: Collection[int] | None) -> int:
+        return sum(size for db, size in self.sizes().items() if databases is None or db in databases)
+
+    def sizes(self, report: Report | None = None) -> dict[int, int]:
+        """Return the number of keys in each database that has any."""
+        server = self.server
+        # A kvnode follower's INFO may lag, but its DBSIZE does not.
+        if not server.is_kvnode and isinstance(text := server.ask(0, b"INFO", b"keyspace"), bytes):
+            return {int(db): int(size) for db, size in re.findall(rb"^db(\d+):keys=(\d+)", text, re.MULTILINE)}
+        sizes = {}
+        for db in count():
+            try:
+                size = server.ask(db, b"DBSIZE")
+            except NoDatabase as error:
+                if "NOPERM" in str(error) and report is not None:
+                    report.problem(f"only database 0 is read, because {error}; allow SELECT, or pass --db 0")
+                break
+            if size:
+                sizes[db] = size if isinstance(size, int) else 0
+            if db == DATABASES_MAX:
+                raise MigrationError(f"cannot list the databases of {server.name}; allow INFO, or pass --db")
+        return sizes
+
+    def read(self, databases: Collection[int] | None, report: Report) -> Iterator[Batch | Large]:
+        self._check(report)
+        sizes = self.sizes(report if databases is None else None)
+        for db in sorted(sizes.keys() - databases) if databases is not None else ():
+            report.warn(f"--db leaves out database {db} of {self.server.name}, which has {sizes[db]:,} keys")
+        for db in sorted(sizes if databases is None else databases):
+
+            def unread(key: bytes, reason: str | None, db: int = db) -> None:
+                if reason is None:
+                    report.count(Outcome.EXPIRED)
+                else:
+                    report.problem(reason, db, key)
+
+            try:
+                for keys in self.scan(db):
+                    if b":kvclient-" in b"".join(keys) and any(map(is_temporary, keys)):
+                        report.warn(f"{self.server.name} holds temporary keys of an interrupted copy; they are skipped")
+                        keys = [key for key in keys if not is_temporary(key)]
+                    yield from self.fetch(db, keys, unread)
+            except Uncopyable as error:
+                raise MigrationError(f"cannot list the keys of database {db}, because {error}") from None
+
+    def _check(self, report: Report) -> None:
+        server = self.server
+        if server.is_kvnode:
+            return
+        server.refresh_info()
+        if server.info.get("master_link_status") == "down" or server.info.get("async_loading"):
+            raise MigrationError(
+                f"{server.name} is a replica that is not in sync with its primary, so its data may be old or "
+                "incomplete; name the primary, or promote the replica with REPLICAOF NO ONE"
+            )
+        libraries = server.ask(0, b"FUNCTION", b"LIST")
+        if isinstance(libraries, list):
+            for library in libraries:
+                name = fields(library)[b"library_name"].decode(errors="replace")
+                report.problem(f"the FUNCTION library {name} is not copied, because kvnode has no functions")
+        elif server.info.get("number_of_libraries"):
+            report.problem("the FUNCTION libraries are not copied, because kvnode has no functions")
+        statistics = server.ask(0, b"INFO", b"commandstats")
+        if isinstance(statistics, bytes) and b"cmdstat_geo" in statistics:
+            report.warn(f"{server.name} has run GEO commands, which kvnode lacks; their keys are copied as sorted sets")
+
+    def scan(self, db: int, *options: bytes) -> Iterator[list[bytes]]:
+        """Yield the names of the keys. Raises Uncopyable."""
+        cursor, wanted = b"0", 100
+        while True:
+            reply = self.server.ask(db, b"SCAN", cursor, b"COUNT", wanted, *options)
+            self.server.check([reply])
+            cursor, keys = reply
+            wanted = max(10, min(BATCH_KEYS, 8 * wanted, PIECE_BYTES * wanted // (size_of(keys) + 1)))
+            if keys:
+                yield keys
+            if cursor == b"0":
+                return
+
+    def fetch(self, db: int, keys: list[bytes], unread: Unread, *, in_pieces: bool = False) -> Iterator[Batch | Large]:
+        """Yield the given keys, in any order. With `in_pieces`, each is a Large. Raises NoDatabase."""
+        replies = self.server.each(db, for_each(keys, b"TYPE") + for_each(keys, b"PEXPIRETIME"))
+        by_type: dict[bytes, dict[bytes, int]] = {type: {} for type in LENGTH}
+        for key, type, expires_ms in zip(keys, replies, replies[len(keys) :], strict=False):
+            if type in by_type and expires_ms.__class__ is int and expires_ms != -2:
+                by_type[type][key] = expires_ms
+            elif isinstance(error := type, ErrorReply) or isinstance(error := expires_ms, ErrorReply):
+                unread(key, self.server.refusal(error))
+            elif type == b"none" or expires_ms == -2:
+                unread(key, None)
+            else:
+                unread(key, f"its type {type.decode(errors='replace')} belongs to a module and cannot be copied")
+        for type, expiries in by_type.items():
+            if expiries:
+                yield from self._fetch_type(db, type, expiries, unread, in_pieces)
+
+    def _fetch_type(
+        self, db: int, type: bytes, expiries: dict[bytes, int], unread: Unread, in_pieces: bool
+    ) -> Iterator[Batch | Large]:
+        keys = list(expiries)
+        lengths = dict(zip(keys, self.server.each(db, for_each(keys, LENGTH[type])), strict=True))
+        for key in [key for key, length in lengths.items() if length.__class__ is not int]:
+            unread(key, self.server.refusal(lengths.pop(key)))
+        sizes = {} if in_pieces or type == STREAM else lengths if type == STRING else self._measure(db, lengths)
+        small: list[bytes] = []
+        large: list[bytes] = []
+        total = 0
+        for key in lengths:
+            if (size := sizes.get(key, PIECE_BYTES + 1)) > PIECE_BYTES:
+                large.append(key)
+                continue
+            small.append(key)
+            total += size
+            if total >= BATCH_BYTES:
+                yield Batch(db, self._read_small(db, type, small, expiries, unread))
+                small, total = [], 0
+        if small:
+            yield Batch(db, self._read_small(db, type, small, expiries, unread))
+        for key in large:
+            pieces = iter(Pages(self.server, db, key, type, expiries[key], lengths[key]))
+            if type == HASH:
+                pieces = self._without_field_expiry(db, key, pieces)
+            yield Large(db, key, type, expiries[key], pieces, lengths[key])
+
+    def _measure(self, db: int, lengths: dict[bytes, int]) -> dict[bytes, int]:
+        """Return the size in bytes of each collection that has few elements."""
+        keys = [key for key, length in lengths.items() if length <= PIECE_ELEMENTS]
+        sizes = self.server.each(db, for_each(keys, b"MEMORY USAGE", b"SAMPLES", b"0"))
+        return {
+            key: size if isinstance(size, int) else lengths[key] * ASSUMED_ELEMENT_BYTES
+            for key, size in zip(keys, sizes, strict=True)
+        }
+
+    def _read_small(
+        self, db: int, type: bytes, keys: list[bytes], expiries: dict[bytes, int], unread: Unread
+    ) -> list[Small]:
+        if type == STRING:
+            parts = [keys[start : start + MGET_KEYS] for start in range(0, len(keys), MGET_KEYS)]
+            values: list[Any] = []
+            for part, reply in zip(parts, self.server.each(db, [pack((b"MGET", *p)) for p in parts]), strict=True):
+                is_whole = isinstance(reply, list) and None not in reply  # MGET returns nil for another type too.
+                values += reply if is_whole else self.server.each(db, for_each(part, b"GET"))
+        else:
+            values = [value or None for value in self.server.each(db, for_each(keys, *_WHOLE[type]))]
+        rows = list(zip(keys, repeat(type), map(expiries.__getitem__, keys), values, strict=False))
+        if not set(map(_class_of, values)) <= {bytes, list}:
+            for key, value in zip(keys, values, strict=True):
+                if not isinstance(value, bytes | list):
+                    unread(key, value and self.server.refusal(value))
+            rows = [row for row in rows if isinstance(row[3], bytes | list)]
+        if type == HASH and (expiring := self._with_field_expiry(db, [(row[0], row[3]) for row in rows])):
+            for key in expiring:
+                unread(key, FIELD_EXPIRY)
+            rows = [row for row in rows if row[0] not in expiring]
+        return rows
+
+    def _with_field_expiry(self, db: int, hashes: list[tuple[bytes, list[bytes]]]) -> set[bytes]:
+        """Return the hashes in which one of the given fields expires, as it can in Valkey 9 and Redis 7.4."""
+        found: set[bytes] = set()
+        for some in (hashes[:1], hashes[1:]):  # The first reply shows whether the server has the command.
+            if self._may_have_field_expiry:
+                commands = [pack((b"HPEXPIRETIME", key, b"FIELDS", len(flat) // 2, *flat[::2])) for key, flat in some]
+                for (key, _), reply in zip(some, self.server.each(db, commands), strict=True):
+                    if isinstance(reply, list) and max(reply, default=0) > 0:
+                        found.add(key)
+                    elif isinstance(reply, ErrorReply) and reply.startswith("NOPERM"):
+                        raise MigrationError(f"cannot check hashes for field expiry; {self.server.refusal(reply)}")
+                    elif isinstance(reply, ErrorReply) and "unknown command" in reply:
+                        self._may_have_field_expiry = False
+        return found
+
+    def _without_field_expiry(self, db: int, key: bytes, pieces: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
+        for piece in pieces:
+            if self._with_field_expiry(db, [(key, piece)]):
+                raise Uncopyable(FIELD_EXPIRY)
+            yield piece
+
+
+_class_of: Callable[[Any], type] = type
