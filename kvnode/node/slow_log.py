@@ -1,6 +1,6 @@
 """Records slow commands and latency events, for SLOWLOG and LATENCY.
 
-By default, only the commands that can be slow are timed, such as those that touch the whole keyspace, many keys or all
+By default, only the commands that can be slow are timed, such as scripts and those that touch many keys or all
 connections. Single-key commands take microseconds, and are timed only if the threshold is below the default. The time
 is CPU time, and excludes other work that runs between the steps of an incremental command.
 """

@@ -34,7 +34,7 @@ class ScriptClock:
         self._stopwatch = stopwatch
         self._pulse = pulse
         self._elapsed_deadline = math.inf
-        self._reading = 0.0
+        self._reading = self._started = 0.0
         self._read_at = -math.inf
 
     def start(self, limit_ms: float) -> float:
@@ -42,8 +42,14 @@ class ScriptClock:
         elapsed = self._stopwatch()
         self._elapsed_deadline = elapsed + elapsed_limit_ms(limit_ms) / 1000
         self._refresh(elapsed)
+        self._started = self._reading
         self._pulse()
         return self._reading + limit_ms / 1000
+
+    def take_used(self) -> float:
+        """Return the CPU time between `start` and the latest reading. A second call returns 0."""
+        used, self._started = self._reading - self._started, self._reading
+        return used
 
     def now(self) -> float:
         """Return the CPU time, or infinity once the work has exceeded its cap on elapsed time."""

@@ -31,7 +31,8 @@ class Scripts:
         stopwatch: Callable[[], float] = float,
         pulse: Callable[[], None] = lambda: None,
     ) -> None:
-        self._machine = Machine(time_max_ms, memory_max, ScriptClock(clock, stopwatch, pulse))
+        self.clock = ScriptClock(clock, stopwatch, pulse)
+        self._machine = Machine(time_max_ms, memory_max, self.clock)
         self._bytes_max = memory_max // 32  # A compiled script takes about ten times the size of its source.
         self._bytes = 0
         self._scripts: OrderedDict[bytes, Script] = OrderedDict()

@@ -52,6 +52,8 @@ class Evaluation(View):
         self.expired_keys = 0
         self.memory_limit = MemoryLimit(keyspace)
         self.nested = NestedCalls()
+        self.script_seconds = 0.0
+        """The CPU time that scripts have used since the node last reset this, for the slow log."""
         self.is_partial = False
         """Whether a command that runs in slices has started and not finished."""
         self.why_not_version: Callable[[int], str] = lambda version: ""

@@ -67,6 +67,7 @@ class Executor:
         self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
         self._may_block = session.id > 0
         evaluation.seen = 0
+        evaluation.script_seconds = 0.0
         self._sessions.evaluate_for(session)
         if session.database:
             evaluation.keyspace.select(session.database)
@@ -103,6 +104,9 @@ class Executor:
                     self._last_calls.calls += 1
             if times_all and has_run:
                 self._slow_log.note(session, command, self._stats.clock() - began_s)
+            elif evaluation.script_seconds > 0.0:
+                self._slow_log.note(session, command, evaluation.script_seconds)
+                evaluation.script_seconds = 0.0
             if is_plain:
                 encoded = encode(reply, session.protocol)
             else:

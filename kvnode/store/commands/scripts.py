@@ -92,6 +92,7 @@ def eval_(store: Evaluation, args: list[bytes]) -> Reply:
         reply = error
     finally:
         store.keyspace.select(selected)  # Safety: A script's SELECT must not affect the commands that follow it.
+        store.script_seconds += scripts.clock.take_used()
     return reply
 
 

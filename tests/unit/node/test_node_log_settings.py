@@ -33,6 +33,15 @@ def test_fast_commands_are_not_logged(threshold):
     assert client.ask("SLOWLOG LEN") == 0
 
 
+def test_a_slow_script_is_logged_by_default():
+    client = led_by("A").client("A")
+    long, endless = "for i=1,50 do os.clock() end", "while true do end"
+    for script in ("return 1", long, "return 2", endless):
+        client.ask([b"EVAL", script.encode(), b"0"])
+    client.ask("SET a 1")
+    assert slow(client) == [f"EVAL {long} 0", f"EVAL {endless} 0"]
+
+
 def test_the_length_can_change():
     client = led_by("A").client("A")
     client.ask("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 300")
