@@ -1071,4 +1071,53 @@ TABLE = {
         _in("unit/node/test_node_authentication", "test_a_subscription_cannot_pass_to_a_user_who_may_not_have_it"),
         unseen=TESTS_ONLY,
     ),
+    "M402": Row(_in("cluster/test_http_access", "test_reloaded_users_apply_to_an_open_connection"), unseen=TESTS_ONLY),
+    "M403": Row(_in("cluster/test_http_access", "test_a_user_needs_permission_for_info"), unseen=TESTS_ONLY),
+    "M404": Row(_in("cluster/test_http_access", "test_guessing_is_throttled"), unseen=TESTS_ONLY),
+    "M405": Row(
+        _in("cluster/test_http_access", "test_an_open_node_on_loopback_refuses_a_foreign_host_name"), unseen=TESTS_ONLY
+    ),
+    "M406": Row(
+        _in("cluster/test_http_access", "test_the_port_follows_the_tls_settings_as_they_are_reloaded"),
+        unseen=TESTS_ONLY,
+    ),
+    "M407": Row(
+        _in("unit/runtime/test_runtime_access_files", "test_a_protected_node_refuses_an_open_http_port"),
+        unseen=TESTS_ONLY,
+    ),
+    "M408": Row(
+        _in("cluster/test_http", "test_a_node_without_a_vote_or_a_quorum_is_alive_and_not_ready"), unseen=TESTS_ONLY
+    ),
+    "M409": Row(
+        _in("cluster/test_http", "test_idle_and_half_sent_connections_do_not_lock_out_a_probe"), unseen=TESTS_ONLY
+    ),
+    "M410": Row(
+        _in("cluster/test_http", "test_clients_that_never_read_take_bounded_memory_and_block_nobody"), unseen=TESTS_ONLY
+    ),
+    "M412": Row(
+        _in("cluster/test_metrics", "test_a_divergence_is_still_counted_after_the_log_is_reopened"), unseen=TESTS_ONLY
+    ),
+    "M413": Row(_in("cluster/test_metrics", "test_a_scrape_does_not_wait_for_a_stalled_disk"), unseen=TESTS_ONLY),
+    "M415": Row(
+        _in("unit/node/test_node_reports", "test_neither_message_is_sent_to_an_older_member"), unseen=TESTS_ONLY
+    ),
+    "M416": Row(_in("unit/node/test_node_reports", "test_no_sentence_quotes_a_free_text_field"), unseen=TESTS_ONLY),
+    "M420": Row(_in("cluster/test_live_page", "test_text_from_the_node_is_never_markup"), unseen=TESTS_ONLY),
+    "M421": Row(
+        _in("cluster/test_live_page", "test_the_data_is_marked_as_stale_until_the_node_is_back"), unseen=TESTS_ONLY
+    ),
+    "M442": Row(_in("unit/node/test_node_monitor", "test_it_needs_access_to_all_keys_and_channels"), unseen=TESTS_ONLY),
+    "M443": Row(_in("unit/node/test_node_monitor", "test_it_needs_access_to_all_keys_and_channels"), unseen=TESTS_ONLY),
+    "M444": Row(
+        _in("unit/node/test_node_monitor", "test_a_monitor_ends_when_its_user_loses_the_permission"), unseen=TESTS_ONLY
+    ),
+    "M445": Row(
+        _in("unit/node/test_node_monitor", "test_a_monitor_cannot_become_a_user_without_the_permission"),
+        unseen=TESTS_ONLY,
+    ),
+    "M446": Row(_in("unit/node/test_node_monitor", "test_secrets_are_hidden"), unseen=TESTS_ONLY),
+    "M447": Row(
+        _in("unit/node/test_node_monitor", "test_denied_commands_and_those_before_login_are_not_shown"),
+        unseen=TESTS_ONLY,
+    ),
 }
