@@ -26,6 +26,8 @@ WINDOW_MAX = 4000
 PATIENCE = 3
 """An operation is retried for this many times the timeout of a call, so for 30 s by default."""
 PAUSE_S = 0.1
+COUNTS_LAG_S = 0.5
+"""Ample time for the members of a cluster to tell each other their subscriber counts."""
 _DISCARDED = "EXECABORT Transaction discarded because of: "
 _TRANSIENT = ("CLUSTERDOWN ", "UNKNOWN ", "LOADING ", "BUSY ", "TRYAGAIN ", "MASTERDOWN ")
 _FATAL = {
@@ -313,13 +315,14 @@ class Server:
             return True
         if self.info and other.info:
             if not (self.is_kvnode and other.is_kvnode):
-                return self.info.get("run_id", 0) == other.info.get("run_id", 1)
+                return bool(self.info.get("run_id", 0) == other.info.get("run_id", 1))
             if self.info.get("members") != other.info.get("members"):
                 return False
         # Two clusters can have the same member list. Only the same cluster knows of a subscription to a new channel.
         channel = b"kvclient-" + secrets.token_hex(8).encode()
         try:
             subscribed = self.ask(0, b"SUBSCRIBE", channel)
+            time.sleep(COUNTS_LAG_S)
             counted = other.ask(0, b"PUBSUB", b"NUMSUB", channel)
         finally:
             self.close()

@@ -114,6 +114,8 @@ class ServerSource:
         if server.is_kvnode:
             return
         server.refresh_info()
+        if server.info.get("loading"):  # Safety: it would list only the databases that it has loaded so far.
+            raise MigrationError(f"{server.name} is still loading its data; repeat the command when it is ready")
         if server.info.get("master_link_status") == "down" or server.info.get("async_loading"):
             raise MigrationError(
                 f"{server.name} is a replica that is not in sync with its primary, so its data may be old or "
