@@ -287,6 +287,7 @@ def test_small_and_large_gaps_are_visible_on_a_long_log(page, proxy, lag):
     track, gap = page.box(member("C", ".track")), page.box(member("C", ".gap"))
     assert track["left"] < gap["left"] < gap["right"] < track["right"]
     assert gap["width"] > track["width"] / 5
+    assert "10,000,000" in page.texts("#ticks span")
 
 
 @pytest.mark.long

@@ -105,8 +105,13 @@ export function drawTicks() {
   if (axis.to === 0) return;
   const ticks = byId("ticks");
   const labelWidth = Math.max(60, PIXELS_PER_DIGIT * (integer(axis.to).length + 2));
+  const [box, card] = [ticks, ticks.closest(".card")].map((element) => element.getBoundingClientRect());
+  const fitsCard = (seq) => {
+    const centre = box.left + (box.width * axis.percent(seq)) / 100;
+    return Math.min(centre - card.left, card.right - centre) > (PIXELS_PER_DIGIT * integer(seq).length) / 2;
+  };
   const create = () => document.createElement("span");
-  syncChildren(ticks, axis.ticks(Math.max(2, ticks.clientWidth / labelWidth)), String, create, (tick, seq) => {
+  syncChildren(ticks, axis.ticks(Math.max(2, box.width / labelWidth)).filter(fitsCard), String, create, (tick, seq) => {
     setText(tick, integer(seq));
     tick.style.left = `${axis.percent(seq)}%`;
   });
