@@ -12,6 +12,7 @@ from pathlib import Path
 
 from benchmarks.plots import PLOTS
 from benchmarks.results import Part, percentile
+from benchmarks.tables import MIB, cell_text, mebibytes, span, table
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGE = "BENCHMARKS.md"
@@ -20,7 +21,6 @@ RESULTS = DOCS / PLOTS_DIRECTORY / "results.json"
 """This file is committed, so that rerunning one benchmark keeps the results of the others."""
 NOT_MEASURED = "Not measured yet."
 BLOCK = re.compile(r"(?P<begin><!-- (?P<name>[a-z_ ]+) -->\n).*?(?P<end><!-- end -->)", re.DOTALL)
-MIB = 2**20
 RATE = "per_second", ",.0f"
 
 Parts = Mapping[str, Part]
@@ -108,13 +108,6 @@ def _source(name: str, part: Part) -> str:
     return f"`{name}` at commit `{_taken([part], 'revision')}`, other load {load}"
 
 
-def table(head: Sequence[str], rows: Sequence[Sequence[str]], text_columns: int = 1) -> Iterator[str]:
-    """Yield a Markdown table, or nothing if there are no rows. Columns after the text columns are right-aligned."""
-    if rows:
-        rule = ["---" if column < text_columns else "--:" for column in range(len(head))]
-        yield from (f"| {' | '.join(row)} |" for row in (head, rule, *rows))
-
-
 def environment(parts: Parts) -> Iterator[str]:
     """Describe the hardware and software, then list the benchmarks that were run at each commit."""
     if not parts:
@@ -134,7 +127,7 @@ def environment(parts: Parts) -> Iterator[str]:
     for commit, group in commits.items():
         names = ", ".join(f"`{name}` ({part.rounds()})" for name, part in group.items())
         fsyncs = [float(part.taken["fsync"].split()[0]) for part in group.values() if "fsync" in part.taken]
-        rows.append([f"`{commit}`", _taken(list(group.values()), "kvnode"), names, _span(fsyncs, ".2f")])
+        rows.append([f"`{commit}`", _taken(list(group.values()), "kvnode"), names, span(fsyncs, ".2f")])
     yield from table(["Commit", "kvnode", "Benchmarks (rounds)", "fsync (ms)"], rows, text_columns=3)
 
 
@@ -149,7 +142,7 @@ def beside_valkey(name: str, labels: Mapping[str, str], parts: Parts) -> Iterato
     rows = []
     for label, work in labels.items():
         if ratios := part.ratios("per_second", (work, "kvnode"), (work, "valkey")):
-            rows.append([label, _rate(part, work, "kvnode"), _rate(part, work, "valkey"), _span(ratios, ".2f")])
+            rows.append([label, _rate(part, work, "kvnode"), _rate(part, work, "valkey"), span(ratios, ".2f")])
     yield from table(["Workload", "kvnode", "Valkey", "Range of the ratio"], rows)
 
 
@@ -194,6 +187,20 @@ def security(parts: Parts) -> Iterator[str]:
         yield f"\nReconnecting clients: {rate} TLS connections per second, and {sum(elections):.0f} elections."
 
 
+def imports(parts: Parts) -> Iterator[str]:
+    part = _part(parts, "import")
+    rows = []
+    for work in dict.fromkeys(sample.work for sample in part.samples):
+        name, size = work.split("/")
+        for way, source in (("redis", "Redis"), ("jsonl", "JSON Lines")):
+            pair = (work, way), (work, "pipe")
+            figures = [*(part.median(*each, "seconds") for each in pair), part.ratio("seconds", *pair)]
+            cells = [*(cell_text(figure, ".2f") for figure in figures), span(part.ratios("seconds", *pair), ".2f")]
+            rows.append([name.capitalize(), source, f"{int(size):,}", *cells])
+    head = ["Data", "Source", "Keys", "Import (s)", "`--pipe` (s)", "Ratio", "Range of the ratio"]
+    yield from table(head, rows, text_columns=2)
+
+
 def deliveries(parts: Parts) -> Iterator[str]:
     part = _part(parts, "waiters")
     rows = [
@@ -215,15 +222,15 @@ def collection_growth(parts: Parts) -> Iterator[str]:
 def _change(part: Part, works: Sequence[str], system: str, figure: str, spec: str) -> list[str]:
     """Format a figure of each workload, then the median and the range of the last divided by the first."""
     pair = (works[-1], system), (works[0], system)
-    medians = [_format(part.median(work, system, figure), spec) for work in works]
-    return [*medians, _format(part.ratio(figure, *pair), ".2f"), _span(part.ratios(figure, *pair), ".2f")]
+    medians = [cell_text(part.median(work, system, figure), spec) for work in works]
+    return [*medians, cell_text(part.ratio(figure, *pair), ".2f"), span(part.ratios(figure, *pair), ".2f")]
 
 
 def collection_memory(parts: Parts) -> Iterator[str]:
     part = _part(parts, "collection_growth")
     columns = (("kvnode", "resident_bytes"), ("kvnode", "counted_bytes"), ("valkey", "resident_bytes"))
     rows = [
-        [label, *(_format(part.median(type_, *column), ".0f") for column in columns)]
+        [label, *(cell_text(part.median(type_, *column), ".0f") for column in columns)]
         for label, type_ in COLLECTION_TYPES.items()
     ]
     yield from table(["Type", "kvnode", "Counted by `maxmemory`", "Valkey"], [row for row in rows if any(row[1:])])
@@ -240,7 +247,7 @@ def workloads(parts: Parts) -> Iterator[str]:
 
 def _rate(part: Part, work: str, system: str) -> str:
     """Format a system's operations per second. For other systems, add kvnode's rate divided by theirs."""
-    rate = _format(part.median(work, system, "per_second"), ",.0f")
+    rate = cell_text(part.median(work, system, "per_second"), ",.0f")
     ratio = part.ratio("per_second", (work, "kvnode"), (work, system))
     return rate if system == "kvnode" or ratio is None else f"{rate} ({ratio:.2f})"
 
@@ -253,7 +260,7 @@ def background(parts: Parts) -> Iterator[str]:
     def add(label: str, progress: float | None, unit: str, part: Part, system: str, baseline: str) -> None:
         if progress is not None:
             ratios = [part.ratio(name, ("meanwhile", system), (baseline, system)) for name in ("per_second", "p99_ms")]
-            rows.append([label, unit.format(progress), *(_format(ratio, ".2f") for ratio in ratios)])
+            rows.append([label, unit.format(progress), *(cell_text(ratio, ".2f") for ratio in ratios)])
 
     for label, system in (("Expiry", "kvnode"), ("Expiry in Redis", "redis")):
         add(label, expiry.median("meanwhile", system, "gone_per_second"), "{:,.0f} keys/s", expiry, system, "without")
@@ -288,7 +295,7 @@ def by_size(name: str, head: str, columns: Mapping[str, tuple[str, str, str]], s
 
         def cell(size: int, kind: str, system: str, figure: str) -> str:
             value = part.median(f"{kind}/{size}", system, figure)
-            return _mebibytes(value) if figure == "bytes" else _format(value, spec)
+            return mebibytes(value) if figure == "bytes" else cell_text(value, spec)
 
         sizes = sorted({size for kind, _, _ in columns.values() for size in part.sizes(kind)})
         rows = [[f"{size:,}", *(cell(size, *column) for column in columns.values())] for size in sizes]
@@ -301,10 +308,10 @@ def soak(parts: Parts) -> Iterator[str]:
     part = _part(parts, "soak")
     disk, memory, seconds = (part.values("soak", "kvnode", name) for name in ("disk_bytes", "bytes", "seconds"))
     if seconds:
-        disk_mib, memory_mib = (_span([value / MIB for value in values], ".1f") for values in (disk, memory))
+        disk_mib, memory_mib = (span([value / MIB for value in values], ".1f") for values in (disk, memory))
         yield (
             f"The restarted leader used {disk_mib} MiB of disk and {memory_mib} MiB of memory, "
-            f"and answered after {_span(seconds, '.2f')} s."
+            f"and answered after {span(seconds, '.2f')} s."
         )
 
 
@@ -343,7 +350,7 @@ def store_costs(parts: Parts) -> Iterator[str]:
         if pair:
             ((figure, measured),), ((_, baseline),) = (sample.figures.items() for sample in pair)
             cells = [
-                f"{_mebibytes(value)} MiB" if figure == "bytes" else f"{1000 * value:,.1f} ms"
+                f"{mebibytes(value)} MiB" if figure == "bytes" else f"{1000 * value:,.1f} ms"
                 for value in (measured, baseline)
             ]
             rows.append([*labels, *cells, f"{measured / baseline:.2f}"])
@@ -359,21 +366,6 @@ def durability(parts: Parts) -> Iterator[str]:
 
 def _part(parts: Parts, name: str) -> Part:
     return parts.get(name, Part({}))
-
-
-def _format(value: float | None, spec: str) -> str:
-    return "" if value is None else format(value, spec)
-
-
-def _mebibytes(value: float | None) -> str:
-    """Format bytes as MiB with three significant digits, but never with an exponent."""
-    return "" if value is None else format(value / MIB, ".3g" if value < 100 * MIB else ",.0f")
-
-
-def _span(values: Sequence[float], spec: str) -> str:
-    """Format the range of the values, or a single value if both ends look the same."""
-    ends = [min(values), max(values)] if values else []
-    return "–".join(dict.fromkeys(format(value, spec) for value in ends))
 
 
 START_COLUMNS = {
@@ -411,6 +403,7 @@ BLOCKS: dict[str, Block] = {
     "waiters": waiters,
     "deliveries": deliveries,
     "security": security,
+    "import": imports,
     "collection_growth": collection_growth,
     "collection_memory": collection_memory,
     "throughput": set_throughput,
@@ -437,6 +430,7 @@ SOURCES: dict[str, tuple[str, ...]] = {
     **{name: (name,) for name in ("scaling", "store_costs", "collections", "queues", "waiters", "collection_growth")},
     "deliveries": ("waiters",),
     "security": ("security",),
+    "import": ("import",),
     "collection_memory": ("collection_growth",),
     "latency": ("throughput",),
     "workloads": ("throughput", "commands"),

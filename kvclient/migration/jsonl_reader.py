@@ -213,7 +213,7 @@ class _Reader:
     def _is_marker(self, fields: dict[str, Any]) -> bool:
         """Handle a header or a closing line."""
         if fields.get("format") == FORMAT:
-            if fields.get("version") != VERSION:
+            if fields.get("version") not in (VERSION, str(VERSION)):
                 raise MigrationError(
                     f"{self._name} has format version {shown(fields.get('version'))}, but this release reads only "
                     f"version {VERSION}. Use a newer release of kvclient."
@@ -285,13 +285,17 @@ class _Reader:
                 self._held = None
                 self._keys += line.is_last
                 return line
-        raise Invalid(f'part {previous.part + 1} is missing, or part {previous.part} lacks "last": true')
+        raise Invalid(
+            f'part {previous.part + 1} is missing or has another key, or part {previous.part} lacks "last": true'
+        )
 
 
 def _parse_object(text: str) -> dict[str, Any]:
     try:
         fields, end = _parse(text)
     except json.JSONDecodeError as error:
+        if text.startswith(("#", "//", "```")):
+            raise Invalid("JSON Lines cannot contain comments or Markdown fences") from None
         raise Invalid(f"invalid JSON at column {error.colno}: {error.msg.removesuffix(' at')}") from None
     except (ValueError, RecursionError):
         raise Invalid("a number is too long, or the JSON is nested too deeply") from None

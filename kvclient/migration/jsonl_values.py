@@ -13,7 +13,7 @@ from kvclient.migration.pieces import HASH, LIST, PIECE_BYTES, PIECE_ELEMENTS, S
 
 FORMAT, VERSION = "kvclient-export", 1
 LINE_MAX = 128 * 1024 * 1024
-"""In characters. It allows for the largest element that kvnode stores, with every byte escaped as six characters."""
+"""In characters. It allows for an element of the default `value_bytes_max`, even if every byte is escaped."""
 INTEGER_MAX = 2**63 - 1
 
 _SCORE = re.compile(r"[+-]?(?:(?:\d+\.?\d*|\.\d+)(?:e[+-]?\d+)?|(inf(?:inity)?))", re.IGNORECASE | re.ASCII)

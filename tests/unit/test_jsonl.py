@@ -219,6 +219,7 @@ def test_files_are_read_as_editors_save_them(path: Path, encoding: str, newline:
     [
         ('{"key":"k","value":"v"', "invalid JSON at column 23"),
         ('{"key":"k","value":"v"},', "unexpected text"),
+        ("# a note", "cannot contain comments"),
         ("[" * 100_000, "nested too deeply"),
         ('{"key":"k","value":"caf\udce9"}', "not valid UTF-8"),
         ('{"key":"k"}', 'no "value"'),
