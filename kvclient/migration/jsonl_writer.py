@@ -64,7 +64,7 @@ class JsonLinesTarget:
         self._path = Path(path)
         self._name = "standard output" if str(path) == "-" else str(path)
         self._replace = replace
-        self._is_stream = is_stream(path)
+        self._is_stdout, self._is_stream = is_stdout(path), is_stream(path)
         self._partial: Path | None = None
         self._descriptor = -1
         self._buffer = bytearray()
@@ -72,7 +72,7 @@ class JsonLinesTarget:
 
     def __enter__(self) -> Self:
         with self._explaining_errors():
-            if is_stdout(self._path):
+            if self._is_stdout:
                 self._descriptor = os.dup(_STDOUT)
             elif self._is_stream:
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)

@@ -38,6 +38,7 @@ _NOBODY = 65534
 _POLL_S = 0.02
 _GAVE_UP = re.compile(r"Internal error in RDB reading|crashed by signal|Guru Meditation|ASSERTION FAILED")
 """After one of these messages, a server runs diagnostics that can take long, or forever on truncated module data."""
+_TOO_OLD = re.compile(r"Redis version=([1-6]\.[\d.]+)")
 _JANITOR = 'trap "" HUP INT TERM; read -r line; rm -rf -- "$1"; kill -s KILL 0'
 """Waits until its standard input is closed, which happens however kvclient ends, and then cleans up."""
 
@@ -77,7 +78,8 @@ def temporary_server(path: str | Path, report: Report, program: str | None = Non
                 raise MigrationError(f"{path} has data after its snapshot, as an append-only file does. {LOAD_AOF}.")
             sandbox.copy.unlink()
         except OSError as error:
-            raise MigrationError(f"cannot load {path}: {error.filename or 'error'}: {error.strerror}") from None
+            where = f" ({error.filename})" if error.filename else ""
+            raise MigrationError(f"cannot load {path}: {error.strerror or error}{where}") from None
         if expired := re.search(r"keys expired: ([1-9]\d*)", log):
             report.count(Outcome.EXPIRED, int(expired[1]))
         yield sandbox.socket
@@ -99,7 +101,7 @@ def _installed() -> list[str]:
 
 
 def _named(program: str) -> str:
-    found = shutil.which(Path(program).expanduser())
+    found = shutil.which(program)
     if found is None:
         raise MigrationError(f"--rdb-server: {program} is not an executable file or a program on PATH")
     return str(Path(found).absolute())
@@ -232,13 +234,16 @@ def _load_with(program: str, path: Path, sandbox: _Sandbox) -> str:
     except OSError as error:
         raise _Unsuitable(error.strerror) from None
     while server.poll() is None:
-        if sandbox.is_ready():
-            return sandbox.log()
-        if _GAVE_UP.search(sandbox.log()):
+        is_ready, log = sandbox.is_ready(), sandbox.log()
+        if _GAVE_UP.search(log) or _TOO_OLD.search(log):
             server.kill()
             server.wait()
+        elif is_ready:
+            return log
         time.sleep(_POLL_S)
     log = sandbox.log()
+    if old := _TOO_OLD.search(log):
+        raise _Unsuitable(f"it is Redis {old[1]}, but the import needs 7.0 or later")
     was_killed = server.returncode == -signal.SIGKILL and not _GAVE_UP.search(log)
     reason = "the server was killed, probably for lack of memory" if was_killed else _reason(log, server.returncode)
     if was_killed or "Out Of Memory" in log:
