@@ -12,8 +12,6 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import hiredis
-
 from benchmarks.ask import ask
 from benchmarks.bench import Bench, Measured, in_turn
 from benchmarks.keys import key_name, value_length
@@ -21,6 +19,7 @@ from benchmarks.load import LoadError
 from benchmarks.results import Sample
 from benchmarks.systems.processes import HOST, Servers
 from kvclient import KVClient, Timeouts
+from kvclient.wire import pack
 
 SECONDS_MAX = 1800.0
 EXPIRY_MS = 4_000_000_000_000
@@ -58,7 +57,7 @@ def _measure(bench: Bench, name: str, redis: Servers) -> Iterator[Sample]:
     commands, export = bench.home / f"{name}.resp", bench.home / f"{name}.jsonl"
     with commands.open("wb") as file:
         for number in range(bench.keys):
-            file.writelines(map(hiredis.pack_command, DATA_SETS[name](number)))
+            file.writelines(map(pack, DATA_SETS[name](number)))
     _pipe(redis.ports["master"], commands)
     sources = {"redis": f"redis://{HOST}:{redis.ports['master']}", "jsonl": str(export)}
     digests = set()

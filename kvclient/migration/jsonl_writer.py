@@ -198,7 +198,7 @@ def _large_lines(item: Large) -> Iterator[str]:
     head: dict[str, Any] = {"db": item.db, "key": encode_bytes(item.key), "type": item.type.decode()}
     if item.expires_ms != NO_EXPIRY:
         head["expires_ms"] = item.expires_ms
-    pieces = _at_character_boundaries(item.pieces) if item.type == STRING else item.pieces
+    pieces: Iterator[Any] = _at_character_boundaries(item.pieces) if item.type == STRING else item.pieces
     values = encode_stream(pieces) if item.type == STREAM else (encode(item.type, piece) for piece in pieces if piece)
     value = next(values, "" if item.type == STRING else None)
     if value is None:

@@ -253,7 +253,7 @@ def _load_with(program: str, path: Path, sandbox: _Sandbox) -> str:
     elif "databases" in reason:
         cause = "Load the file in a server with enough databases, and import from that server's URL"
     elif "Loading RDB" in log or "Short read" in log:
-        cause = "The file is probably truncated or corrupt. Copy it again, or check it with redis-check-rdb"
+        cause = "The file is truncated or corrupt, or does not fit in memory. Check it with redis-check-rdb"
     else:
         raise _Unsuitable(reason)
     raise MigrationError(f"{program} cannot load {path}: {reason}. {cause}.")

@@ -1,0 +1,52 @@
+"""Runs `kvclient import` and `kvclient export` with RDB files, JSON Lines files and pipes."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+
+import pytest
+
+from tests.cluster.copying import fill, kvclient, nodes, raw, redis_server, snapshot
+from tests.cluster.harness import node_environment, program
+
+
+def piped(cluster, data, *arguments):
+    command = [*program("kvclient"), *nodes(cluster), *arguments]
+    return subprocess.run(command, input=data, capture_output=True, env=node_environment(), timeout=180, check=False)
+
+
+@pytest.mark.parametrize("name", ["redis-server", pytest.param("valkey-server", marks=pytest.mark.long)])
+def test_a_dump_and_then_an_export_keep_every_key(cluster, tmp_path, name):
+    def client(db=0):
+        return raw(*cluster.address(cluster.wait_for_leader()), db=db)
+
+    with redis_server(tmp_path, name=name) as old:
+        fill(old)
+        expected = snapshot(old.client)
+        old.client().execute_command("SAVE")
+    summary = f"Copy: {len(expected)} copied.\nVerify: {len(expected)} equal.\n"
+    assert kvclient("import", tmp_path / "dump.rdb", "--verify", *nodes(cluster)) == (0, summary, "")
+    assert snapshot(client) == expected
+
+    assert kvclient("export", tmp_path / "keys.jsonl", "--verify", *nodes(cluster)) == (0, summary, "")
+    data = (tmp_path / "keys.jsonl").read_bytes()
+    if shutil.which("jq"):  # It rewrites numbers and escapes.
+        data = subprocess.run(["jq", "-c", "."], input=data, capture_output=True, check=True).stdout
+    client().execute_command("FLUSHALL")
+    done = piped(cluster, data, "import", "-")
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert snapshot(client) == expected
+
+
+def test_a_truncated_pipe_fails_and_leaves_no_partial_value(cluster):
+    client = cluster.client(cluster.wait_for_leader())
+    client.rpush("list", *range(2500))
+    lines = piped(cluster, b"", "export", "/dev/stdout").stdout.splitlines(keepends=True)
+    assert lines[-1] == b'{"end":"kvclient-export","keys":1,"failed":0}\n'
+    client.delete("list")
+    done = piped(cluster, b"".join(lines[:-2]), "import", "-")
+    assert done.returncode == 1
+    assert b'key "list"' in done.stderr
+    assert b"standard input is truncated" in done.stderr
+    assert client.keys() == []
