@@ -143,7 +143,8 @@ class Server:
         self.close()
         self._addresses.append(address := self._addresses.pop(0))
         self._window = max(1, self._window // 2)
-        return Interrupted(f"{address}: {reason}")
+        is_named = self.endpoint.is_remote and len(self._addresses) == 1
+        return Interrupted(reason if is_named else f"{address}: {reason}")
 
     def retry(self, operation: Callable[[], T]) -> T:
         """Call `operation` until it is not interrupted. It must be safe to repeat after an unknown outcome."""

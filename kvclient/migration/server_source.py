@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from itertools import count, repeat
 from typing import Any
 
+from kvclient.migration.connection import ReplyTooLarge
 from kvclient.migration.paging import LENGTH, Pages
 from kvclient.migration.pieces import (
     BATCH_BYTES,
@@ -29,7 +30,7 @@ from kvclient.migration.pieces import (
     is_temporary,
     size_of,
 )
-from kvclient.migration.server import NoDatabase, Server, fields
+from kvclient.migration.server import Interrupted, NoDatabase, Server, fields
 from kvclient.replies import ErrorReply
 from kvclient.wire import pack
 
@@ -40,7 +41,7 @@ _WHOLE = {
     ZSET: (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
 }
 ASSUMED_ELEMENT_BYTES = 1000
-"""The size of an element if the server does not allow MEMORY USAGE."""
+"""The size of an element if MEMORY USAGE is not used."""
 MGET_KEYS = 1000
 DATABASES_MAX = 10_000
 FIELD_EXPIRY = "some of its fields have an expiry time, which cannot be copied; remove those with HPERSIST"
@@ -160,16 +161,29 @@ class ServerSource:
                 unread(key, f"its type {type.decode(errors='replace')} belongs to a module and cannot be copied")
         for type, expiries in by_type.items():
             if expiries:
-                yield from self._fetch_type(db, type, expiries, unread, in_pieces)
+                # kvnode is slow at MEMORY USAGE, and limits its own output buffers, so sizes are guessed at first.
+                guesses = self.server.is_kvnode and type != STRING
+                yield from self._fetch_type(db, type, expiries, unread, in_pieces, guesses)
 
     def _fetch_type(
-        self, db: int, type: bytes, expiries: dict[bytes, int], unread: Unread, in_pieces: bool
+        self, db: int, type: bytes, expiries: dict[bytes, int], unread: Unread, in_pieces: bool, guesses: bool
     ) -> Iterator[Batch | Large]:
         keys = list(expiries)
         lengths = dict(zip(keys, self.server.each(db, for_each(keys, LENGTH[type])), strict=True))
         for key in [key for key, length in lengths.items() if length.__class__ is not int]:
             unread(key, self.server.refusal(lengths.pop(key)))
-        sizes = {} if in_pieces or type == STREAM else lengths if type == STRING else self._measure(db, lengths)
+        sizes = {} if in_pieces or type == STREAM else lengths
+        if sizes and type != STRING:
+            sizes = self._measure(db, lengths, guesses)
+
+        def read(keys: list[bytes]) -> Iterator[Batch | Large]:
+            try:
+                rows = self._read_small(db, type, keys, expiries, unread, guesses)
+            except ReplyTooLarge:
+                yield from self._fetch_type(db, type, {key: expiries[key] for key in keys}, unread, False, False)
+            else:
+                yield Batch(db, rows)
+
         small: list[bytes] = []
         large: list[bytes] = []
         total = 0
@@ -180,34 +194,43 @@ class ServerSource:
             small.append(key)
             total += size
             if total >= BATCH_BYTES:
-                yield Batch(db, self._read_small(db, type, small, expiries, unread))
+                yield from read(small)
                 small, total = [], 0
         if small:
-            yield Batch(db, self._read_small(db, type, small, expiries, unread))
+            yield from read(small)
         for key in large:
             pieces = iter(Pages(self.server, db, key, type, expiries[key], lengths[key]))
             if type == HASH:
                 pieces = self._without_field_expiry(db, key, pieces)
             yield Large(db, key, type, expiries[key], pieces, lengths[key])
 
-    def _measure(self, db: int, lengths: dict[bytes, int]) -> dict[bytes, int]:
+    def _measure(self, db: int, lengths: dict[bytes, int], guesses: bool) -> dict[bytes, int]:
         """Return the size in bytes of each collection that has few elements."""
         keys = [key for key, length in lengths.items() if length <= PIECE_ELEMENTS]
-        sizes = self.server.each(db, for_each(keys, b"MEMORY USAGE", b"SAMPLES", b"0"))
+        commands = for_each(keys, b"MEMORY USAGE", b"SAMPLES", b"0")
+        sizes = [None] * len(keys) if guesses else self.server.each(db, commands)
         return {
             key: size if isinstance(size, int) else lengths[key] * ASSUMED_ELEMENT_BYTES
             for key, size in zip(keys, sizes, strict=True)
         }
 
     def _read_small(
-        self, db: int, type: bytes, keys: list[bytes], expiries: dict[bytes, int], unread: Unread
+        self, db: int, type: bytes, keys: list[bytes], expiries: dict[bytes, int], unread: Unread, guesses: bool
     ) -> list[Small]:
+        """Raises ReplyTooLarge if the sizes were guessed, and may have been guessed too low."""
         if type == STRING:
             parts = [keys[start : start + MGET_KEYS] for start in range(0, len(keys), MGET_KEYS)]
             values: list[Any] = []
             for part, reply in zip(parts, self.server.each(db, [pack((b"MGET", *p)) for p in parts]), strict=True):
                 is_whole = isinstance(reply, list) and None not in reply  # MGET returns nil for another type too.
                 values += reply if is_whole else self.server.each(db, for_each(part, b"GET"))
+        elif guesses:
+            try:
+                values = self.server.exchange(db, for_each(keys, *_WHOLE[type]), 2 * BATCH_BYTES)
+            except Interrupted:
+                raise ReplyTooLarge from None
+            if not all(isinstance(value, list) and value and size_of(value) <= PIECE_BYTES for value in values):
+                raise ReplyTooLarge
         else:
             values = [value or None for value in self.server.each(db, for_each(keys, *_WHOLE[type]))]
         rows = list(zip(keys, repeat(type), map(expiries.__getitem__, keys), values, strict=False))

@@ -60,9 +60,9 @@ def redis_server(directory, *arguments, name="redis-server", **client_options):
 
 
 @contextmanager
-def losing_replies(port):
-    """Yield the port of a proxy that hangs up instead of returning every second EXEC reply, and a list of those."""
-    lost, turns = [], cycle((True, False))
+def losing_replies(port, pattern):
+    """Yield the port of a proxy that hangs up instead of returning some EXEC replies, and a list of those."""
+    lost, turns = [], cycle(pattern)
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self):

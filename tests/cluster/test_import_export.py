@@ -217,7 +217,8 @@ def test_a_lost_reply_duplicates_nothing(cluster, source, flags):
     do("RPUSH", "large", *range(25_000))
     do("SET", "string", bytes(1_500_000))
     do("XADD", "stream", "1-1", "f", "v")
-    with losing_replies(cluster.address(cluster.wait_for_leader())[1]) as (port, lost):
+    pattern = (True, False) if flags else (True,)  # --replace sends a small key again until it gets a reply.
+    with losing_replies(cluster.address(cluster.wait_for_leader())[1], pattern) as (port, lost):
         code, _, errors = kvclient("import", source.url, "--node", f"{HOST}:{port}", *flags)
     assert (code, errors, len(lost) >= 4) == (0, "", True)
     assert snapshot(clients(cluster)) == snapshot(source.client)
