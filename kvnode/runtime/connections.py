@@ -82,6 +82,10 @@ class Hub:
         self._handshakes_closed = 0
         self._next_handshake_warning_s = 0.0
 
+    def running_node(self) -> Node | None:
+        """Return the node, unless it has stopped to reopen its log. Its state is then out of date."""
+        return None if self.node is None or self.node.restart.is_over else self.node
+
     def post(self, handler: str, *arguments: Any) -> None:
         """Queue an event and schedule a turn. All events of one event-loop iteration go into the same turn."""
         self.events.append((handler, arguments))

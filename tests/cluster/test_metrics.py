@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
+from contextlib import ExitStack
 
 import pytest
 import redis
+from prometheus_client import ProcessCollector
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
@@ -124,6 +126,23 @@ def test_a_scrape_does_not_wait_for_a_stalled_disk(make_cluster, tmp_path):
     eventually((tmp_path / "stalled.disk space").exists, "the measurement blocks")
     values = scrape(cluster, "A")
     assert 0 < values["disk_free_bytes"] <= values["disk_size_bytes"]
+
+
+def test_the_process_metrics_equal_those_of_the_library(cluster):
+    def of_library():
+        families = ProcessCollector(pid=lambda: cluster.pid("A"), registry=None).collect()
+        return {sample.name: sample.value for family in families for sample in family.samples}
+
+    with ExitStack() as stack:
+        clients = [stack.enter_context(cluster.client("A")) for _ in range(50)]
+        assert all(client.ping() for client in clients)
+        values = wait_for(cluster, "A", {"process_max_fds": of_library()["process_max_fds"]})
+        eventually(lambda: scrape(cluster, "A")["process_open_fds"] >= 50, "the connections count", poll_s=0.1)
+        expected = of_library()
+    assert {name for name in values if name.startswith("process_")} == expected.keys()
+    assert values["process_start_time_seconds"] == pytest.approx(expected["process_start_time_seconds"], abs=2)
+    for name in ("process_cpu_seconds_total", "process_virtual_memory_bytes", "process_resident_memory_bytes"):
+        assert values[name] == pytest.approx(expected[name], rel=0.5), name
 
 
 def test_a_leader_kill_moves_the_metrics_and_a_repair_at_startup_is_counted(cluster):

@@ -14,7 +14,7 @@ from itertools import accumulate, chain
 from pathlib import Path
 from typing import Any, Final
 
-from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
@@ -25,6 +25,7 @@ from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.metrics_table import DEFINITIONS, HISTOGRAMS, INFO_HELP, STATES
+from kvnode.runtime.http.process_metrics import ProcessMetrics
 from kvnode.runtime.loading import PROGRESS
 from kvnode.runtime.opening import INCIDENTS
 
@@ -67,7 +68,7 @@ class Metrics(Collector):
         self._disk_space = DiskSpace(hub.config.data)
         self._registry = CollectorRegistry()
         self._registry.register(self)
-        ProcessCollector(registry=self._registry)
+        self._registry.register(ProcessMetrics())
 
     def render(self, accept: str) -> tuple[bytes, str]:
         """Return the body and its content type: OpenMetrics if the Accept header lists it, or else the text format."""
@@ -81,7 +82,7 @@ class Metrics(Collector):
         info = GaugeMetricFamily(PREFIX + "info", INFO_HELP, labels=("member", "cluster_name", "version"))
         info.add_metric((hub.config.id, hub.config.cluster_name, __version__), 1)
         yield info
-        node = None if hub.node is None or hub.node.restart.is_over else hub.node
+        node = hub.running_node()
         if node is None:
             values = _without_node(hub.machine if isinstance(hub.machine, RepairMode) else None)
         else:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvnode.node.info import replication
+from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.login import refusal
 from kvnode.runtime.http.messages import Deferred, Request, Response, error_response, json_response
@@ -106,9 +107,9 @@ def _constant(response: Response) -> Handler:
 
 def why_not_ready(hub: Hub) -> str:
     """Return "" if the node serves clients and votes. Anyone may read the reason, so it names no member or address."""
-    node = hub.node
+    node = hub.running_node()
     if node is None:
-        return "loading" if hub.machine is None else "repairing"
+        return "repairing" if isinstance(hub.machine, RepairMode) else "loading"
     here = node.status.replication_info()
     if here.is_shutting_down:
         return "shutting down"

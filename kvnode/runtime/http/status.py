@@ -63,7 +63,7 @@ class ClusterStatus:
         """Query the peers unless that was just done.
 
         Return a future that completes when they have answered, or after WAIT_MS_MAX. Return None if none is due."""
-        node, now_ms = self._hub.node, _now_ms()
+        node, now_ms = self._hub.running_node(), _now_ms()
         if node is None or self._answered is not None or now_ms - self._round_ms < ROUND_MS:
             return self._answered
         self._round_ms = now_ms
@@ -101,7 +101,7 @@ class ClusterStatus:
 
     def document(self) -> dict[str, object]:
         """Return what is known now. This never waits for a peer."""
-        config, node, now_ms = self._hub.config, self._hub.node, _now_ms()
+        config, node, now_ms = self._hub.config, self._hub.running_node(), _now_ms()
         wall_ms = time.time() * 1000
         if abs(wall_ms - now_ms - self._wall_offset_ms) > CLOCK_STEP_MS:
             self._wall_offset_ms = wall_ms - now_ms
@@ -132,7 +132,7 @@ class ClusterStatus:
 
     def _leaders_view(self, own: StatusReport | None, now_ms: float) -> dict[str, tuple[int, bool]]:
         """Return each member's match seq and whether it replies to the leader, if the leader has reported recently."""
-        node, report = self._hub.node, own
+        node, report = self._hub.running_node(), own
         if node is not None and node.raft.leader in self._peers:
             leader = self._peers[node.raft.leader]
             report = leader.report if now_ms - leader.reported_ms < node.reporter.silence_ms else None
@@ -142,7 +142,7 @@ class ClusterStatus:
 
     def _peer(self, member: str, at_leader: tuple[int, bool] | None, now_ms: float) -> dict[str, object]:
         """Describe a peer by its last report. If that is not recent, add what the leader knows."""
-        node, peer = self._hub.node, self._peers[member]
+        node, peer = self._hub.running_node(), self._peers[member]
         is_reachable = self._is_reachable(member, at_leader, now_ms)
         if is_reachable and node is not None and not node.reporter.can_exchange(member):
             peer.report, peer.reported_ms = None, -inf  # It came from the process before a downgrade.
@@ -167,7 +167,7 @@ class ClusterStatus:
 
         A suspended process keeps its connections. Followers exchange no heartbeats, so one follower learns about
         another only from its reports or from the leader."""
-        node = self._hub.node
+        node = self._hub.running_node()
         if node is None or not node.peers.is_up(member):
             return False
         heard_ms = max(self._peers[member].reported_ms, node.peers.links.heard_ms(member))

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from kvnode.node.status import AHEAD
+from kvnode.runtime.http.routes import why_not_ready
 from tests.unit.node.small_cluster import Cluster, led_by
 from tests.unit.node.test_node_stale_directories import set_back
 
@@ -76,6 +79,7 @@ def test_a_member_that_holds_what_its_leader_lacks() -> None:
     while cluster["C"].raft.divergence is None:
         cluster.run(20)
     assert cluster["C"].status.state() == "strays"
+    assert why_not_ready(SimpleNamespace(running_node=lambda: cluster["C"])) == "diverged"
     assert "but leader A has different or no entries" in cluster["C"].status.why_no_writes()
     cluster.crash("B")
     cluster.run(1500)
