@@ -102,8 +102,9 @@ class Executor:
                 has_run = not self._stats.refused(command)
                 if has_run:
                     self._last_calls.calls += 1
-            if times_all and has_run:
-                self._slow_log.note(session, command, self._stats.clock() - began_s)
+            if times_all:
+                if has_run:
+                    self._slow_log.note(session, command, self._stats.clock() - began_s)
             elif evaluation.script_seconds > 0.0:
                 self._slow_log.note(session, command, evaluation.script_seconds)
                 evaluation.script_seconds = 0.0

@@ -42,6 +42,17 @@ def test_a_slow_script_is_logged_by_default():
     assert slow(client) == [f"EVAL {long} 0", f"EVAL {endless} 0"]
 
 
+def test_a_rejected_command_is_not_logged_with_the_time_of_an_earlier_script():
+    client = led_by("A").client("A")
+    client.ask("CONFIG SET slowlog-log-slower-than 0")
+    client.ask("SLOWLOG RESET")
+    script = "for i=1,50 do os.clock() end"
+    client.send([b"EVAL", script.encode(), b"0"], "GET", "NOSUCHCOMMAND")
+    client.host.cluster.run(10)
+    assert len(client.take()) == 3
+    assert slow(client) == [f"EVAL {script} 0"]
+
+
 def test_the_length_can_change():
     client = led_by("A").client("A")
     client.ask("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 300")
