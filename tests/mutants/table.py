@@ -1120,4 +1120,23 @@ TABLE = {
         _in("unit/node/test_node_monitor", "test_denied_commands_and_those_before_login_are_not_shown"),
         unseen=TESTS_ONLY,
     ),
+    "M422": Row(_in("cluster/test_import_export", "test_a_lost_reply_duplicates_nothing"), unseen=TESTS_ONLY),
+    "M423": Row(_in("cluster/test_import_export", "test_a_lost_reply_duplicates_nothing"), unseen=TESTS_ONLY),
+    "M424": Row(_in("cluster/test_import_export", "test_a_key_that_comes_twice_is_written_once"), unseen=TESTS_ONLY),
+    "M425": Row(_in("cluster/test_import_export", "test_each_side_gets_only_its_own_credentials"), unseen=TESTS_ONLY),
+    "M426": Row(
+        _in("cluster/test_import_export", "test_what_cannot_be_copied_is_named_and_the_rest_is_copied"),
+        unseen=TESTS_ONLY,
+    ),
+    "M427": Row(
+        _in("cluster/test_import_export", "test_different_keys_are_named_and_left_alone_unless_replaced"),
+        unseen=TESTS_ONLY,
+    ),
+    "M436": Row(_in("unit/test_jsonl", "test_a_value_with_a_missing_part_is_not_imported"), unseen=TESTS_ONLY),
+    "M437": Row(_in("unit/test_jsonl", "test_every_truncation_is_reported"), unseen=TESTS_ONLY),
+    "M438": Row(_in("unit/test_jsonl", "test_an_existing_file_is_replaced_only_on_request"), unseen=TESTS_ONLY),
+    "M439": Row(_in("cluster/test_rdb_server", "test_the_base_of_an_aof_is_refused"), unseen=TESTS_ONLY),
+    "M440": Row(
+        _in("cluster/test_rdb_server", "test_the_server_and_its_files_do_not_outlive_kvclient"), unseen=TESTS_ONLY
+    ),
 }
