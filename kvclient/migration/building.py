@@ -39,7 +39,15 @@ _ADD = {STRING: b"APPEND", LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", ZSET: b"
 _DISTURBED = "another client changed its temporary key in the target; is a second copy running?"
 
 
-def add_command(key: bytes, type: bytes, piece: Any) -> Command:
+def create_commands(key: bytes, type: bytes, value: Any) -> list[Command]:
+    """Return the commands that create a whole collection under a key that does not exist."""
+    if type != STREAM:
+        return [_add_command(key, type, value)]
+    stream = _StreamCommands(key)
+    return stream.start() + [command for piece in value for command in stream.of(piece)]
+
+
+def _add_command(key: bytes, type: bytes, piece: Any) -> Command:
     """Return the command that adds a piece to a value of any type but a stream."""
     if type == ZSET:
         members = piece
@@ -117,8 +125,7 @@ class Builder:
         except Uncopyable:
             self._remove()
             raise
-        if not is_written:
-            self._remove()
+        self._remove()
         return is_written
 
     def _remove(self) -> None:
@@ -139,7 +146,7 @@ class Builder:
             if item.type == STRING:
                 self._add([(b"SET", self._name, b"")])
             for piece in filter(None, item.pieces):
-                self._add([add_command(self._name, item.type, piece)])
+                self._add([_add_command(self._name, item.type, piece)])
                 length += len(piece)
         self._step()
         if item.type in (SET, HASH, ZSET):
@@ -176,12 +183,13 @@ class Builder:
 
     def _rename(self, length: int | None) -> bool:
         db, key, type, expires_ms, _, _ = self._item
-        is_sent = is_taken = False
+        renamed = self._mark(self._steps + 1)
+        is_taken = False
 
         def plan(replies: list[Any]) -> list[bytes]:
-            nonlocal is_sent, is_taken
+            nonlocal is_taken
             mark, is_built, found_length, exists = replies
-            if is_sent and mark is None:
+            if mark == renamed:  # Safety: a missing mark proves nothing, because another run may have removed it.
                 return []
             if mark != self._mark(self._steps):
                 raise Uncopyable(_DISTURBED)
@@ -189,9 +197,8 @@ class Builder:
                 raise Uncopyable(f"its copy has {found_length} elements, but {length or 'some'} were expected")
             if is_taken := bool(exists) and not self._replace:
                 return []
-            is_sent = True
             expire = [] if expires_ms == NO_EXPIRY else [pack((b"PEXPIREAT", key, expires_ms))]
-            return [pack((b"RENAME", self._name, key)), *expire, pack((b"DEL", self._step_key))]
+            return [pack((b"RENAME", self._name, key)), *expire, pack((b"SET", self._step_key, renamed))]
 
         reads = [(b"GET", self._step_key), (b"EXISTS", self._name), (LENGTH[type], self._name), (b"EXISTS", key)]
         self._server.check(self._server.transact(db, [self._step_key, self._name, key], [*map(pack, reads)], plan))

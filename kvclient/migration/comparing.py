@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable
+from contextlib import nullcontext
 from hashlib import sha256
 from typing import Any, NamedTuple
 
 from kvclient.migration.connection import ReplyTooLarge
+from kvclient.migration.name_set import name_set
 from kvclient.migration.paging import PAGE_BYTES_MAX
 from kvclient.migration.pieces import (
     HASH,
     LIST,
     NO_EXPIRY,
     SET,
+    STREAM,
     STRING,
     ZSET,
     Batch,
@@ -57,9 +60,9 @@ def compare_small(other: ServerSource, db: int, keys: list[Small]) -> dict[bytes
                     found[row[0]] = difference
             continue
         key, type, expires_ms, value = ours[item.key]
-        length = len(value) if type == STRING else len(_canonical(type, value))
+        pieces, length = (value, None) if type == STREAM else ([value], len(_canonical(type, value)))
         try:
-            if difference := _compare_pieces(other, Large(db, key, type, expires_ms, iter([value]), length), item):
+            if difference := _compare_pieces(other, Large(db, key, type, expires_ms, iter(pieces), length), item):
                 found[key] = difference
         except Uncopyable as error:
             unread(key, str(error))
@@ -91,6 +94,8 @@ def _compare_heads(type: bytes, other_type: bytes, expires_ms: int, other_expire
 def _compare_rows(ours: Small, theirs: Small) -> Difference | None:
     if difference := _compare_heads(ours[1], theirs[1], ours[2], theirs[2]):
         return difference
+    if ours[1] == STREAM:
+        return _compare_in_order(STREAM, ours[3], theirs[3])
     return None if _canonical(ours[1], ours[3]) == _canonical(ours[1], theirs[3]) else _VALUES
 
 
@@ -108,7 +113,11 @@ def _compare_pieces(other: ServerSource, ours: Large, theirs: Large) -> Differen
         return Difference(Outcome.DIFFERENT, f"the lengths differ ({ours.length} and {theirs.length})")
     if ours.type in (SET, HASH, ZSET):
         return None if _has_same_members(other, ours, theirs.length or 0) else _VALUES
-    left, right = _digests(ours.type, ours.pieces), _digests(ours.type, theirs.pieces)
+    return _compare_in_order(ours.type, ours.pieces, theirs.pieces)
+
+
+def _compare_in_order(type: bytes, ours: Iterable[Any], theirs: Iterable[Any]) -> Difference | None:
+    left, right = _digests(type, ours), _digests(type, theirs)
     parts = sorted({part[0] for part in left.keys() | right.keys() if left.get(part) != right.get(part)})
     return Difference(Outcome.DIFFERENT, f"the {' and the '.join(parts)} differ") if parts else None
 
@@ -129,15 +138,17 @@ def _has_same_members(other: ServerSource, ours: Large, length: int) -> bool:
             return None not in reply and [*map(float, reply)] == [*map(float, piece[1::2])]
         return all(reply) if ours.type == SET else bool(reply == piece[1::2])
 
-    seen = 0
-    for piece in filter(None, ours.pieces):
-        if not has(piece):
-            return False
-        seen += len(piece) if ours.type == SET else len(piece) // 2
-    return seen >= length
+    # Safety: without a known length, a repeated member must not make up for one that only the other side has.
+    with name_set() if ours.length is None else nullcontext() as seen:
+        for piece in filter(None, ours.pieces):
+            if not has(piece):
+                return False
+            if seen is not None:
+                seen.add(piece if ours.type == SET else piece[::2])
+        return seen is None or seen.count() == length
 
 
-def _digests(type: bytes, pieces: Iterator[Any]) -> dict[tuple[str, bytes], bytes]:
+def _digests(type: bytes, pieces: Iterable[Any]) -> dict[tuple[str, bytes], bytes]:
     """Return a digest for each part of an ordered value. It does not depend on where the pieces end."""
     parts: dict[tuple[str, bytes], Any] = defaultdict(sha256)
     for piece in filter(None, pieces):

@@ -33,6 +33,7 @@ from kvclient.migration.pieces import (
     PIECE_BYTES,
     PIECE_ELEMENTS,
     STREAM,
+    STREAM_WEIGHT_MAX,
     STRING,
     TYPES,
     Batch,
@@ -41,6 +42,7 @@ from kvclient.migration.pieces import (
     Report,
     Small,
     Uncopyable,
+    weight,
 )
 
 INVALID_LINES_MAX = 100
@@ -225,7 +227,8 @@ class _Reader:
             if (keys := fields.get("keys", self._keys)) != self._keys and not self._invalid:
                 self._report.warn(f"{self._name} was edited: it had {shown(keys)} keys and now has {self._keys}")
             if failed := fields.get("failed"):
-                self._report.warn(f"the export in {self._name} is incomplete: it reported {shown(failed)} failures")
+                # Safety: in `export - | import -`, the shell returns only the exit code of the import.
+                self._report.problem(f"the export in {self._name} is incomplete: it reported {shown(failed)} failures")
         else:
             return False
         self._keys = 0
@@ -244,9 +247,13 @@ class _Reader:
             if self._broken == (db, key):
                 return None
             raise Invalid(f"part {part} does not follow part {part - 1}")
-        if type_ == STREAM or not is_last:
+        if not is_last or (type_ == STREAM and self._size > PIECE_BYTES):
             self._broken = db, key
             return Large(db, key, type_, expires_ms, self._pieces(line))
+        if type_ == STREAM:
+            value = list(StreamDecoder().decode(value, is_last=True))
+            is_small = weight(type_, value) <= STREAM_WEIGHT_MAX
+            return (key, type_, expires_ms, value) if is_small else Large(db, key, type_, expires_ms, iter(value))
         value = decode(type_, value)
         if type_ != STRING and not value:
             raise Invalid(f"a {type_.decode()} cannot be empty")

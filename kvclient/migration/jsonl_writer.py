@@ -184,6 +184,9 @@ def _sync_directory(path: Path) -> None:
 def _small_lines(batch: Batch) -> Iterator[str]:
     start = f'{{"db":{batch.db},"key":'
     for key, type_, expires_ms, value in batch.keys:
+        if type_ == STREAM:
+            yield from _large_lines(Large(batch.db, key, type_, expires_ms, iter(value)))
+            continue
         expiry = "" if expires_ms == NO_EXPIRY else f',"expires_ms":{expires_ms}'
         try:
             name = encode_basestring(key.decode())

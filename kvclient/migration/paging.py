@@ -14,6 +14,7 @@ from kvclient.migration.pieces import (
     PIECE_ELEMENTS,
     SET,
     STREAM,
+    STREAM_WEIGHT_MAX,
     STRING,
     ZSET,
     Entries,
@@ -23,6 +24,7 @@ from kvclient.migration.pieces import (
     Uncopyable,
     id_order,
     size_of,
+    weight,
 )
 from kvclient.migration.server import Server, fields
 from kvclient.replies import ErrorReply
@@ -38,6 +40,29 @@ CHANGED = "it changed while it was being read; stop its writers and repeat the c
 
 class Vanished(Uncopyable):
     """The key expired while it was being read."""
+
+
+def small_stream(reply: list[Any]) -> list[Group | Entries | StreamEnd] | None:
+    """Return the stream in a reply to XINFO STREAM FULL, or None if it must be read in pages."""
+    stream = fields(reply)
+    groups = [fields(group) for group in stream[b"groups"]]
+    pending = [Pending(each[0], group[b"name"], *each[1:4]) for group in groups for each in group[b"pending"]]
+    entries = [(id, flat) for id, flat in stream[b"entries"]]
+    # Safety: COUNT cuts the reply's lists short.
+    if len(entries) < stream[b"length"] or len(pending) < sum(group[b"pel-count"] for group in groups):
+        return None
+    content = [Entries(entries, pending)] if entries or pending else []
+    pieces: list[Group | Entries | StreamEnd] = [*map(_group, groups), *content, _end(stream)]
+    return pieces if weight(STREAM, pieces) <= STREAM_WEIGHT_MAX else None
+
+
+def _group(group: dict[bytes, Any]) -> Group:
+    consumers = [fields(consumer)[b"name"] for consumer in group[b"consumers"]]
+    return Group(group[b"name"], group[b"last-delivered-id"], group[b"entries-read"], consumers)
+
+
+def _end(stream: dict[bytes, Any]) -> StreamEnd:
+    return StreamEnd(stream[b"last-generated-id"], stream[b"entries-added"], stream[b"max-deleted-entry-id"])
 
 
 class Pages:
@@ -125,9 +150,7 @@ class Pages:
     def _stream(self) -> Iterator[Group | Entries | StreamEnd]:
         stream = fields(self._ask(b"XINFO", b"STREAM", self._key, b"FULL", b"COUNT", 1))
         groups = [fields(group) for group in stream[b"groups"]]
-        for group in groups:
-            consumers = [fields(consumer)[b"name"] for consumer in group[b"consumers"]]
-            yield Group(group[b"name"], group[b"last-delivered-id"], group[b"entries-read"], consumers)
+        yield from map(_group, groups)
         count = max(10, PIECE_ELEMENTS // max(1, len(groups)))
         pending = [self._pending(group[b"name"], group[b"pending"][0], count) for group in groups if group[b"pending"]]
         piece, size, last_id = Entries([], []), 0, b""
@@ -147,7 +170,7 @@ class Pages:
             yield piece
         if fields(self._ask(b"XINFO", b"STREAM", self._key))[b"entries-added"] != stream[b"entries-added"]:
             raise Uncopyable(CHANGED)
-        yield StreamEnd(stream[b"last-generated-id"], stream[b"entries-added"], stream[b"max-deleted-entry-id"])
+        yield _end(stream)
 
     def _entries(self) -> Iterator[tuple[bytes, list[bytes]]]:
         start, left = b"-", self._length

@@ -10,8 +10,8 @@ whole value of its type, and holds the next part of it:
     zset     [member, score, …]     A score is text that `float` accepts, such as b"0.1" or b"-inf".
     stream   Group, Entries or StreamEnd
 
-A stream is always a Large, whatever its size. Its pieces are one Group for each consumer group, then any number of
-Entries, then one StreamEnd. Stream IDs are text, such as b"1700000000000-0".
+The pieces of a stream are one Group for each consumer group, then any number of Entries, then one StreamEnd. Its whole
+value is the list of those pieces. Stream IDs are text, such as b"1700000000000-0".
 
 As with SCAN, a source may yield a key twice, and a member of a large set, hash or sorted set twice.
 """
@@ -33,6 +33,8 @@ STRING, LIST, SET, HASH, ZSET, STREAM = TYPES = (b"string", b"list", b"set", b"h
 NO_EXPIRY = -1
 PIECE_BYTES, PIECE_ELEMENTS = 1024 * 1024, 1000
 """A value beyond either size should be a Large. A piece should stay within both, unless it has a single element."""
+STREAM_WEIGHT_MAX = 5000
+"""A stream of a greater `weight` should be a Large."""
 BATCH_BYTES, BATCH_KEYS = 4 * 1024 * 1024, 5000
 """The size at which a source should end a batch."""
 
@@ -106,6 +108,19 @@ def size_of(elements: list[bytes]) -> int:
     return sum(map(len, elements))
 
 
+def weight(type: bytes, value: Any) -> int:
+    """Estimate the work of writing a whole collection, as a number of short command arguments."""
+    if type != STREAM:
+        return 8 + len(value) + size_of(value) // 200
+    total = 20
+    for piece in value:
+        if isinstance(piece, Group):
+            total += 12 + 5 * len(piece.consumers)
+        elif isinstance(piece, Entries):
+            total += 12 * len(piece.pending) + sum(weight(LIST, flat) for _, flat in piece.entries)
+    return total
+
+
 def id_order(id: bytes) -> tuple[int, int]:
     """The sort key of a stream ID."""
     time_ms, _, sequence = id.partition(b"-")
@@ -113,16 +128,19 @@ def id_order(id: bytes) -> tuple[int, int]:
 
 
 TEMPORARY_PATTERN, STEP_SUFFIX = b"*:kvclient-partial-*", b":step"
-_TEMPORARY = re.compile(rb":kvclient-partial-[0-9a-f]{16}(?::step)?\Z")
+_TEMPORARY = re.compile(rb"((.*):kvclient-partial-[0-9a-f]{16})(?::step)?", re.DOTALL)
+_PREFIX_BYTES = 200
 
 
 def temporary_name(key: bytes) -> bytes:
     """Return the name under which a Large is built. It starts like the key, so that an ACL prefix covers both."""
-    return b"%b:kvclient-partial-%b" % (key[:200], sha256(key).hexdigest()[:16].encode())
+    return b"%b:kvclient-partial-%b" % (key[:_PREFIX_BYTES], sha256(key).hexdigest()[:16].encode())
 
 
 def is_temporary(key: bytes) -> bool:
-    return _TEMPORARY.search(key) is not None
+    """Safety: such keys are skipped and deleted, so the digest must match too, unless the key was cut short."""
+    found = _TEMPORARY.fullmatch(key)
+    return found is not None and (len(found[2]) == _PREFIX_BYTES or temporary_name(found[2]) == found[1])
 
 
 class MigrationError(KVError):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 from kvclient.credentials import DEFAULT_USER, Credentials, parse_password, read_password_file
 from kvclient.migration.connection import Endpoint
@@ -19,6 +18,10 @@ from kvclient.tls import TLS
 from kvclient.wire import Timeouts
 
 REDIS_PORT = 6379
+_MISTYPED_URL = re.compile(
+    r"(.*@)?[\w.\[\]:-]*:[0-9]{2,5}(/[0-9]*)?|(redis|valkey)s?(:|;?//).*|[^/]*:.*@.*", re.IGNORECASE
+)
+"""An address, a damaged scheme or a login. As the name of a file it would be printed, with its password."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +40,7 @@ def is_url(place: str) -> bool:
     """Whether SOURCE or TARGET names a server and not a file. Raises ValueError for an address without a scheme."""
     if "://" in place:
         return True
-    if re.fullmatch(r"(.*@)?[\w.\[\]:-]*:[0-9]{2,5}(/[0-9]*)?", clean(place)) and not Path(place).exists():
+    if _MISTYPED_URL.fullmatch(clean(place)) and not os.path.exists(place):  # noqa: PTH110
         raise ValueError("name a server with a URL such as redis://host:6379, or put ./ before the name of a file")
     return False
 

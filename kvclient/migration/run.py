@@ -23,6 +23,7 @@ from kvclient.migration.remote import RemoteOptions, is_url, remote_endpoint
 from kvclient.migration.server import Server
 from kvclient.migration.server_source import ServerSource
 from kvclient.migration.server_target import ServerTarget
+from kvclient.migration.verifying import Verification
 from kvclient.nodes import DB_VARIABLE, Node
 from kvclient.options import Options
 from kvclient.output import DONE, FAILED, Form
@@ -61,7 +62,9 @@ def run(job: Job, options: Options) -> int:
     if has_db and options.db is None:
         display.show(f"the database in a URL or in {DB_VARIABLE} is ignored, and all are used; pass --db to choose one")
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    signal.signal(signal.SIGTERM, _interrupt)
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) is not signal.SIG_IGN:  # nohup ignores SIGHUP.
+            signal.signal(number, _interrupt)
     is_complete = False
     try:
         with ExitStack() as stack:
@@ -154,8 +157,6 @@ class _Run:
         target.finish(report)
 
     def _verify(self, source: Source, server: Server, *, is_reversed: bool = False) -> None:
-        from kvclient.migration.verifying import Verification
-
         report = self._display.verify = self._report if self._job.verify_only else Report(self._display.show)
         with self._items("Comparing", source, report) as items:
             Verification(ServerSource(server), report, is_reversed=is_reversed).run(items, self._databases)

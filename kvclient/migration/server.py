@@ -7,12 +7,13 @@ import secrets
 import ssl
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvclient.credentials import ANONYMOUS
 from kvclient.migration.connection import Connection, Endpoint, ReplyTooLarge
 from kvclient.migration.pieces import MigrationError, Uncopyable
-from kvclient.nodes import Node
+from kvclient.nodes import Node, parse_nodes
 from kvclient.redaction import without_echo
 from kvclient.replies import ErrorReply
 from kvclient.requests import parse_info
@@ -69,6 +70,7 @@ class Server:
         self._addresses = list(endpoint.addresses)
         self._connection: Connection | None = None
         self._window = WINDOW_MAX
+        self._hides_restarts = False
         try:
             self._connect()
         except Interrupted as error:
@@ -77,6 +79,7 @@ class Server:
             self._check_kind()
             if self.is_kvnode:
                 self._prefer_leader()
+                self._discover_members()
             self._clock_offset_ms = self._read_clock_offset()
         except BaseException:
             self.close()
@@ -141,6 +144,11 @@ class Server:
 
     def _move_on(self, reason: str) -> Interrupted:
         self.close()
+        if self._hides_restarts:  # Safety: see `_check_identity`.
+            raise MigrationError(
+                f"the connection to {self.name} failed ({reason}), and without permission to run INFO a restart "
+                "cannot be ruled out; repeat the command"
+            )
         self._addresses.append(address := self._addresses.pop(0))
         self._window = max(1, self._window // 2)
         is_named = self.endpoint.is_remote and len(self._addresses) == 1
@@ -157,7 +165,8 @@ class Server:
                 deadline = deadline or time.monotonic() + patience_s
                 if time.monotonic() > deadline:
                     text = f"{self.name} has been unavailable for {patience_s:g} s ({error})"
-                    raise MigrationError(f"{text}; repeat the command when it is back") from None
+                    advice = "when it is back" if self.endpoint.is_remote else "with a --node that is running"
+                    raise MigrationError(f"{text}; to continue, repeat the command {advice}") from None
                 time.sleep(PAUSE_S)
 
     def each(self, db: int, commands: Sequence[bytes]) -> list[Any]:
@@ -237,13 +246,10 @@ class Server:
             if isinstance(reply, ErrorReply) and not reply.startswith(("NOPERM", *_TRANSIENT)):
                 raise Interrupted(self._explain_login(reply))
             [text] = connection.exchange(pack((b"INFO",)), 1)
+            if isinstance(text, ErrorReply) and text.startswith(_TRANSIENT):
+                raise Interrupted(text)
             info = {} if isinstance(text, ErrorReply) else parse_info(text)
-            if not self.is_kvnode and self.info.get("run_id") not in (
-                None,
-                info.get("run_id", self.info.get("run_id")),
-            ):
-                # Safety: Redis may have lost acknowledged writes, and a SCAN cursor does not survive a restart.
-                raise MigrationError(f"{self.name} has restarted or was replaced during the run; repeat the command")
+            self._check_identity(info)
         except BaseException as error:
             if connection is not None:
                 connection.close()
@@ -252,6 +258,18 @@ class Server:
             raise
         self.info = info or self.info
         return connection
+
+    def _check_identity(self, info: dict[str, Any]) -> None:
+        """Ensure that a new connection reaches the same data as the first one."""
+        name = "members" if self.is_kvnode else "run_id"
+        if self.info.get(name) in (None, info.get(name)):
+            return
+        if name not in info:
+            raise Interrupted("its INFO does not identify it")
+        if self.is_kvnode:  # Safety: the keys would be divided between two clusters.
+            raise Interrupted("it has another member list, so it may belong to another cluster")
+        # Safety: Redis may have lost acknowledged writes, and a SCAN cursor does not survive a restart.
+        raise MigrationError(f"{self.name} has restarted or was replaced during the run; repeat the command")
 
     def _explain_login(self, reply: str) -> str:
         if not reply.startswith(("NOAUTH", "WRONGPASS")):
@@ -278,6 +296,7 @@ class Server:
     def _check_kind(self) -> None:
         hello = [] if self.info else self.ask(0, b"HELLO", b"2")
         facts = fields(hello) if isinstance(hello, list) else {}
+        self._hides_restarts = self.endpoint.is_remote and not self.info
         mode = self.info.get("redis_mode") or self.info.get("server_mode") or facts.get(b"mode", b"").decode()
         if mode == "cluster":
             raise MigrationError(
@@ -294,11 +313,22 @@ class Server:
             )
 
     def _prefer_leader(self) -> None:
-        """A follower would forward every command. Only addresses that the user gave are used."""
+        """Start at the leader if the user named it, because a follower would forward every command."""
         leader = re.search(rf"(?:^|,){re.escape(str(self.info.get('leader')))}=([^/,]+)", str(self.info.get("members")))
         if leader and str(self._addresses[0]) != leader[1] and leader[1] in map(str, self._addresses):
             self.close()
             self._addresses.sort(key=lambda address: str(address) != leader[1])
+
+    def _discover_members(self) -> None:
+        """Add the other members as fallbacks.
+
+        Safety: if the user's addresses are not in the member list, they lead through a tunnel, proxy or port mapping.
+        The listed addresses may then belong to other servers here, which must not get the password or the keys.
+        """
+        with suppress(ValueError):
+            members = parse_nodes(str(self.info.get("members", "")))
+            if set(members).issuperset(self._addresses):
+                self._addresses += [member for member in members if member not in self._addresses]
 
     def _read_clock_offset(self) -> int:
         reply = self.ask(0, b"TIME")

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator
+from functools import cached_property
 from itertools import count, repeat
 from typing import Any
 
 from kvclient.migration.connection import ReplyTooLarge
-from kvclient.migration.paging import LENGTH, Pages
+from kvclient.migration.paging import LENGTH, Pages, small_stream
 from kvclient.migration.pieces import (
     BATCH_BYTES,
     BATCH_KEYS,
@@ -39,9 +40,10 @@ _WHOLE = {
     SET: (b"SMEMBERS",),
     HASH: (b"HGETALL",),
     ZSET: (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
+    STREAM: (b"XINFO STREAM", b"FULL", b"COUNT", b"250"),  # A longer stream is read in pages.
 }
 ASSUMED_ELEMENT_BYTES = 1000
-"""The size of an element if MEMORY USAGE is not used."""
+"""The size of an element when sizes are guessed."""
 MGET_KEYS = 1000
 DATABASES_MAX = 10_000
 FIELD_EXPIRY = "some of its fields have an expiry time, which cannot be copied; remove those with HPERSIST"
@@ -64,6 +66,11 @@ class ServerSource:
     def __init__(self, server: Server) -> None:
         self.server = server
         self._may_have_field_expiry = not server.is_kvnode
+
+    @cached_property
+    def _guesses(self) -> bool:
+        """Where MEMORY USAGE is slow or denied, sizes are guessed, and a reply that exceeds the guess is abandoned."""
+        return self.server.is_kvnode or isinstance(self.server.ask(0, b"MEMORY", b"USAGE", b""), ErrorReply)
 
     def count(self, databases: Collection[int] | None) -> int:
         return sum(size for db, size in self.sizes().items() if databases is None or db in databases)
@@ -115,6 +122,8 @@ class ServerSource:
         if server.is_kvnode:
             return
         server.refresh_info()
+        if not server.info:
+            report.warn(f"{server.name} denies INFO; make sure that it is not a replica that has lost its primary")
         if server.info.get("loading"):  # Safety: it would list only the databases that it has loaded so far.
             raise MigrationError(f"{server.name} is still loading its data; repeat the command when it is ready")
         if server.info.get("master_link_status") == "down" or server.info.get("async_loading"):
@@ -161,9 +170,7 @@ class ServerSource:
                 unread(key, f"its type {type.decode(errors='replace')} belongs to a module and cannot be copied")
         for type, expiries in by_type.items():
             if expiries:
-                # kvnode is slow at MEMORY USAGE, and limits its own output buffers, so sizes are guessed at first.
-                guesses = self.server.is_kvnode and type != STRING
-                yield from self._fetch_type(db, type, expiries, unread, in_pieces, guesses)
+                yield from self._fetch_type(db, type, expiries, unread, in_pieces, self._guesses)
 
     def _fetch_type(
         self, db: int, type: bytes, expiries: dict[bytes, int], unread: Unread, in_pieces: bool, guesses: bool
@@ -172,7 +179,7 @@ class ServerSource:
         lengths = dict(zip(keys, self.server.each(db, for_each(keys, LENGTH[type])), strict=True))
         for key in [key for key, length in lengths.items() if length.__class__ is not int]:
             unread(key, self.server.refusal(lengths.pop(key)))
-        sizes = {} if in_pieces or type == STREAM else lengths
+        sizes = {} if in_pieces else lengths
         if sizes and type != STRING:
             sizes = self._measure(db, lengths, guesses)
 
@@ -181,8 +188,12 @@ class ServerSource:
                 rows = self._read_small(db, type, keys, expiries, unread, guesses)
             except ReplyTooLarge:
                 yield from self._fetch_type(db, type, {key: expiries[key] for key in keys}, unread, False, False)
-            else:
-                yield Batch(db, rows)
+                return
+            if type == STREAM:
+                rows = [(key, type, expires_ms, small_stream(reply)) for key, _, expires_ms, reply in rows]
+                large.extend(row[0] for row in rows if row[3] is None)
+                rows = [row for row in rows if row[3] is not None]
+            yield Batch(db, rows)
 
         small: list[bytes] = []
         large: list[bytes] = []
@@ -205,13 +216,14 @@ class ServerSource:
             yield Large(db, key, type, expiries[key], pieces, lengths[key])
 
     def _measure(self, db: int, lengths: dict[bytes, int], guesses: bool) -> dict[bytes, int]:
-        """Return the size in bytes of each collection that has few elements."""
+        """Return the size in bytes of each collection that has few elements and can be measured."""
         keys = [key for key, length in lengths.items() if length <= PIECE_ELEMENTS]
         commands = for_each(keys, b"MEMORY USAGE", b"SAMPLES", b"0")
         sizes = [None] * len(keys) if guesses else self.server.each(db, commands)
         return {
             key: size if isinstance(size, int) else lengths[key] * ASSUMED_ELEMENT_BYTES
             for key, size in zip(keys, sizes, strict=True)
+            if not isinstance(size, ErrorReply)
         }
 
     def _read_small(
@@ -229,7 +241,9 @@ class ServerSource:
                 values = self.server.exchange(db, for_each(keys, *_WHOLE[type]), 2 * BATCH_BYTES)
             except Interrupted:
                 raise ReplyTooLarge from None
-            if not all(isinstance(value, list) and value and size_of(value) <= PIECE_BYTES for value in values):
+            if not all(isinstance(value, list) and value for value in values):
+                raise ReplyTooLarge
+            if type != STREAM and max(map(size_of, values)) > PIECE_BYTES:
                 raise ReplyTooLarge
         else:
             values = [value or None for value in self.server.each(db, for_each(keys, *_WHOLE[type]))]
@@ -237,7 +251,7 @@ class ServerSource:
         if not set(map(_class_of, values)) <= {bytes, list}:
             for key, value in zip(keys, values, strict=True):
                 if not isinstance(value, bytes | list):
-                    unread(key, value and self.server.refusal(value))
+                    unread(key, None if value in (None, "ERR no such key") else self.server.refusal(value))
             rows = [row for row in rows if isinstance(row[3], bytes | list)]
         if type == HASH and (expiring := self._with_field_expiry(db, [(row[0], row[3]) for row in rows])):
             for key in expiring:

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any
 
-from kvclient.migration.building import STEP_ARGUMENTS, Builder, add_command
+from kvclient.migration.building import STEP_ARGUMENTS, Builder, create_commands
 from kvclient.migration.comparing import MISSING, Difference, compare_large, compare_small
 from kvclient.migration.paging import Vanished
 from kvclient.migration.pieces import (
@@ -32,7 +32,7 @@ from kvclient.migration.pieces import (
     Small,
     Uncopyable,
     is_temporary,
-    size_of,
+    weight,
 )
 from kvclient.migration.server import NoDatabase, RequestTooLarge, Server, fields
 from kvclient.migration.server_source import ServerSource, for_each
@@ -172,11 +172,11 @@ class ServerTarget:
                 if exists:
                     existing.append(row)
                     continue
-                commands.append(pack(add_command(key, type, value)))
-                owners.append(key)
+                own = create_commands(key, type, value)
                 if expires_ms != NO_EXPIRY:
-                    commands.append(pack((b"PEXPIREAT", key, expires_ms)))
-                    owners.append(key)
+                    own.append((b"PEXPIREAT", key, expires_ms))
+                commands.extend(map(pack, own))
+                owners.extend([key] * len(own))
             return commands
 
         watched, reads = ([], []) if self._replace else (names, [pack((b"EXISTS", *names))])
@@ -191,7 +191,12 @@ class ServerTarget:
                 self._write_collections(db, keys[: len(keys) // 2], report)
                 self._write_collections(db, keys[len(keys) // 2 :], report)
             return
-        failed = {key: result for key, result in zip(owners, results, strict=True) if isinstance(result, ErrorReply)}
+        failed: dict[bytes, ErrorReply] = {}
+        for key, result in zip(owners, results, strict=True):
+            if isinstance(result, ErrorReply):
+                failed.setdefault(key, result)
+        if failed:  # Safety: a transaction continues after an error, so it has written the rest of a stream.
+            self._server.ask(db, b"DEL", *failed)
         for key, result in failed.items():
             report.problem(self._server.refusal(result), db, key)
         report.count(Outcome.COPIED, len(keys) - len(existing) - len(failed))
@@ -260,7 +265,7 @@ def _without_repeats(keys: list[Small]) -> Iterator[list[Small]]:
 def _transactions(keys: list[Small]) -> Iterator[list[Small]]:
     start = arguments = 0
     for end, row in enumerate(keys, 1):
-        arguments += 8 + len(row[3]) + size_of(row[3]) // 200
+        arguments += weight(row[1], row[3])
         if arguments >= STEP_ARGUMENTS or end == len(keys):
             yield keys[start:end]
             start, arguments = end, 0

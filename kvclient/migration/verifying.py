@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Collection, Iterable
-from contextlib import closing
-from hashlib import blake2b
 
 from kvclient.migration.comparing import Difference, compare_large, compare_small
-from kvclient.migration.pieces import Batch, Large, MigrationError, Outcome, Report, Uncopyable
+from kvclient.migration.name_set import NameSet, name_set
+from kvclient.migration.pieces import Batch, Large, Outcome, Report, Uncopyable
 from kvclient.migration.server_source import ServerSource
-
-_LOOKED_UP_MAX = 500
 
 
 class Verification:
@@ -23,20 +19,11 @@ class Verification:
         self._only_ours, self._only_theirs = reversed(absent) if is_reversed else absent
 
     def run(self, items: Iterable[Batch | Large], databases: Collection[int] | None) -> None:
-        # A temporary SQLite database remembers a digest of each key's name. It moves to disk beyond its cache size.
-        try:
-            with closing(sqlite3.connect("")) as seen:
-                seen.execute("PRAGMA cache_size = -32768")
-                seen.execute("PRAGMA journal_mode = OFF")
-                seen.execute("CREATE TABLE seen (name BLOB PRIMARY KEY) WITHOUT ROWID")
-                for item in items:
-                    expiries = self._compare(item)
-                    names = sorted(_digest(item.db, key) for key in expiries)
-                    seen.executemany("INSERT OR IGNORE INTO seen VALUES (?)", zip(names))
-                for db in self._other.sizes(self._report) if databases is None else databases:
-                    self._find_others(seen, db)
-        except sqlite3.Error as error:
-            raise MigrationError(f"cannot keep the list of compared keys in $TMPDIR: {error}") from None
+        with name_set() as seen:
+            for item in items:
+                seen.add(self._compare(item), item.db)
+            for db in self._other.sizes(self._report) if databases is None else databases:
+                self._find_others(seen, db)
 
     def _compare(self, item: Batch | Large) -> dict[bytes, int]:
         """Report each key's outcome, and return the keys with their expiry times."""
@@ -59,19 +46,10 @@ class Verification:
                 self._report.problem(reason, item.db, key, outcome)
         return expiries
 
-    def _find_others(self, seen: sqlite3.Connection, db: int) -> None:
+    def _find_others(self, seen: NameSet, db: int) -> None:
         try:
             for keys in self._other.scan(db):
-                for start in range(0, len(keys), _LOOKED_UP_MAX):
-                    others = {_digest(db, key): key for key in keys[start : start + _LOOKED_UP_MAX]}
-                    query = f"SELECT name FROM seen WHERE name IN ({','.join('?' * len(others))})"
-                    for (name,) in seen.execute(query, list(others)).fetchall():
-                        del others[name]
-                    for key in others.values():
-                        self._report.problem(self._only_theirs[1], db, key, self._only_theirs[0])
+                for key in seen.absent(keys, db):
+                    self._report.problem(self._only_theirs[1], db, key, self._only_theirs[0])
         except Uncopyable as error:
             self._report.problem(f"its keys cannot be listed, because {error}", db)
-
-
-def _digest(db: int, key: bytes) -> bytes:
-    return blake2b(b"%d %b" % (db, key), digest_size=12).digest()

@@ -39,10 +39,10 @@ def raw(host, port, **options):
 
 
 @contextmanager
-def redis_server(directory, *arguments, name="redis-server", **client_options):
+def redis_server(directory, *arguments, name="redis-server", port=None, **client_options):
     if shutil.which(name) is None:
         pytest.skip(f"{name} is not installed")
-    [port] = free_ports(1)
+    port = port or free_ports(1)[0]
     settings = ["--port", str(port), "--bind", HOST, "--save", "", "--enable-debug-command", "yes", *arguments]
     process = subprocess.Popen([name, *settings], cwd=directory, stdout=subprocess.DEVNULL)
 
@@ -90,10 +90,11 @@ def losing_replies(port, pattern):
             proxy.shutdown()
 
 
-def start(*arguments, **variables):
+def start(*arguments, preexec_fn=None, **variables):
     environment = {name: value for name, value in node_environment().items() if not name.startswith("KVCLIENT_")}
     command = [*program("kvclient"), *map(os.fspath, arguments)]
-    return subprocess.Popen(command, env=environment | variables, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    return subprocess.Popen(command, env=environment | variables, preexec_fn=preexec_fn, **pipes)
 
 
 def finish(process):

@@ -204,7 +204,16 @@ def test_each_side_gets_only_its_own_credentials(make_cluster, tmp_path):
         assert result == (0, "Copy: 1 copied.\nVerify: 1 equal.\n", "")
 
 
-@pytest.mark.parametrize("url", ["redis://:hunter2@host:port", "http://u:hunter2@host", "u:hunter2@host:6379"])
+@pytest.mark.parametrize(
+    "url",
+    [
+        "redis://:hunter2@host:port",
+        "http://u:hunter2@host",
+        "u:hunter2@host:6379",
+        "u:hunter2@host",
+        "redis:/:hunter2@h",
+    ],
+)
 def test_a_malformed_url_is_a_usage_error_without_its_password(url):
     code, _, errors = kvclient("import", url)
     assert (code, "hunter2" in errors) == (2, False), errors
@@ -217,6 +226,7 @@ def test_a_lost_reply_duplicates_nothing(cluster, source, flags):
     do("RPUSH", "large", *range(25_000))
     do("SET", "string", bytes(1_500_000))
     do("XADD", "stream", "1-1", "f", "v")
+    do("XADD", "large stream", "1-1", "f", bytes(1_500_000))
     pattern = (True, False) if flags else (True,)  # --replace sends a small key again until it gets a reply.
     with losing_replies(cluster.address(cluster.wait_for_leader())[1], pattern) as (port, lost):
         code, _, errors = kvclient("import", source.url, "--node", f"{HOST}:{port}", *flags)
@@ -249,7 +259,7 @@ def await_half_a_value(process, client):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGKILL, -9), (signal.SIGINT, 130)])
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGKILL, -9), (signal.SIGINT, 130), (signal.SIGHUP, 129)])
 def test_an_interrupted_run_can_be_repeated(cluster, source, number, code):
     fill_with_lists(source)
     client = clients(cluster)()
@@ -266,8 +276,8 @@ def test_an_interrupted_run_can_be_repeated(cluster, source, number, code):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("command", ["import", "export"])
-def test_a_run_continues_when_the_leader_is_killed(cluster, source, command):
+@pytest.mark.parametrize(("command", "names_all"), [("import", True), ("export", True), ("import", False)])
+def test_a_run_continues_when_the_leader_is_killed(cluster, source, command, names_all):
     fill_with_lists(source)
     leader, follower = cluster.wait_for_leader(), cluster.followers()[0]
     target = clients(cluster, follower)()
@@ -275,7 +285,7 @@ def test_a_run_continues_when_the_leader_is_killed(cluster, source, command):
         assert kvclient("import", source.url, *nodes(cluster))[0] == 0
         target = source.client()
         target.execute_command("FLUSHALL")
-    process = start(command, source.url, "--verify", *nodes(cluster))
+    process = start(command, source.url, "--verify", *(nodes(cluster) if names_all else nodes(cluster, leader)))
     await_half_a_value(process, target)
     cluster.kill(leader)
     code, _, errors = finish(process)
@@ -284,13 +294,15 @@ def test_a_run_continues_when_the_leader_is_killed(cluster, source, command):
 
 
 @pytest.mark.long
-def test_memory_is_bounded_by_bytes(source, tmp_path):
+@pytest.mark.parametrize("rule", ["+memory", "-memory"])
+def test_memory_is_bounded_by_bytes(source, tmp_path, rule):
     """The target is a Redis too, because 600 MB would take long to replicate."""
     do = source.client().execute_command
     for number in range(30):
         do("SETRANGE", f"string {number}", 9_999_999, "x")
         do("RPUSH", "list", bytes(5_000_000))
     do("DEBUG", "POPULATE", 300, "medium", 500_000)
+    do("ACL", "SETUSER", "default", rule)
     with redis_server(tmp_path) as target:
         process = start("import", source.url, "--verify", "--node", f"{HOST}:{target.port}")
         peak_kib = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import shutil
 import subprocess
 
@@ -37,6 +38,27 @@ def test_a_dump_and_then_an_export_keep_every_key(cluster, tmp_path, name):
     done = piped(cluster, data, "import", "-")
     assert (done.returncode, done.stderr) == (0, b"")
     assert snapshot(client) == expected
+
+
+def test_a_dump_that_does_not_fit_in_tmpdir_leaves_nothing_behind(cluster, tmp_path):
+    def limit_file_size():
+        resource.setrlimit(resource.RLIMIT_FSIZE, (10_000, 10_000))
+
+    with redis_server(tmp_path) as old:
+        old.client().execute_command("DEBUG", "POPULATE", 5000)
+        old.client().execute_command("SAVE")
+    (scratch := tmp_path / "scratch").mkdir()
+    options = {"preexec_fn": limit_file_size, "TMPDIR": str(scratch), "PYTHONDONTWRITEBYTECODE": "1"}
+    code, _, errors = kvclient("import", tmp_path / "dump.rdb", *nodes(cluster), **options)
+    assert (code, "Set TMPDIR" in errors, list(scratch.iterdir())) == (1, True, []), errors
+
+
+def test_a_repeated_member_does_not_hide_an_extra_one(cluster):
+    cluster.client(cluster.wait_for_leader()).sadd("s", "a", "b")
+    line = b'{"key":"s","type":"set","part":%d,"last":%b,"value":["%b"]}\n'
+    repeated = line % (1, b"false", b"a") + line % (2, b"false", b"a")
+    assert piped(cluster, repeated + line % (3, b"true", b"a"), "import", "-", "--verify-only").returncode == 1
+    assert piped(cluster, repeated + line % (3, b"true", b"b"), "import", "-", "--verify-only").returncode == 0
 
 
 def test_a_truncated_pipe_fails_and_leaves_no_partial_value(cluster):

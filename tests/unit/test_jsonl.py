@@ -194,7 +194,7 @@ def test_a_value_that_fails_during_the_export_is_not_imported(path: Path) -> Non
     read = Read(path)
     assert read.keys == []
     assert "part 2 is missing" in read.problems[0]
-    assert "is incomplete" in read.warnings[0]
+    assert "is incomplete" in read.problems[1]
 
 
 def test_exports_can_be_filtered_and_concatenated(path: Path) -> None:
