@@ -128,7 +128,8 @@ CHANGEABLE: Final = (
 
 def change(config: Config, values: Mapping[str, str]) -> None:
     """Change settings in CHANGEABLE atomically. Raises ConfigError."""
-    sources = _Sources(values, {}, None)
+    sources = _Sources({}, {}, None)
+    sources.given = {name: (value, name) for name, value in values.items()}  # Errors name the setting, not its flag.
     changed = {name: sources.value(name) for name in values}
     if not sources.faults:
         sources.faults.extend(_contradictions(replace(config, **changed)))

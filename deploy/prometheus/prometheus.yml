@@ -17,9 +17,9 @@ scrape_configs:
       # cert_file: prometheus.crt
       # key_file: prometheus.key
     basic_auth:
-      # kvnode user add prometheus +info --acl-file users.acl > prometheus.password
-      username: prometheus
-      password_file: prometheus.password
+      # kvnode user add metrics +info --acl-file users.acl > metrics.password
+      username: metrics
+      password_file: metrics.password
     static_configs:
       # List every member's `http` address, with a host that its certificate names.
       - targets: ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"]

@@ -17,6 +17,7 @@ from kvnode.config import load_members
 from kvnode.members import Address
 
 _HAS_PORT = re.compile(r":[0-9]+$")
+_NUMERIC_ADDRESS = re.compile(r"(\[.*\]|[0-9]+(\.[0-9]+){3}|localhost)?:[0-9]+")
 
 
 @click.command(short_help="Back up a cluster's data to a file.")
@@ -76,7 +77,9 @@ def backup(
 
 def _is_meant_as_source(text: str, is_cluster_named: bool) -> bool:
     """Whether a single argument is an address or a data directory, and not the name of a file to create."""
-    return "://" in text or (not is_cluster_named and (bool(_HAS_PORT.search(text)) or os.path.isdir(text)))  # noqa: PTH112
+    if "://" in text or _NUMERIC_ADDRESS.fullmatch(text):
+        return True
+    return not is_cluster_named and (bool(_HAS_PORT.search(text)) or os.path.isdir(text))  # noqa: PTH112
 
 
 def _locate(

@@ -36,7 +36,7 @@ from kvnode.runtime.tuning.huge_pages import HugePages
 BACKLOG = 1024
 RESERVED_FILES = 100
 """File descriptors reserved for the log, peer connections and listening sockets."""
-HTTP_CONNECTIONS_MAX: Final = 64
+HTTP_CONNECTIONS_MAX: Final = 128
 """Limit on the connections to the HTTP port. Their file descriptors are reserved in addition."""
 KEEPALIVE_S: Final = 300
 """Idle time after which a client gets TCP keepalive probes. As with Redis's tcp-keepalive, three probes are sent at

@@ -186,6 +186,14 @@ def test_idle_and_half_sent_connections_do_not_lock_out_a_probe(node):
         assert wires[-1].ask(PROBE[20:]) == b"HTTP/1.1 200 OK\r\n"
 
 
+def test_busy_viewers_do_not_evict_a_probe_that_waits_for_its_first_response(node):
+    with ExitStack() as stack:
+        probe = stack.enter_context(raw(node))
+        for _ in range(HTTP_CONNECTIONS_MAX + 10):
+            assert stack.enter_context(raw(node)).ask(PROBE) == b"HTTP/1.1 200 OK\r\n"
+        assert probe.ask(PROBE) == b"HTTP/1.1 200 OK\r\n"
+
+
 def test_clients_that_never_read_take_bounded_memory_and_block_nobody(node):
     before = node.resident_bytes("A")
     with ExitStack() as stack:
@@ -295,9 +303,9 @@ def test_a_taken_port_refuses_the_start_before_the_data_is_touched(make_cluster)
 @pytest.mark.long
 def test_http_connections_are_within_the_open_file_limit(make_cluster):
     cluster = make_cluster("A").with_http()
-    cluster.prefixes["A"] = ["prlimit", "--nofile=200:200"]
+    cluster.prefixes["A"] = ["prlimit", "--nofile=300:300"]
     cluster.start()
-    assert cluster.client("A").config_get("clients_max") == {"clients_max": str(100 - HTTP_CONNECTIONS_MAX)}
+    assert cluster.client("A").config_get("clients_max") == {"clients_max": str(200 - HTTP_CONNECTIONS_MAX)}
 
 
 def test_a_local_cluster_skips_a_taken_port_and_prints_its_pages(tmp_path):

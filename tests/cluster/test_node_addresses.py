@@ -76,6 +76,7 @@ def test_a_backup_names_every_node_that_it_tried():
     [
         ([], "Missing argument 'FILE'"),
         (["127.0.0.1:3000"], "Missing argument 'FILE'"),
+        (["127.0.0.1:1", "--node", ":1"], "Missing argument 'FILE'"),
         (["."], "Missing argument 'FILE'"),
         (["redis://:secret@host", "--node", ":1"], "Missing argument 'FILE'"),
         ([":1", "saved", "--node", ":1"], "SOURCE cannot be combined with --node"),

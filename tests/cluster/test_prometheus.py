@@ -25,7 +25,7 @@ MANUAL = (ROOT / "docs" / "METRICS.md").read_text()
 RULES = [rule for group in yaml.safe_load((SHIPPED / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
 METRIC = re.compile(r"\b(?:kvnode|process)_[a-z_]+")
 PASSWORD = "correct-horse"
-USERS = f"user default on >{PASSWORD} ~* &* +@all\nuser prometheus on >{PASSWORD} +info\n"
+USERS = f"user default on >{PASSWORD} ~* &* +@all\nuser metrics on >{PASSWORD} +info\n"
 
 needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
 
@@ -46,13 +46,13 @@ def secured(directory, ids):
     cluster.credentials = {"password": PASSWORD, "ssl": True, "ssl_ca_certs": str(authority.ca_file)}
     shutil.copytree(SHIPPED, directory, dirs_exist_ok=True)
     shutil.copy(authority.ca_file, directory / "ca.crt")
-    (directory / "prometheus.password").write_text(PASSWORD + "\n")
+    (directory / "metrics.password").write_text(PASSWORD + "\n")
     return cluster
 
 
 def metrics(cluster, password=PASSWORD):
     tls = ssl.create_default_context(cafile=cluster.credentials["ssl_ca_certs"])
-    return fetch(cluster, "A", "/metrics", basic("prometheus", password), tls).text
+    return fetch(cluster, "A", "/metrics", basic("metrics", password), tls).text
 
 
 @pytest.fixture(scope="module")

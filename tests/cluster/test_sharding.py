@@ -141,6 +141,8 @@ def test_keys_are_spread_and_a_tag_keeps_them_together(sharded, client):
     assert client.eval("return #redis.call('MGET', unpack(KEYS))", 20, *tagged) == 20
     assert client.eval("return redis.call('EXISTS', unpack(KEYS))", 20, *tagged) == 20
     assert client.eval("return redis.call('EXISTS', unpack(KEYS))", 1000, *spread) < 1000, "the documented pitfall"
+    assert client.exists(*spread) < 1000, "the documented pitfall"
+    assert client.touch(*spread) == 1000
     first, second = (shard.keys() for shard in sharded.shards)
     assert not first & second
     assert 350 < len(first & set(spread)) < 650

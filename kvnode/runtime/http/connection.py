@@ -26,6 +26,8 @@ PIECE_BYTES: Final = 1024
 """h11 checks the size only of an incomplete request, so it gets the input in pieces."""
 REQUEST_S: Final = 10.0
 """The time that a client has to send a request, and to read responses that are backed up."""
+FIRST_RESPONSE_S: Final = 5.0
+"""At the connection limit, a new connection is preferred to older ones for this long."""
 IDLE_S: Final = 120.0
 """A connection is kept for this long after a response, which is more than the usual intervals between scrapes."""
 
@@ -66,7 +68,8 @@ class HttpConnection:
         self._local = ""
         self._deferred: tuple[h11.Request, Deferred] | None = None
         self._deadline_s = self.active_s + REQUEST_S
-        self._is_idle = self._is_backed_up = self._has_input_ended = False
+        self._is_idle = self._is_backed_up = self._has_input_ended = self._has_handshake_input = False
+        self._was_answered = False
 
     # Called by Stream
 
@@ -86,6 +89,10 @@ class HttpConnection:
             self._has_input_ended = True
         self._server.want_step(self)
 
+    def on_handshake_input(self) -> None:
+        self._has_handshake_input = True
+        self._server.want_step(self)
+
     def on_backed_up(self, is_backed_up: bool) -> None:
         self._is_backed_up = is_backed_up
         if is_backed_up:
@@ -99,7 +106,11 @@ class HttpConnection:
     # Called by the server
 
     def step(self) -> None:
-        """Answer at most one request."""
+        """Continue the TLS handshake, or answer at most one request."""
+        if self._has_handshake_input and self.stream.secure is not None:
+            self._has_handshake_input = False
+            self.stream.secure.continue_handshake()
+            return
         # Safety: The TLS settings may have been reloaded since the last request.
         if self._is_backed_up or self.stream.transport.is_closing() or self.stream.close_if_forbidden():
             return
@@ -123,6 +134,10 @@ class HttpConnection:
             self._answer(event)
         else:
             self._wait_for_input()
+
+    def eviction_order(self) -> tuple[bool, float]:
+        """The least is closed first. A connection that waits for its first response may be a probe, so it goes last."""
+        return not self._was_answered and time.monotonic() - self.active_s < FIRST_RESPONSE_S, self.active_s
 
     def close_if_overdue(self, now_s: float) -> None:
         stream = self.stream
@@ -181,7 +196,7 @@ class HttpConnection:
             self._close(data)
             return
         parser.start_next_cycle()
-        self.active_s = time.monotonic()
+        self.active_s, self._was_answered = time.monotonic(), True
         self._is_idle, self._deadline_s = True, self.active_s + IDLE_S
         self.stream.transport.write(data)
         self._server.want_step(self)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from operator import attrgetter
 from typing import Any, Final
 
 from kvnode.runtime.connections import Hub
@@ -43,9 +42,9 @@ class HttpServer:
         return HttpConnection(self, self._hub.tls_guard).stream
 
     def add(self, connection: HttpConnection) -> None:
-        """At the limit, close the connection that has been inactive for longest, so that a probe always gets in."""
+        """At the limit, close another connection, so that a probe always gets in."""
         if len(self._connections) >= self._connections_max:
-            oldest = min(self._connections, key=attrgetter("active_s"))
+            oldest = min(self._connections, key=HttpConnection.eviction_order)
             self.remove(oldest)
             oldest.stream.transport.abort()
         self._connections.add(connection)

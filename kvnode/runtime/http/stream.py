@@ -28,6 +28,11 @@ class Stream(Connection):
         if not self.is_new or self.accept_first_bytes(data, self._plain_refusal):
             self._owner.on_input(data)
 
+    def on_handshake_input(self) -> None:
+        """Handshakes wait for the HTTP server's share of the event loop, and not among those of the client port."""
+        if self._owner is not None:
+            self._owner.on_handshake_input()
+
     def eof_received(self) -> bool:
         self._owner.on_input(b"")
         return True  # Stay half-open, because the client may still read responses.

@@ -58,12 +58,12 @@ export function summarize(status) {
   return ["warning", "Degraded, but accepting writes", [...problems, count].join(" ")];
 }
 
-/** Return up to two pairs of a sentence and a command. Only a cluster on this machine gets commands that stop nodes. */
+/** Return up to two pairs of a sentence and a command. Only a local cluster without TLS gets commands that stop nodes. */
 export function hint(status, isIdle) {
   const { members, node, leader } = status;
   if (!leader || status.why_no_writes || !isIdle) return [];
   const write = ["Send a write from any Redis client and watch it reach every member:", "SET color green"];
-  if (!members.every((member) => LOOPBACK.test(member.address ?? ""))) return write;
+  if (location.protocol === "https:" || !members.every((member) => LOOPBACK.test(member.address ?? ""))) return write;
   const down = members.find((member) => !member.reachable);
   if (down) {
     return [
