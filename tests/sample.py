@@ -28,6 +28,7 @@ EXCLUDED_TESTS = (
     # These need npm or take at least 30 seconds each.
     "tests/programs/",
     "tests/cluster/test_exactly_once.py::test_clients_of_surviving_nodes_",
+    "tests/cluster/test_deploy.py::test_the_unit_allows_every_system_call_of_a_node",
     # These make three torture runs each and would use up most of the time.
     "tests/fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[D1]",
     "tests/fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[N10]",
