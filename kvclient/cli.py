@@ -379,7 +379,7 @@ def copy_command(name: str, text: str, *parameters: Any) -> None:
     command: Any = pass_options(run)
     for parameter in reversed((*parameters, *_COPY_OPTIONS)):
         command = parameter(command)
-    main.command(name=name, help=text + _COPY_HELP)(command)
+    main.command(name=name, help=text + _COPY_HELP, db_help="Copy only this database. Default: all.")(command)
 
 
 copy_command(

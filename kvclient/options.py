@@ -72,8 +72,8 @@ def _form(form: Form, text: str) -> click.Option:
     return _common(f"--{form.value}", "form", flag_value=form, type=click.UNPROCESSED, default=None, help=text)
 
 
-def _database(*names: str) -> click.Option:
-    text = f"Database number. Default: the one in a redis:// address, else ${DB_VARIABLE}, else 0."
+def _database(*names: str, text: str = "") -> click.Option:
+    text = text or f"Database number. Default: the one in a redis:// address, else ${DB_VARIABLE}, else 0."
     return _common(*names, "db", type=click.IntRange(min=0), metavar="NUMBER", help=text)
 
 
@@ -141,10 +141,11 @@ def _may_be_password(context: click.Context, text: str) -> bool:
 class Command(click.Command):
     """A command that has the common options and accepts negative numbers such as `-5` as arguments."""
 
-    def __init__(self, *args: Any, **settings: Any) -> None:
+    def __init__(self, *args: Any, db_help: str = "", **settings: Any) -> None:
         super().__init__(*args, **settings)
         has_own_n = any("-n" in parameter.opts for parameter in self.params)  # `get -n` omits the newline.
-        self.params += [_database("--db") if has_own_n and each is _DATABASE else each for each in COMMON_OPTIONS]
+        database = _database(*(("--db",) if has_own_n else _DATABASE.opts), text=db_help)
+        self.params += [database if each is _DATABASE else each for each in COMMON_OPTIONS]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [option for option in self.get_params(ctx) if isinstance(option, click.Option) and not option.is_flag]

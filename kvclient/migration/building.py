@@ -10,7 +10,8 @@ import secrets
 from contextlib import suppress
 from typing import Any
 
-from kvclient.migration.paging import CHANGED, LENGTH
+from kvclient.migration.changes import CHANGED
+from kvclient.migration.paging import LENGTH
 from kvclient.migration.pieces import (
     HASH,
     LIST,

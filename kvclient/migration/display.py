@@ -38,6 +38,8 @@ class Display:
     def __init__(self) -> None:
         self.copy: Report | None = None
         self.verify: Report | None = None
+        self.target_keys_before: int | None = None
+        """The number of keys that a target server had before the copy."""
         self._shown: set[Problem | str] = set()
 
     def show(self, message: Problem | str) -> None:
@@ -64,7 +66,11 @@ class Display:
     def summarize(self, file: TextIO, *, as_json: bool, is_complete: bool) -> None:
         phases = [("copy", self.copy, _COPY), ("verify", self.verify, _VERIFY)]
         if as_json:
-            summary: dict[str, object] = {"ok": is_complete and not self.has_problems, "complete": is_complete}
+            summary: dict[str, object] = {
+                "ok": is_complete and not self.has_problems,
+                "complete": is_complete and not any(report and report.lacks_input for _, report, _ in phases),
+                "target_keys_before": self.target_keys_before,
+            }
             for name, report, labels in phases:
                 summary[name] = report and {outcome.value: report.counts[outcome] for outcome in labels}
             file.write(json.dumps(summary) + "\n")
@@ -75,10 +81,19 @@ class Display:
                 counts = [
                     f"{report.counts[o]:,} {text}" for o, text in labels.items() if report.counts[o] or o is first
                 ]
-                is_cut = not is_complete and report is (self.verify or self.copy)
+                is_cut = report.lacks_input or (not is_complete and report is (self.verify or self.copy))
                 file.write(f"{name.capitalize()}{' (incomplete)' if is_cut else ''}: {', '.join(counts)}.\n")
+        if self.target_keys_before:
+            file.write(f"The target already had {keys_text(self.target_keys_before)}, and a copy deletes none.\n")
         if self.copy is not None and self.copy.counts[Outcome.CONFLICT]:
-            file.write("Pass --replace to overwrite the keys that differ.\n")
+            file.write(
+                "For an exact copy, use an empty target. --replace overwrites the keys that differ, but keeps those "
+                "that only the target has.\n"
+            )
+
+
+def keys_text(count: int) -> str:
+    return f"{count:,} key{'' if count == 1 else 's'}"
 
 
 @contextmanager

@@ -40,6 +40,11 @@ def why_unusable(head: bytes) -> str | None:
     return None
 
 
+def is_database_file(head: bytes) -> bool:
+    """Whether the file is an RDB file, part of an AOF, or a kvnode backup or checkpoint."""
+    return any(pattern.match(head) for pattern in (RDB_MAGIC, _COMMANDS, _MANIFEST, _KVNODE))
+
+
 def describe_directory(path: Path) -> str:
     """Return the rest of a sentence about a directory that was given instead of a file."""
     if any(path.glob("*.aof")) or any(path.glob("*.manifest")) or any(path.glob("appendonlydir")):

@@ -228,7 +228,9 @@ class _Reader:
                 self._report.warn(f"{self._name} was edited: it had {shown(keys)} keys and now has {self._keys}")
             if failed := fields.get("failed"):
                 # Safety: in `export - | import -`, the shell returns only the exit code of the import.
-                self._report.problem(f"the export in {self._name} is incomplete: it reported {shown(failed)} failures")
+                self._report.incomplete(
+                    f"the export in {self._name} is incomplete: it reported {shown(failed)} failures"
+                )
         else:
             return False
         self._keys = 0
@@ -236,7 +238,7 @@ class _Reader:
 
     def _require_closed(self) -> None:
         if self._header_line:
-            self._report.problem(
+            self._report.incomplete(
                 f"{self._name} is truncated: the export that starts on line {self._header_line} has no closing line. "
                 "If you shortened it on purpose, remove that first line too"
             )

@@ -7,6 +7,7 @@ import errno
 import json
 import os
 import re
+import secrets
 import select
 import stat
 import tempfile
@@ -16,6 +17,7 @@ from json.encoder import encode_basestring
 from pathlib import Path
 from typing import Any, Self
 
+from kvclient.migration.file_kinds import HEAD_BYTES, is_database_file
 from kvclient.migration.jsonl_streams import encode_stream
 from kvclient.migration.jsonl_values import FORMAT, LINE_MAX, VERSION, encode, encode_bytes
 from kvclient.migration.pieces import (
@@ -35,6 +37,7 @@ _BUFFER_BYTES = 256 * 1024
 _CONTROLS = re.compile("[\x7f-\x9f\u2028\u2029]")
 """JSON allows these unescaped, but terminals act on them and some programs take them for line breaks."""
 _OTHER_FORMATS = (".rdb", ".aof", ".gz", ".zst", ".xz", ".bz2", ".zip")
+_MEANT_IMPORT = "Did you mean `kvclient import`, which loads a file into the cluster?"
 _dumps = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circular=False).encode
 
 
@@ -90,11 +93,35 @@ class JsonLinesTarget:
         self._path = Path(os.path.realpath(self._path))
         if self._path.is_dir():
             raise MigrationError(f"{self._name} is a directory; name the file to create")
+        if is_database_file(self._existing_head()):  # Safety: it may be the only copy of the data.
+            raise MigrationError(
+                f"{self._name} is an RDB file, an AOF or a kvnode backup, which an export never replaces. Choose "
+                "another name, or use `kvclient import` or `kvnode restore` to load it."
+            )
         if self._path.exists() and not self._replace:
             raise FileExistsError
-        prefix = f".{self._path.name[:40]}."
-        self._descriptor, partial = tempfile.mkstemp(".partial", prefix, self._path.parent)  # The mode is 0600.
-        self._partial = Path(partial)
+        if (descriptor := _open_unnamed(self._path.parent)) is not None:
+            self._descriptor = descriptor
+        else:
+            self._descriptor, partial = tempfile.mkstemp(".partial", self._prefix, self._path.parent)  # mode 0600
+            self._partial = Path(partial)
+
+    @property
+    def _prefix(self) -> str:
+        return f".{self._path.name[:40]}."
+
+    def _existing_head(self) -> bytes:
+        with suppress(FileNotFoundError), self._path.open("rb") as file:
+            return file.read(HEAD_BYTES)
+        return b""
+
+    def _name_partial(self) -> Path:
+        if self._partial is None:
+            partial = self._path.with_name(f"{self._prefix}{secrets.token_hex(8)}.partial")
+            # Without a `src_dir_fd`, Python calls link(2), which does not follow the link in /proc.
+            os.link(f"/proc/self/fd/{self._descriptor}", partial, src_dir_fd=self._descriptor)
+            self._partial = partial
+        return self._partial
 
     def __exit__(self, *_: object) -> None:
         if self._partial is not None:
@@ -124,8 +151,10 @@ class JsonLinesTarget:
         with self._explaining_errors():
             if stat.S_ISREG(os.fstat(self._descriptor).st_mode):
                 os.fsync(self._descriptor)
-            if self._partial is not None:
-                self._publish(self._partial)
+            if not self._is_stream:
+                if not self._keys and self._existing_head():  # Safety: the user may have swapped the direction.
+                    raise MigrationError(f"no keys were exported, so {self._name} was not replaced. {_MEANT_IMPORT}")
+                self._publish(self._name_partial())
                 self._partial = None
                 _sync_directory(self._path.parent)
 
@@ -161,12 +190,21 @@ class JsonLinesTarget:
         try:
             yield
         except FileExistsError:
-            raise MigrationError(f"{self._name} already exists; add --replace to overwrite it") from None
+            text = f"{self._name} already exists. {_MEANT_IMPORT} To overwrite the file instead, add --replace."
+            raise MigrationError(text) from None
         except BrokenPipeError:
             raise MigrationError(f"the reader of {self._name} closed the pipe, so the export is incomplete") from None
         except OSError as error:
             result = "The export is incomplete" if self._is_stream else "No export was saved"
             raise MigrationError(f"cannot write {self._name}: {error.strerror}. {result}.") from None
+
+
+def _open_unnamed(directory: Path) -> int | None:
+    """Create a file that disappears even if the process is killed. Return None if the system cannot do that."""
+    if hasattr(os, "O_TMPFILE") and Path("/proc/self/fd").is_dir():
+        with suppress(OSError):
+            return os.open(directory, os.O_TMPFILE | os.O_WRONLY, 0o600)
+    return None
 
 
 def _sync_directory(path: Path) -> None:

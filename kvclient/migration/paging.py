@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from heapq import merge
 from typing import Any
 
+from kvclient.migration.changes import CHANGED, watched
 from kvclient.migration.connection import ReplyTooLarge
 from kvclient.migration.pieces import (
     HASH,
@@ -35,7 +36,6 @@ PAGE_BYTES_MAX = 16 * PIECE_BYTES
 """A larger page is abandoned and requested again with fewer elements."""
 MEASURED_MAX = 100_000
 """MEMORY USAGE examines at most this many elements, because it blocks Redis meanwhile."""
-CHANGED = "it changed while it was being read; stop its writers and repeat the command"
 
 
 class Vanished(Uncopyable):
@@ -76,19 +76,22 @@ class Pages:
 
     def __iter__(self) -> Iterator[Any]:
         try:
-            if self._type == STRING:
-                for start in range(0, self._length, PIECE_BYTES):
-                    yield self._ask(b"GETRANGE", self._key, start, start + PIECE_BYTES - 1)
-            else:
-                self._measure()
-                readers = {LIST: self._ranges, ZSET: self._ranges, STREAM: self._stream}
-                yield from readers.get(self._type, self._scan)()
-            if self._ask(LENGTH[self._type], self._key) != self._length:
-                raise Uncopyable(CHANGED)
+            yield from watched(self._server, self._db, self._key, self._type, self._read)
         except Uncopyable:
             if self._expires_ms > 0 and self._server.ask(self._db, b"EXISTS", self._key) == 0:
                 raise Vanished("it expired while it was being read") from None
             raise
+
+    def _read(self) -> Iterator[Any]:
+        if self._type == STRING:
+            for start in range(0, self._length, PIECE_BYTES):
+                yield self._ask(b"GETRANGE", self._key, start, start + PIECE_BYTES - 1)
+        else:
+            self._measure()
+            readers = {LIST: self._ranges, ZSET: self._ranges, STREAM: self._stream}
+            yield from readers.get(self._type, self._scan)()
+        if self._ask(LENGTH[self._type], self._key) != self._length:
+            raise Uncopyable(CHANGED)
 
     def _ask(self, *command: bytes | int) -> Any:
         reply = self._server.ask(self._db, *command)

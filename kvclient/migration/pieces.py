@@ -181,6 +181,7 @@ class Report:
     def __init__(self, show: Callable[[Problem | str], None]) -> None:
         self.counts: Counter[Outcome] = Counter()
         self.has_problems = False
+        self.lacks_input = False
         self._show = show
         self._warnings: set[str] = set()
         self._lock = Lock()  # The source is read in another thread.
@@ -197,6 +198,11 @@ class Report:
         self.count(outcome)
         self.has_problems = True
         self._show(Problem(outcome, reason, db, key))
+
+    def incomplete(self, reason: str) -> None:
+        """Report that an unknown number of keys is missing from the input."""
+        self.has_problems = self.lacks_input = True
+        self._show(Problem(Outcome.FAILED, reason))
 
     def warn(self, text: str) -> None:
         """Tell the user something once. The exit code is unaffected."""

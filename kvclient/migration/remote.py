@@ -22,6 +22,10 @@ _MISTYPED_URL = re.compile(
     r"(.*@)?[\w.\[\]:-]*:[0-9]{2,5}(/[0-9]*)?|(redis|valkey)s?(:|;?//).*|[^/]*:.*@.*", re.IGNORECASE
 )
 """An address, a damaged scheme or a login. As the name of a file it would be printed, with its password."""
+_HOST = re.compile(
+    r"(localhost|\d+(\.\d+){3}|\[?[0-9a-f]*::[0-9a-f:]*\]?|[\w.-]+\.(com|net|org|io|local|internal))(:\d*)?",
+    re.IGNORECASE,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,7 +44,7 @@ def is_url(place: str) -> bool:
     """Whether SOURCE or TARGET names a server and not a file. Raises ValueError for an address without a scheme."""
     if "://" in place:
         return True
-    if _MISTYPED_URL.fullmatch(clean(place)) and not os.path.exists(place):  # noqa: PTH110
+    if any(pattern.fullmatch(clean(place)) for pattern in (_MISTYPED_URL, _HOST)) and not os.path.exists(place):  # noqa: PTH110
         raise ValueError("name a server with a URL such as redis://host:6379, or put ./ before the name of a file")
     return False
 

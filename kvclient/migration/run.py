@@ -8,13 +8,15 @@ import sys
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
+from typing import Any
 
 import click
 
 from kvclient.calls import access_of
 from kvclient.migration import rdb
+from kvclient.migration.changes import was_written
 from kvclient.migration.connection import Endpoint
-from kvclient.migration.display import Display, Items, progress
+from kvclient.migration.display import Display, Items, keys_text, progress
 from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
 from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
 from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
@@ -101,6 +103,13 @@ def _check_usage(job: Job, *, is_file: bool) -> None:
         raise click.UsageError("a pipe cannot be read back to verify it; export to a file")
 
 
+def _current_info(source: Source) -> dict[str, Any]:
+    if not isinstance(source, ServerSource):
+        return {}
+    source.server.refresh_info()
+    return source.server.info
+
+
 class _Run:
     """Holds what the phases of one run share. `stack` closes the servers and files."""
 
@@ -108,10 +117,14 @@ class _Run:
         self._job, self._databases, self._display, self._stack = job, databases, display, stack
         self._report = Report(display.show)
         """The report of the first phase."""
+        self._source_name = self._target_name = ""
 
     def run(self, cluster_endpoint: Endpoint, remote_endpoint: Endpoint | None) -> None:
         job = self._job
         cluster = self._stack.enter_context(Server(cluster_endpoint))
+        other = remote_endpoint.name if remote_endpoint else "the pipe" if job.place == "-" else job.place
+        ours = f"the cluster at {', '.join(map(str, cluster_endpoint.addresses))}"
+        self._source_name, self._target_name = (other, ours) if job.is_import else (ours, other)
         if remote_endpoint is not None:
             remote = self._stack.enter_context(Server(remote_endpoint))
             self._check_pair(cluster, remote)
@@ -145,16 +158,33 @@ class _Run:
     def _to_server(self, source: Source, target: Server) -> None:
         job = self._job
         if not job.verify_only:
-            self._copy(source, ServerTarget(target, self._databases, self._report, replace=job.replace))
+            writer = ServerTarget(target, self._databases, self._report, replace=job.replace)
+            self._display.target_keys_before = count = ServerSource(target).count(self._databases)
+            if count:
+                self._report.warn(
+                    f"{self._target_name} already has {keys_text(count)}. Existing keys stay and are mixed with the "
+                    f"copied ones{', which overwrite those of the same name' if job.replace else ''}. This is expected "
+                    "if you are repeating an interrupted run; otherwise use an empty target"
+                )
+            self._copy(source, writer)
         if job.verify or job.verify_only:
             self._verify(source, target)
 
     def _copy(self, source: Source, target: Target) -> None:
         report = self._display.copy = self._report
+        before = _current_info(source)
         with self._items("Copying", source, report) as items:
             for item in items:
                 target.write(item, report)
         target.finish(report)
+        if not report.has_problems and not report.counts.total():
+            where = "" if self._databases is None else f" in database {', '.join(map(str, self._databases))}"
+            report.warn(f"{self._source_name} has no keys{where}, so nothing was copied to {self._target_name}")
+        if was_written(before, _current_info(source)):
+            report.warn(
+                f"{self._source_name} was written to during the copy, so the copy may be inconsistent. For an exact "
+                "copy, stop the writers and repeat the command with an empty target"
+            )
 
     def _verify(self, source: Source, server: Server, *, is_reversed: bool = False) -> None:
         report = self._display.verify = self._report if self._job.verify_only else Report(self._display.show)

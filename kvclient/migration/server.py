@@ -60,13 +60,15 @@ class RequestTooLarge(Uncopyable):
 class Server:
     """A connection that moves to another address when it fails. Creating it raises MigrationError.
 
-    `info` holds the fields of INFO, and is empty if the user may not run that command.
+    `info` holds the fields of INFO, and is empty if the user may not run that command. `logins` counts the
+    connections so far.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.name = endpoint.name
         self.endpoint = endpoint
         self.info: dict[str, Any] = {}
+        self.logins = 0
         self._addresses = list(endpoint.addresses)
         self._connection: Connection | None = None
         self._window = WINDOW_MAX
@@ -257,6 +259,7 @@ class Server:
                 raise Interrupted(self._explain_failure(error, address)) from None
             raise
         self.info = info or self.info
+        self.logins += 1
         return connection
 
     def _check_identity(self, info: dict[str, Any]) -> None:
@@ -291,7 +294,8 @@ class Server:
         is_mismatch = self.endpoint.is_remote and isinstance(failure, TimeoutError | ConnectionError)
         if not is_mismatch or isinstance(failure, ConnectionRefusedError):
             return reason_of(failure)
-        return f"{reason_of(failure)} (use rediss:// if the server requires TLS, and redis:// if it has none)"
+        causes = "the server may be frozen, overloaded or unreachable; " if isinstance(failure, TimeoutError) else ""
+        return f"{reason_of(failure)} ({causes}check that the URL has rediss:// for TLS, and redis:// otherwise)"
 
     def _check_kind(self) -> None:
         hello = [] if self.info else self.ask(0, b"HELLO", b"2")

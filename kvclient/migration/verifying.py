@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 
 from kvclient.migration.comparing import Difference, compare_large, compare_small
 from kvclient.migration.name_set import NameSet, name_set
-from kvclient.migration.pieces import Batch, Large, Outcome, Report, Uncopyable
+from kvclient.migration.pieces import Batch, Large, Outcome, Report, Uncopyable, is_temporary
 from kvclient.migration.server_source import ServerSource
 
 
@@ -14,7 +14,7 @@ class Verification:
     """One comparison. `is_reversed` says that the server is the source of the copy, as in an export to a file."""
 
     def __init__(self, other: ServerSource, report: Report, *, is_reversed: bool = False) -> None:
-        self._other, self._report = other, report
+        self._other, self._report, self._is_reversed = other, report, is_reversed
         absent = [(Outcome.MISSING, "it is missing in the target"), (Outcome.EXTRA, "it is only in the target")]
         self._only_ours, self._only_theirs = reversed(absent) if is_reversed else absent
 
@@ -50,6 +50,7 @@ class Verification:
         try:
             for keys in self._other.scan(db):
                 for key in seen.absent(keys, db):
-                    self._report.problem(self._only_theirs[1], db, key, self._only_theirs[0])
+                    if not (self._is_reversed and is_temporary(key)):  # A copy skips these in its source.
+                        self._report.problem(self._only_theirs[1], db, key, self._only_theirs[0])
         except Uncopyable as error:
             self._report.problem(f"its keys cannot be listed, because {error}", db)

@@ -55,7 +55,8 @@ def test_a_round_trip_through_a_follower_changes_nothing(cluster, tmp_path, name
         assert new.client().execute_command("DEBUG", "DIGEST") == old.client().execute_command("DEBUG", "DIGEST")
 
         code, summary, errors = kvclient("import", new.url, "--json", *follower)
-        assert (code, summary["copy"]["already_copied"], errors) == (0, len(expected), "")
+        assert (code, summary["copy"]["already_copied"], errors.count("\n")) == (0, len(expected), 1)
+        assert f"already has {len(expected)} keys" in errors
 
 
 CHANGES = {
@@ -271,7 +272,7 @@ def test_an_interrupted_run_can_be_repeated(cluster, source, number, code):
     if number == signal.SIGINT:
         source.client().execute_command("DEL", "queue")  # Its leftovers must go nevertheless.
     code, _, errors = kvclient("import", source.url, "--verify", *nodes(cluster))
-    assert (code, errors) == (0, "")
+    assert (code, errors.count("\n"), "repeating an interrupted run" in errors) == (0, 1, True)
     assert client.execute_command("DBSIZE") == source.client().execute_command("DBSIZE")
 
 

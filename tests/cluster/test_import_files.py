@@ -71,4 +71,5 @@ def test_a_truncated_pipe_fails_and_leaves_no_partial_value(cluster):
     assert done.returncode == 1
     assert b'key "list"' in done.stderr
     assert b"standard input is truncated" in done.stderr
+    assert done.stdout == b"Copy (incomplete): 0 copied, 1 not copied.\n"
     assert client.keys() == []

@@ -89,7 +89,8 @@ def test_a_key_that_only_resembles_a_temporary_one_is_kept(cluster, tmp_path):
     do("MSET", ours, "v", temporary_name(b"a"), "v", temporary_name(b"a" * 300), "v")
     with redis_server(tmp_path) as old:
         old.client().execute_command("SET", theirs, "v")
-        assert kvclient("import", old.url, *nodes(cluster)) == (0, "Copy: 1 copied.\n", "")
+        code, summary, errors = kvclient("import", old.url, "--json", *nodes(cluster))
+    assert (code, summary["copy"]["copied"], errors.count("\n"), "already has 3 keys" in errors) == (0, 1, 1, True)
     assert sorted(do("KEYS", "*")) == [ours, theirs]
 
 

@@ -279,8 +279,8 @@ def test_an_existing_file_is_replaced_only_on_request(path: Path) -> None:
         with pytest.raises(MigrationError, match="--replace"):
             export(path, items)
         assert path.read_text() == "theirs"
-    export(path, [], replace=True)
-    assert Read(path).keys == []
+    export(path, [Batch(0, SMALL)], replace=True)
+    assert len(Read(path).keys) == len(SMALL)
     assert list(path.parent.iterdir()) == [path]
 
 

@@ -1,0 +1,104 @@
+"""Notices that a source is being written: one large value with WATCH, and the whole server from its INFO."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from enum import Enum, auto
+from hashlib import sha256
+from typing import Any
+
+from kvclient.migration.pieces import HASH, LIST, SET, STRING, ZSET, Uncopyable
+from kvclient.migration.server import Interrupted, Server
+from kvclient.replies import ErrorReply
+from kvclient.wire import pack
+
+CHANGED = "it changed while it was being read; stop its writers and repeat the command"
+REREADS_MAX = 2
+OWN_ENTRIES_MAX = 10
+"""An allowance for the checkpoint entries and no-ops that a kvnode leader logs without any client."""
+
+
+class _Watch(Enum):
+    UNCHANGED = auto()
+    ABORTED = auto()
+    """The key has changed, or kvnode has a new leader."""
+    LOST = auto()
+    """The connection was closed."""
+    DENIED = auto()
+
+
+def watched(server: Server, db: int, key: bytes, type: bytes, read: Callable[[], Iterator[Any]]) -> Iterator[Any]:
+    """Yield the pieces of `read()`, and then raise Uncopyable unless they are the key's value at one moment.
+
+    A WATCH can fail although the key is unchanged. The value is then read again, and must equal what was yielded.
+    """
+    first = _Reading(server, db, key, type)
+    yield from first.of(read())
+    if first.watch in (_Watch.UNCHANGED, _Watch.DENIED):
+        return
+    for _ in range(REREADS_MAX):
+        again = _Reading(server, db, key, type)
+        for _ in again.of(read()):
+            pass
+        if again.digest() != first.digest():  # Safety: the first reading may mix several states of the value.
+            break
+        if again.watch is not _Watch.ABORTED:
+            return
+    raise Uncopyable(CHANGED)
+
+
+class _Reading:
+    """One pass over a value under WATCH. Its digest does not depend on the sizes of pages or on the order of a scan."""
+
+    def __init__(self, server: Server, db: int, key: bytes, type: bytes) -> None:
+        self._server, self._db, self._key, self._type = server, db, key, type
+        self._ordered, self._unordered = sha256(), 0
+        self.watch = _Watch.DENIED
+
+    def digest(self) -> tuple[bytes, int]:
+        return self._ordered.digest(), self._unordered
+
+    def of(self, pieces: Iterator[Any]) -> Iterator[Any]:
+        server, commands = self._server, [pack((b"UNWATCH",)), pack((b"WATCH", self._key))]
+        replies = server.retry(lambda: server.exchange(self._db, commands))
+        logins = server.logins
+        for piece in pieces:
+            self._add(piece)
+            yield piece
+        if not any(isinstance(reply, ErrorReply) for reply in replies):
+            self.watch = self._end(logins)
+
+    def _add(self, piece: Any) -> None:
+        if self._type == SET:
+            self._unordered += sum(map(hash, piece))
+        elif self._type == HASH:
+            self._unordered += sum(map(hash, map(pack, zip(piece[::2], piece[1::2], strict=True))))
+        elif self._type in (LIST, ZSET):
+            self._ordered.update(pack(tuple(piece)).partition(b"\r\n")[2])
+        else:
+            self._ordered.update(piece if self._type == STRING else repr(piece).encode())
+
+    def _end(self, logins: int) -> _Watch:
+        try:
+            _, reply = self._server.exchange(self._db, [pack((b"MULTI",)), pack((b"EXEC",))])
+        except Interrupted:
+            return _Watch.LOST
+        if isinstance(reply, ErrorReply):
+            self._server.close()  # A denied EXEC may leave the transaction open.
+            return _Watch.DENIED
+        if self._server.logins != logins:  # Safety: a new connection watches nothing, so its EXEC always succeeds.
+            return _Watch.LOST
+        return _Watch.ABORTED if reply is None else _Watch.UNCHANGED
+
+
+def was_written(before: dict[str, Any], after: dict[str, Any]) -> bool:
+    """Whether two replies to INFO show that a client has written in between. Expiry does not count."""
+    if "kvnode_version" not in before:
+        name = "rdb_changes_since_last_save"  # A save resets it.
+        return after.get(name, 0) not in (0, before.get(name))
+    # Elections and upgrades add entries too, and only the leader counts expired keys.
+    same = ("node", "term", "cluster_version")
+    if before.get("leader") != before.get("node") or any(before.get(name) != after.get(name) for name in same):
+        return False
+    expired = after["expired_keys"] - before["expired_keys"]
+    return bool(after["applied_seq"] - before["last_seq"] > expired + OWN_ENTRIES_MAX)
