@@ -1094,49 +1094,77 @@ TABLE = {
     "M410": Row(
         _in("cluster/test_http", "test_clients_that_never_read_take_bounded_memory_and_block_nobody"), unseen=TESTS_ONLY
     ),
-    "M412": Row(
+    "M411": Row(
         _in("cluster/test_metrics", "test_a_divergence_is_still_counted_after_the_log_is_reopened"), unseen=TESTS_ONLY
     ),
-    "M413": Row(_in("cluster/test_metrics", "test_a_scrape_does_not_wait_for_a_stalled_disk"), unseen=TESTS_ONLY),
-    "M415": Row(
+    "M412": Row(_in("cluster/test_metrics", "test_a_scrape_does_not_wait_for_a_stalled_disk"), unseen=TESTS_ONLY),
+    "M413": Row(
         _in("unit/node/test_node_reports", "test_neither_message_is_sent_to_an_older_member"), unseen=TESTS_ONLY
     ),
-    "M416": Row(_in("unit/node/test_node_reports", "test_no_sentence_quotes_a_free_text_field"), unseen=TESTS_ONLY),
-    "M420": Row(_in("cluster/test_live_page", "test_text_from_the_node_is_never_markup"), unseen=TESTS_ONLY),
-    "M421": Row(
+    "M414": Row(_in("unit/node/test_node_reports", "test_no_sentence_quotes_a_free_text_field"), unseen=TESTS_ONLY),
+    "M415": Row(_in("cluster/test_live_page", "test_text_from_the_node_is_never_markup"), unseen=TESTS_ONLY),
+    "M416": Row(
         _in("cluster/test_live_page", "test_the_data_is_marked_as_stale_until_the_node_is_back"), unseen=TESTS_ONLY
     ),
-    "M442": Row(_in("unit/node/test_node_monitor", "test_it_needs_access_to_all_keys_and_channels"), unseen=TESTS_ONLY),
-    "M443": Row(_in("unit/node/test_node_monitor", "test_it_needs_access_to_all_keys_and_channels"), unseen=TESTS_ONLY),
-    "M444": Row(
-        _in("unit/node/test_node_monitor", "test_a_monitor_ends_when_its_user_loses_the_permission"), unseen=TESTS_ONLY
-    ),
-    "M445": Row(
-        _in("unit/node/test_node_monitor", "test_a_monitor_cannot_become_a_user_without_the_permission"),
-        unseen=TESTS_ONLY,
-    ),
-    "M446": Row(_in("unit/node/test_node_monitor", "test_secrets_are_hidden"), unseen=TESTS_ONLY),
-    "M447": Row(
-        _in("unit/node/test_node_monitor", "test_denied_commands_and_those_before_login_are_not_shown"),
-        unseen=TESTS_ONLY,
-    ),
-    "M422": Row(_in("cluster/test_import_export", "test_a_lost_reply_duplicates_nothing"), unseen=TESTS_ONLY),
-    "M423": Row(_in("cluster/test_import_export", "test_a_lost_reply_duplicates_nothing"), unseen=TESTS_ONLY),
-    "M424": Row(_in("cluster/test_import_export", "test_a_key_that_comes_twice_is_written_once"), unseen=TESTS_ONLY),
-    "M425": Row(_in("cluster/test_import_export", "test_each_side_gets_only_its_own_credentials"), unseen=TESTS_ONLY),
-    "M426": Row(
+    "M417": Row(_in("cluster/test_import_export", "test_a_lost_reply_duplicates_nothing"), unseen=TESTS_ONLY),
+    "M418": Row(_in("cluster/test_import_export", "test_a_lost_reply_duplicates_nothing"), unseen=TESTS_ONLY),
+    "M419": Row(_in("cluster/test_import_export", "test_a_key_that_comes_twice_is_written_once"), unseen=TESTS_ONLY),
+    "M420": Row(_in("cluster/test_import_export", "test_each_side_gets_only_its_own_credentials"), unseen=TESTS_ONLY),
+    "M421": Row(
         _in("cluster/test_import_export", "test_what_cannot_be_copied_is_named_and_the_rest_is_copied"),
         unseen=TESTS_ONLY,
     ),
-    "M427": Row(
+    "M422": Row(
         _in("cluster/test_import_export", "test_different_keys_are_named_and_left_alone_unless_replaced"),
         unseen=TESTS_ONLY,
     ),
-    "M436": Row(_in("unit/test_jsonl", "test_a_value_with_a_missing_part_is_not_imported"), unseen=TESTS_ONLY),
-    "M437": Row(_in("unit/test_jsonl", "test_every_truncation_is_reported"), unseen=TESTS_ONLY),
-    "M438": Row(_in("unit/test_jsonl", "test_an_existing_file_is_replaced_only_on_request"), unseen=TESTS_ONLY),
-    "M439": Row(_in("cluster/test_rdb_server", "test_the_base_of_an_aof_is_refused"), unseen=TESTS_ONLY),
-    "M440": Row(
+    "M423": Row(_in("unit/test_jsonl", "test_a_value_with_a_missing_part_is_not_imported"), unseen=TESTS_ONLY),
+    "M424": Row(_in("unit/test_jsonl", "test_every_truncation_is_reported"), unseen=TESTS_ONLY),
+    "M425": Row(_in("unit/test_jsonl", "test_an_existing_file_is_replaced_only_on_request"), unseen=TESTS_ONLY),
+    "M426": Row(_in("cluster/test_rdb_server", "test_the_base_of_an_aof_is_refused"), unseen=TESTS_ONLY),
+    "M427": Row(
         _in("cluster/test_rdb_server", "test_the_server_and_its_files_do_not_outlive_kvclient"), unseen=TESTS_ONLY
+    ),
+    "M428": Row(_in("unit/node/test_node_monitor", "test_it_needs_access_to_all_keys_and_channels"), unseen=TESTS_ONLY),
+    "M429": Row(_in("unit/node/test_node_monitor", "test_it_needs_access_to_all_keys_and_channels"), unseen=TESTS_ONLY),
+    "M430": Row(
+        _in("unit/node/test_node_monitor", "test_a_monitor_ends_when_its_user_loses_the_permission"), unseen=TESTS_ONLY
+    ),
+    "M431": Row(
+        _in("unit/node/test_node_monitor", "test_a_monitor_cannot_become_a_user_without_the_permission"),
+        unseen=TESTS_ONLY,
+    ),
+    "M432": Row(_in("unit/node/test_node_monitor", "test_secrets_are_hidden"), unseen=TESTS_ONLY),
+    "M433": Row(
+        _in("unit/node/test_node_monitor", "test_denied_commands_and_those_before_login_are_not_shown"),
+        unseen=TESTS_ONLY,
+    ),
+    "M434": Row(
+        _in("cluster/test_import_hazards", "test_a_stream_that_fails_halfway_is_not_left_behind"), unseen=TESTS_ONLY
+    ),
+    "M435": Row(
+        _in("cluster/test_import_hazards", "test_a_value_that_another_run_removes_before_the_rename_is_not_counted"),
+        unseen=TESTS_ONLY,
+    ),
+    "M436": Row(_in("cluster/test_import_hazards", "test_a_source_that_restarts_stops_the_run"), unseen=TESTS_ONLY),
+    "M437": Row(
+        _in("cluster/test_import_hazards", "test_a_run_does_not_continue_in_another_cluster"), unseen=TESTS_ONLY
+    ),
+    "M438": Row(
+        _in("cluster/test_import_files", "test_a_repeated_member_does_not_hide_an_extra_one"), unseen=TESTS_ONLY
+    ),
+    "M439": Row(
+        _in("cluster/test_import_hazards", "test_small_streams_share_transactions_and_longer_ones_stay_whole"),
+        unseen=TESTS_ONLY,
+    ),
+    "M440": Row(
+        _in("cluster/test_import_mistakes", "test_a_list_that_rotates_while_it_is_read_is_refused"), unseen=TESTS_ONLY
+    ),
+    "M441": Row(
+        _in("cluster/test_import_mistakes", "test_a_list_that_rotates_while_it_is_read_is_refused"), unseen=TESTS_ONLY
+    ),
+    "M442": Row(_in("cluster/test_import_mistakes", "test_an_empty_export_does_not_replace_a_file"), unseen=TESTS_ONLY),
+    "M443": Row(
+        _in("cluster/test_import_mistakes", "test_an_export_does_not_replace_a_database_file"), unseen=TESTS_ONLY
     ),
 }
