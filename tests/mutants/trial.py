@@ -17,6 +17,8 @@ FIRST_SEED = 1_000_000
 """The test suite's first seed. A mutant that is caught within 1,000 seeds therefore also fails the suite."""
 SEEDS_MAX = 2_000
 TESTS_S_MAX = 300.0
+UNCHANGED_TEST_S = 5.0
+"""Additional time for each test on the unmodified source, where the tests of all mutants run in one process."""
 SEEDS_S_MAX = 3_600.0
 FAILED = 1
 """The exit code of pytest when tests fail. Any other nonzero code means a bad test selection or a broken patch."""
@@ -100,24 +102,24 @@ def check_unchanged(children: Children, rows: Iterable[Row]) -> None:
     """Raise TrialError unless the tests in `rows` pass on the unmodified source."""
     tests = sorted({test for row in rows for test in row.tests})
     with copied_tree() as root:
-        failed = first_failure(children, root, tests)
+        failed = first_failure(children, root, tests, TESTS_S_MAX + UNCHANGED_TEST_S * len(tests))
         if failed is not None:
             raise TrialError(f"{failed} fails on the unmodified source")
 
 
-def first_failure(children: Children, root: Path, tests: Iterable[str]) -> str | None:
+def first_failure(children: Children, root: Path, tests: Iterable[str], timeout_s: float = TESTS_S_MAX) -> str | None:
     """Return the first failing test, or None if all pass. Raises TrialError if the tests could not be run."""
     arguments = ["-m", "pytest", "-q", "-rfE", "--tb=no", "--maxfail=1", "-p", "no:cacheprovider", *tests]
-    finished = children.run(arguments, root, TESTS_S_MAX)
+    finished = children.run(arguments, root, timeout_s)
     if finished.code == 0:
         return None
     found = re.search(r"^(?:FAILED|ERROR) (\S+::\S.*?)(?: - .*)?$", finished.output, re.MULTILINE)
     if finished.code != FAILED or found is None:
-        raise TrialError(_why(finished))
+        raise TrialError(_why(finished, timeout_s))
     return found[1]
 
 
-def _why(finished: Finished) -> str:
+def _why(finished: Finished, timeout_s: float) -> str:
     if finished.code is None:
-        return f"the tests did not finish within {TESTS_S_MAX:.0f} s"
+        return f"the tests did not finish within {timeout_s:.0f} s"
     return f"pytest exited with code {finished.code}:\n{finished.output[-2000:]}"
