@@ -17,6 +17,7 @@ from click.testing import CliRunner
 from kvnode.backup import download
 from kvnode.cli import backing_up, main
 from kvnode.cli.connecting import Connector
+from kvnode.members import Address
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import Cluster, eventually, node_environment, program
 
@@ -165,7 +166,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     assert run.returncode == 0, run.stderr
     assert "may lack some acknowledged writes (CLUSTERDOWN " in run.stderr
     assert f"digest {digest}\n" in run.stdout
-    node = backing_up._choose_node(Connector(), address(cluster, "C"))
+    node = backing_up._choose_node(Connector(), Address(*cluster.address("C")))
     assert len(node.addresses) == 1, "no other member may supply its log"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -188,7 +189,9 @@ def test_d22_endless_end(make_cluster: MakeCluster) -> None:
             said_before = len(cluster.log_text(id))
             cluster.launch(id)
             eventually(lambda: cluster.maybe_info(id), "it serves", scaled(60, 1200))  # noqa: B023
-            assert ("Truncated " in cluster.log_text(id)[said_before:]) == bool(junk)
+            logged = cluster.log_text(id)[said_before:]
+            truncated = re.findall(r"Truncated (\d+) bytes", logged)  # The kill can also tear the last record.
+            assert any(int(size) > 64 * MIB for size in truncated) == bool(junk)
             assert cluster.peak_bytes(id) < PEAK_BYTES_MAX
 
 
