@@ -78,9 +78,10 @@ def start_proxies(stack, directory, shards):
         )
         assert set(re.findall(r"([\d.]+):\d{4}", text)) == {HOST}
         (directory / name).write_text(text)
+    statistics = "--stats-addr", HOST, "--stats-port", str(stats_port)
     for command in (
         [HAPROXY, "-db", "-f", "haproxy.cfg"],
-        [NUTCRACKER, "--conf-file", "nutcracker.yml", "--stats-addr", HOST, "--stats-port", str(stats_port)],
+        [NUTCRACKER, "--conf-file", "nutcracker.yml", "--output", "nutcracker.log", *statistics],
     ):
         process = subprocess.Popen(command, cwd=directory, env=os.environ | {"HEALTH_PASSWORD": HEALTH_PASSWORD})
         stack.callback(process.wait)
@@ -100,7 +101,7 @@ class Sharded:
         return closing(client)
 
     def serves(self):
-        with self.client() as client, suppress(redis.ResponseError):
+        with self.client() as client, suppress(redis.ResponseError, redis.ConnectionError):
             return client.mset({f"probe:{number}": number for number in range(50)})
         return False
 
