@@ -19,6 +19,7 @@ from kvnode.node.compatibility import PeerInfo
 from kvnode.node.reports import sentences
 from kvnode.node.reports.messages import EVENTS_MAX, TEXT_CHARS_MAX, StatusQuery, StatusReport
 from kvnode.node.reports.timeline import EVENTS_PER_KIND, Timeline
+from kvnode.runtime.connections import Hub
 from kvnode.runtime.http import status
 from kvnode.runtime.http.status_peer import QUERIES_PER_ROUND_MAX, PeerStatus
 from tests.unit.node.small_cluster import Cluster, led_by
@@ -33,6 +34,7 @@ class Viewer:
         hub = SimpleNamespace(
             config=node.config, node=node, timeline=node.reporter.timeline, post=cluster.hosts[id].post
         )
+        hub.running_node = lambda: Hub.running_node(hub)
         self.hub: Any = hub
         self.status = status.ClusterStatus(self.hub)
 
