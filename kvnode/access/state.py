@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from kvnode.access.denials import DenialLog
 from kvnode.access.throttle import Throttle
-from kvnode.access.users import OPEN, Users
+from kvnode.access.users import OPEN, User, Users
+from kvnode.reply import CommandError
+
+TOO_MANY_GUESSES: Final = "too many wrong passwords for this user from this address; try again later"
+
+
+class Throttled(CommandError):
+    """The password was not checked. A running node tries the command again until it times out."""
 
 
 class Access:
@@ -20,3 +28,20 @@ class Access:
         """Reads the users' files at once, for ACL LOAD. Raises AclError."""
         self.runtime_fields: Callable[[], Iterable[tuple[str, object]]] = tuple
         """Returns the INFO fields about TLS and reloads."""
+
+    def authenticate(self, address: str, name: bytes, password_hash: str, now_ms: float) -> User | None:
+        """Return the user, or None if the password is wrong. `address` is the client's. Raises Throttled.
+
+        Safety: The client port and the HTTP port share the throttle, so a second port gives no further guesses."""
+        source = address.rpartition(":")[0], name if name in self.users.by_name else b""
+        if not self.throttle.allows(source, password_hash, now_ms):
+            raise Throttled(f"ERR {TOO_MANY_GUESSES}")
+        user = self.users.find(name, password_hash)
+        if user is None:
+            self.throttle.add_failure(source, password_hash, now_ms)
+        return user
+
+    def name_to_log(self, name: bytes, password: bytes) -> bytes:
+        """Return the user name of a failed login for ACL LOG. It is hidden if it is probably the password."""
+        are_swapped = name not in self.users.by_name and (not password or password in self.users.by_name)
+        return b"(hidden)" if are_swapped else name

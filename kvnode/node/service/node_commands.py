@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Final
 
+from kvnode.access.state import Throttled
 from kvnode.config import Member
 from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2
@@ -15,7 +16,6 @@ from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.sentinel import announce_switch
 from kvnode.node.commands.table import answer
 from kvnode.node.service.reads import Reads
-from kvnode.node.sessions.gate import Throttled
 from kvnode.node.sessions.session import RequestBatch, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts

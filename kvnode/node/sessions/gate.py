@@ -36,10 +36,6 @@ SUBSCRIBE_COMMANDS: Final = (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE")
 MONITOR: Final = [b"MONITOR"]
 
 
-class Throttled(CommandError):
-    """The password was not checked. A running node tries the command again until it times out."""
-
-
 def changes_user(name: bytes) -> bool:
     """Whether a command is AUTH, HELLO or RESET. The tests of single bytes keep this cheap on the hot path."""
     if not 4 <= len(name) <= 5:
@@ -81,16 +77,10 @@ class Gate:
 
     def log_in(self, session: Session, name: bytes, password: bytes, now_ms: float) -> None:
         """Raises CommandError. As in Redis, the connection then keeps its current user."""
-        access = self.access
-        source = session.address.rpartition(":")[0], name if name in access.users.by_name else b""
         password_hash = hash_password(password)
-        if not access.throttle.allows(source, password_hash, now_ms):
-            raise Throttled("ERR too many wrong passwords for this user from this address; try again later")
-        user = access.users.find(name, password_hash)
+        user = self.access.authenticate(session.address, name, password_hash, now_ms)
         if user is None:
-            access.throttle.add_failure(source, password_hash, now_ms)
-            are_swapped = name not in access.users.by_name and password in access.users.by_name
-            self._record(session, Denial(AUTH, b"AUTH"), "toplevel", b"(hidden)" if are_swapped else name, now_ms)
+            self._record(session, Denial(AUTH, b"AUTH"), "toplevel", self.access.name_to_log(name, password), now_ms)
             raise CommandError(WRONG_PASSWORD)
         # Safety: A reload checks only the current user, so a subscription could otherwise outlive its own.
         if any(user.permissions.check(resolve(command), command) is not None for command in _subscriptions(session)):

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from kvnode.access.denials import AUTH, Denial
-from kvnode.access.state import Access
+from kvnode.access.state import TOO_MANY_GUESSES, Access, Throttled
 from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config import Config
 from kvnode.runtime.http.messages import Request, Response, error_response
@@ -28,11 +28,7 @@ MALFORMED: Final = error_response(
 WRONG_PASSWORD: Final = error_response(
     HTTPStatus.UNAUTHORIZED, "invalid username-password pair or user is disabled", _CHALLENGE
 )
-THROTTLED: Final = error_response(
-    HTTPStatus.TOO_MANY_REQUESTS,
-    "too many wrong passwords for this user from this address; try again later",
-    ("Retry-After", "1"),
-)
+THROTTLED: Final = error_response(HTTPStatus.TOO_MANY_REQUESTS, TOO_MANY_GUESSES, ("Retry-After", "1"))
 NO_PERMISSION: Final = error_response(HTTPStatus.FORBIDDEN, "this user has no permission to run INFO; it needs +info")
 FOREIGN_HOST: Final = error_response(
     HTTPStatus.FORBIDDEN,
@@ -59,22 +55,18 @@ def refusal(request: Request, access: Access, config: Config) -> Response | None
 
 
 def _log_in(request: Request, access: Access, encoded: bytes) -> User | Response:
-    """Safety: The throttle is the client port's, so a second port gives no further guesses."""
     try:
         name, password = base64.b64decode(encoded, validate=True).split(b":", 1)
     except ValueError:
         return MALFORMED
-    name, users, now_ms = name or DEFAULT, access.users, time.monotonic() * 1000
-    source = request.client.rpartition(":")[0], name if name in users.by_name else b""
-    password_hash = hash_password(password)
-    if not access.throttle.allows(source, password_hash, now_ms):
+    name = name or DEFAULT
+    try:
+        user = access.authenticate(request.client, name, hash_password(password), time.monotonic() * 1000)
+    except Throttled:
         return THROTTLED
-    user = users.find(name, password_hash)
     if user is not None:
         return user
-    access.throttle.add_failure(source, password_hash, now_ms)
-    are_swapped = name not in users.by_name and (not password or password in users.by_name)
-    _record(request, access, Denial(AUTH, b"AUTH"), b"(hidden)" if are_swapped else name)
+    _record(request, access, Denial(AUTH, b"AUTH"), access.name_to_log(name, password))
     return WRONG_PASSWORD
 
 
