@@ -74,6 +74,9 @@ def in_both_formats(lines):
 
 def collect_outputs(cluster, version):
     started(cluster)
+    # redis-py sends CLIENT SETINFO when it connects. The harness may have connected during loading, when INFO
+    # commandstats counts nothing, so only a new connection ensures that every version lists this command.
+    cluster.client("A", protocol=2).ping()
     lines = [
         "kvclient --pretty shell",
         *(f"kvclient {form} {command}" for form in ("--raw", "--pretty", "--json") for command in ONE_SHOTS),
