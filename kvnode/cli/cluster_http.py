@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import errno
-import socket
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvnode.members import Address, Member, parse_address
+from kvnode.runtime.listening import listen
 
 PORTS_TRIED_MAX: Final = 100
 
@@ -38,18 +38,13 @@ def choose_addresses(first: str, members: Sequence[Member], say: Callable[[str],
 
 def _is_taken(host: str, port: int) -> bool:
     """Raises OSError if no port of this host can be used."""
-    errors: list[OSError] = []
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    for family, _, _, _, address in found:
-        is_dual = address[0] == "::" and socket.has_dualstack_ipv6()
-        try:
-            socket.create_server(address, family=family, dualstack_ipv6=is_dual).close()
-        except OSError as error:
-            if error.errno == errno.EADDRINUSE:
-                return True
-            errors.append(error)
-    if len(errors) == len(found):
-        raise errors[0]
+    try:
+        for listener in listen(host, port):
+            listener.close()
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE:
+            raise
+        return True
     return False
 
 

@@ -8,7 +8,6 @@ import secrets
 import shlex
 from collections.abc import Sequence
 from dataclasses import replace
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +17,7 @@ from kvnode.cli.cert_files import refuse_existing, write_files
 from kvnode.cli.cert_options import CA_CERT, CA_KEY, member_hosts
 from kvnode.cli.common import Refusal
 from kvnode.config import Config, load, load_members
-from kvnode.members import Address, Member, parse_address
+from kvnode.members import Address, Member, is_loopback, parse_address
 from kvnode.parsing import clean
 
 _OPERATOR: Final = "operator"
@@ -80,7 +79,7 @@ def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
     if not first:
         return {}
     host, port = parse_address(first)
-    machines = ["localhost" if _is_loopback(member.host) else member.host for member in members]
+    machines = ["localhost" if is_loopback(member.host) else member.host for member in members]
     if host in machines and host != "localhost" and len(set(machines)) > 1:
         raise Refusal(f"--http: {host} is the host of only one machine; use 0.0.0.0:{port} or [::]:{port}")
     return {
@@ -150,7 +149,7 @@ def next_steps(out: Path, configs: Sequence[Config]) -> bytes:
     copies, starts = [], []
     for config in configs:
         name, host = _folder_name(config), config.me.host
-        if _is_loopback(host):
+        if is_loopback(host):
             starts.append(f"  kvnode start --config {_shell_path(out / name / 'kvnode.toml')}")
         else:
             destination = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
@@ -177,12 +176,12 @@ def _http_steps(out: Path, config: Config) -> list[str]:
         return []
     host, port = parse_address(config.http)
     address = Address(config.me.host if host in ("0.0.0.0", "::") else host, port)
-    where = f" on the machine of {config.id}" if _is_loopback(host) and not _is_loopback(config.me.host) else ""
+    where = f" on the machine of {config.id}" if is_loopback(host) and not is_loopback(config.me.host) else ""
     ca, password = (_shell_path(out / _OPERATOR / name) for name in (CA_CERT, _METRICS_PASSWORD))
     url = shlex.quote(f"https://{address}/metrics")
     return [
         f"The user metrics may only read the metrics, the status and the live page. Try it{where}:",
-        f'  curl --cacert {ca} --user "metrics:$(cat {password})" {url}',
+        f"  sed 's/^/user = metrics:/' {password} | curl --config - --cacert {ca} {url}",  # ps shows no password.
         "",
     ]
 
@@ -190,10 +189,3 @@ def _http_steps(out: Path, config: Config) -> list[str]:
 def _shell_path(path: Path) -> str:
     """Without `./`, scp would take a leading dash for an option, and a colon for the end of a hostname."""
     return shlex.quote(str(path) if path.is_absolute() else f"./{path}")
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"

@@ -8,13 +8,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from ipaddress import ip_address
 from typing import Any
 
 from kvclient import KVError
 from kvclient.requests import command
 from kvnode.cli.connecting import Connector, Denied
 from kvnode.config import ConfigError, parse_members
+from kvnode.members import is_loopback
 
 DAY_S = 86_400
 EXPIRY_WARNING_DAYS = 30
@@ -70,18 +70,11 @@ def _needs_protection(member: Fields) -> bool:
         listed = parse_members(str(member.get("members", "")))
     except ConfigError:
         return False
-    return not all(_is_loopback(host) for each in listed for host in (each.host, each.peer_host))
+    return not all(is_loopback(host) for each in listed for host in (each.host, each.peer_host))
 
 
 def _has_users(member: Fields) -> bool:
     return bool(member.get("default_user", "open") != "open" or member.get("acl_users", 1) > 1)
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
 
 
 def _open_ports(members: Sequence[Fields]) -> list[str]:

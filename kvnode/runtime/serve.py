@@ -14,7 +14,6 @@ import signal
 import socket
 from collections.abc import Callable
 from dataclasses import replace
-from ipaddress import ip_address
 from typing import Any, Final, cast
 
 import google_crc32c
@@ -22,18 +21,18 @@ import uvloop
 
 from kvnode.config import Config, parse_address
 from kvnode.log.errors import DiskError
-from kvnode.members import Address
+from kvnode.members import Address, is_loopback
 from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.address_book import AddressBook
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
 from kvnode.runtime.garbage import release_memory
+from kvnode.runtime.listening import BACKLOG, listen
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.opening import StartError, open_machine
 from kvnode.runtime.operator_log import follow_level, make_logger
 from kvnode.runtime.tuning.huge_pages import HugePages
 
-BACKLOG = 1024
 RESERVED_FILES = 100
 """File descriptors reserved for the log, peer connections and listening sockets."""
 HTTP_CONNECTIONS_MAX: Final = 128
@@ -73,38 +72,17 @@ def serve(config: Config, origin: Origin) -> int:
 
 
 def _listen(host: str, port: int, purpose: str = "") -> list[socket.socket]:
-    """Listen on every local address that `host` resolves to. `::` also accepts IPv4 connections."""
-    listeners: list[socket.socket] = []
-    missing: OSError | None = None
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        for family, address in dict.fromkeys((family, address) for family, _, _, _, address in found):
-            is_dual = address[0] == "::" and socket.has_dualstack_ipv6()
-            try:
-                listeners.append(socket.create_server(address, family=family, backlog=BACKLOG, dualstack_ipv6=is_dual))
-            except OSError as error:
-                if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
-                    raise
-                missing = error
-        if missing is not None and not listeners:
-            raise missing
+        return listen(host, port)
     except OSError as error:
         may_come = isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
         refusal = AddressUnavailableError if may_come else StartError
         raise refusal(f"cannot listen on {Address(host, port)}{purpose}: {reason}") from error
-    return listeners
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
 
 
 def _are_on_loopback(listeners: list[socket.socket]) -> bool:
-    return all(_is_loopback(listener.getsockname()[0]) for listener in listeners)
+    return all(is_loopback(listener.getsockname()[0]) for listener in listeners)
 
 
 def _keep_alive(listeners: list[socket.socket]) -> None:
@@ -162,7 +140,7 @@ async def _serve(
         if signal.getsignal(number) != signal.SIG_IGN:  # Keep ignoring an ignored signal, as under nohup.
             loop.add_signal_handler(number, runtime.drain)
     others = [member.peer_host for member in config.peers]
-    if _are_on_loopback(peers) and not all(map(_is_loopback, others)):
+    if _are_on_loopback(peers) and not all(map(is_loopback, others)):
         logger.warning(
             "this node listens on a loopback address, where other machines do not reach it: see --listen",
             address=config.me.peer_address,
