@@ -37,6 +37,12 @@ def short_http_deadlines() -> None:
     connection.REQUEST_S, connection.IDLE_S = 0.5, 1.0  # type: ignore[misc]
 
 
+def http_without_a_time_share() -> None:
+    from kvnode.runtime.http.server import HttpServer
+
+    HttpServer._schedule_step = lambda self: None  # type: ignore[method-assign]
+
+
 def thread_that_goes_on() -> None:
     """As one that looks for a name, and is not told that nobody waits for it."""
     threading.Thread(target=time.sleep, args=(60,)).start()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 import ssl
 import subprocess
 from contextlib import closing
@@ -191,6 +192,22 @@ def test_the_port_follows_the_tls_settings_as_they_are_reloaded(make_cluster, tm
     assert fetch(cluster, "A", "/healthz", tls=certified).status == 200
 
 
+def test_https_handshakes_run_only_within_the_time_share_of_the_http_port(make_cluster, tmp_path):
+    authority = Authority(tmp_path / "ca")
+    cluster = make_cluster("A", options=authority.node_options("A")).with_http()
+    cluster.modules["A"] = ["tests.cluster.planted", "http_without_a_time_share"]
+    cluster.credentials = {"ssl": True, "ssl_ca_certs": authority.ca_file}
+    cluster.start()
+    context = ssl.create_default_context(cafile=authority.ca_file)
+    connection = socket.create_connection((HOST, cluster.http_ports["A"]))
+    with context.wrap_socket(connection, server_hostname=HOST, do_handshake_on_connect=False) as https:
+        https.setblocking(False)
+        for _ in range(3):
+            with pytest.raises(ssl.SSLWantReadError):
+                https.do_handshake()
+            assert cluster.client("A", **cluster.credentials).ping()  # A later handshake on the client port completes.
+
+
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_curl_command_that_init_prints_scrapes_the_new_node(make_cluster, tmp_path):
@@ -202,7 +219,7 @@ def test_the_curl_command_that_init_prints_scrapes_the_new_node(make_cluster, tm
     cluster.credentials |= {"username": "metrics", "password": password}
     cluster.http_ports = {}  # The address comes from the config file.
     cluster.start(config=out / "node-A/kvnode.toml")
-    (curl,) = [line for line in printed.decode().splitlines() if line.startswith("  curl ")]
+    (curl,) = [line for line in printed.decode().splitlines() if "| curl " in line]
     assert "# TYPE kvnode_" in subprocess.check_output(curl + " -sSf --noproxy '*'", shell=True, text=True)
     with pytest.raises(redis.exceptions.NoPermissionError):
         cluster.client("A", **cluster.credentials).get("key")

@@ -1167,4 +1167,8 @@ TABLE = {
     "M443": Row(
         _in("cluster/test_import_mistakes", "test_an_export_does_not_replace_a_database_file"), unseen=TESTS_ONLY
     ),
+    "M444": Row(
+        _in("cluster/test_http_access", "test_https_handshakes_run_only_within_the_time_share_of_the_http_port"),
+        unseen=TESTS_ONLY,
+    ),
 }

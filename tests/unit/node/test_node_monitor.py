@@ -37,6 +37,20 @@ def test_each_command_is_shown_once_and_only_at_its_clients_node(id):
     assert [lines(other) for other in watching.values()] == [[], []]
 
 
+def test_it_continues_across_a_leader_change_and_shows_a_waiting_command_once():
+    cluster = led_by("A")
+    watching = {each: watch(cluster.client(each)) for each in "BC"}
+    waiting = cluster.client("C")
+    assert pipeline(waiting, "BLPOP q 0") == []
+    cluster.crash("A")
+    cluster.elect("B")
+    assert cluster.client("B").ask("RPUSH q job") == 1
+    cluster.run(500)
+    assert waiting.take() == [[b"q", b"job"]]
+    assert commands(watching["B"]) == ['"RPUSH" "q" "job"']
+    assert commands(watching["C"]) == ['"BLPOP" "q" "0"']
+
+
 def test_it_needs_no_leader():
     cluster = Cluster(down="BC")
     monitor = watch(cluster.client("A"))
