@@ -170,6 +170,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     assert len(node.addresses) == 1, "no other member may supply its log"
 
 
+@pytest.mark.long
 def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """The member is stale because it was restored from an earlier backup, so the others refuse it."""
     cluster = started(make_cluster())

@@ -2,6 +2,8 @@
 
 from itertools import chain
 
+import pytest
+
 from kvnode.store.digest import digest
 from kvnode.store.view import View
 from tests.cluster.conftest import started
@@ -10,6 +12,7 @@ from tests.evaluating import Leader, drain
 COUNT = 60_000
 
 
+@pytest.mark.long
 def test_the_digest_of_large_collections_is_that_of_the_interpreted_store(make_cluster):
     client, reference = started(make_cluster("A")).client("A"), Leader()
     for start in range(0, COUNT, 500):

@@ -53,6 +53,7 @@ def run(cluster: Cluster, command: str, into: str = "", **variables: str) -> tup
     return done.returncode, done.stdout, done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", COMMANDS)
 def test_the_state_of_standard_files_changes_no_exit_code(cluster: Cluster, command: str) -> None:
     assert run(cluster, command, "| true") == (0, "", "")

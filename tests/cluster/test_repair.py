@@ -314,6 +314,7 @@ def test_the_member_dies_in_between_and_comes_back(cluster: Cluster) -> None:
     check_whole(cluster, stopped)
 
 
+@pytest.mark.long
 def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> None:
     stopped, leader = stop_and_damage(cluster)
     other = next(id for id in cluster.running if id != leader)
@@ -337,6 +338,7 @@ def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> Non
 # Looking at nodes that run
 
 
+@pytest.mark.long
 def test_directories_in_use_are_in_order(cluster: Cluster) -> None:
     with load(cluster, "key", pipeline=8, value_bytes=500) as writers:
         for _ in range(3):

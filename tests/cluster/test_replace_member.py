@@ -90,6 +90,7 @@ def follow_procedure(cluster: Machines, id: str) -> None:
     assert cluster.info(id)["may_vote"] == 1
 
 
+@pytest.mark.long
 def test_a_dead_follower_and_a_dead_leader_are_replaced_under_load(
     machines: Machines, make_cluster: MakeCluster
 ) -> None:

@@ -422,6 +422,7 @@ def forge_and_start(cluster: FaultyCluster, id: str, part: float, *, rules: str 
     assert "set aside: this log is not the cluster's" in cluster.log_text(id)[said_before:]
 
 
+@pytest.mark.long
 def test_another_history_with_right_checksums(cluster: FaultyCluster) -> None:
     """What differs from the majority is not believed: the node sets itself aside, and is sent what the others have."""
     told = fill(cluster)

@@ -66,6 +66,7 @@ def test_all_is_written_down_and_holds_on_a_network_without_faults(cluster: Tort
     assert len(entries) > 300
 
 
+@pytest.mark.long
 def test_all_holds_when_a_node_is_killed_and_the_leader_is_cut_off(cluster: TorturedCluster) -> None:
     with fleet_of(cluster) as fleet:
         answered(fleet, 200)
@@ -82,6 +83,7 @@ def test_all_holds_when_a_node_is_killed_and_the_leader_is_cut_off(cluster: Tort
     judge.check_overdue(fleet.shared.overdue, [])
 
 
+@pytest.mark.long
 def test_a_process_asks_nothing_after_an_unknown_outcome_but_what_had_left_with_it(cluster: TorturedCluster) -> None:
     with fleet_of(cluster) as fleet:
         for _ in range(3):
@@ -102,6 +104,7 @@ def test_a_process_asks_nothing_after_an_unknown_outcome_but_what_had_left_with_
     assert unknown
 
 
+@pytest.mark.long
 def test_calls_at_a_node_that_stands_still_end_in_time_and_are_noted(cluster: TorturedCluster) -> None:
     with fleet_of(cluster, answer_s_max=1.0) as fleet:
         answered(fleet, 100)

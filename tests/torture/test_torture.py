@@ -53,6 +53,7 @@ def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path) ->
     assert not [each for each in tmp_path.iterdir() if each.name.startswith("cluster")]
 
 
+@pytest.mark.long
 def test_every_fault_happens_and_heals(tmp_path: Path, library: Path) -> None:
     """Each line of the table, so many at a time."""
     kinds = sorted(FAULTS)
@@ -201,6 +202,7 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
             judge.check_history(history, 0, [*entries[:lost], (lost + 1, ("NOOP",)), *entries[lost + 1 :]], [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("garbled", "found"),
     [

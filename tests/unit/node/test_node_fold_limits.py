@@ -134,9 +134,13 @@ WORKLOADS: dict[str, tuple[Callable[[], Iterable[Entry]], int]] = {
     "name chain": (name_chain, 100),
     "rotation": (rotation, 10),
 }
+SLOW_WORKLOADS = ("busy key", "busy string", "tiny keys", "tiny hashes", "name chain")
+"""These have tens of thousands of entries, and tracemalloc slows down every allocation."""
 
 
-@pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.parametrize(
+    "workload", [pytest.param(name, marks=[pytest.mark.long] if name in SLOW_WORKLOADS else []) for name in WORKLOADS]
+)
 def test_memory_and_temporary_files_are_bounded(workload: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     set_limits(monkeypatch, 256 * KIB, 256 * KIB, 16 * KIB, 16)
     log, batch = WORKLOADS[workload]

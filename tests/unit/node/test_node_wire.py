@@ -8,7 +8,7 @@ from typing import Any, get_type_hints
 
 import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode.log.record import encode as encode_record
@@ -104,14 +104,14 @@ JUNK = [None, True, False, 0, -1, 2**63, 2**64 - 1, 1.0, "1", b"1", [], [1], {},
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if fields(kind)], ids=lambda kind: kind.__name__)
+@settings(max_examples=5)
 @given(data=st.data())
 def test_a_field_of_a_wrong_type_or_out_of_range_is_refused(kind: type[Any], data: st.DataObject) -> None:
-    good = array(data.draw(message_of(kind)))
-    position = data.draw(st.integers(1, len(good) - 1))
-    hint = get_type_hints(kind)[fields(kind)[position - 1].name]
-    junk = data.draw(st.sampled_from([value for value in JUNK if not _fits(value, hint)]))
-    with pytest.raises(FrameError, match=kind.__name__):
-        wire.decode(msgpack.packb([*good[:position], junk, *good[position + 1 :]]))
+    good, hints = array(data.draw(message_of(kind))), get_type_hints(kind)
+    for position, field in enumerate(fields(kind), start=1):
+        for junk in (value for value in JUNK if not _fits(value, hints[field.name])):
+            with pytest.raises(FrameError, match=kind.__name__):
+                wire.decode(msgpack.packb([*good[:position], junk, *good[position + 1 :]]))
 
 
 def _fits(value: Any, hint: Any) -> bool:
@@ -123,11 +123,13 @@ def _fits(value: Any, hint: Any) -> bool:
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
+@settings(max_examples=5)
 @given(data=st.data())
 def test_a_missing_field_is_refused(kind: type[Any], data: st.DataObject) -> None:
     good = array(data.draw(message_of(kind)))
-    with pytest.raises(FrameError):
-        wire.decode(msgpack.packb(good[: data.draw(st.integers(0, len(good) - 1))]))
+    for length in range(len(good)):
+        with pytest.raises(FrameError):
+            wire.decode(msgpack.packb(good[:length]))
 
 
 @pytest.mark.parametrize("code", [-1, len(wire._TYPES), 10**6, None, "0", 0.0, True, [0], b"\x00"])

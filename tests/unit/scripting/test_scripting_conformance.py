@@ -107,7 +107,11 @@ LARGE_DOCUMENTS = {
 
 
 @pytest.mark.parametrize("shape", LARGE_DOCUMENTS)
-@pytest.mark.parametrize("convert", ["", "t = cmsgpack.pack(t) t = cmsgpack.unpack(t)"], ids=["json", "msgpack"])
+@pytest.mark.parametrize(
+    "convert",
+    ["", pytest.param("t = cmsgpack.pack(t) t = cmsgpack.unpack(t)", marks=pytest.mark.long)],
+    ids=["json", "msgpack"],
+)
 def test_a_megabyte_of_json_fits_the_default_memory_limit(
     redis: RealRedis, scripts: Scripts, shape: str, convert: str
 ) -> None:
