@@ -204,7 +204,9 @@ class Follower:
     def _on_conflict_hint(self, sender: str, back_up: m.ConflictHint) -> None:
         raft = self.raft
         end = raft.index.end_at_or_before(back_up.at_or_before, back_up.term_there)
-        if end < raft.commit_seq:
+        # If no record here fits the hint, `end` is the base. That is the commit index if the log is only a checkpoint.
+        is_before_base = end > back_up.at_or_before or raft.index.term_at(end) > back_up.term_there
+        if end < raft.commit_seq or is_before_base:
             # The hint is probably stale. If it keeps recurring, the leader has lost entries that are committed here.
             self._hints_below_commit += 1
             if self._hints_below_commit >= HINTS_BELOW_COMMIT_MAX:

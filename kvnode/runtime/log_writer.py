@@ -95,11 +95,14 @@ class LogWriter:
         log: WriteAheadLog | DamagedLog,
         post_all: Callable[[list[Event]], None],
         clock: Callable[[], float] = time.monotonic,
+        stop_checkpoints: Callable[[], None] = lambda: None,
     ) -> None:
+        """`stop_checkpoints` returns once no other process can write a checkpoint."""
         self._log = log
         self._reserved = log if isinstance(log, WriteAheadLog) else None
         self._post_all = post_all
         self._clock = clock
+        self._stop_checkpoints = stop_checkpoints
         self.rest_s = 0.0
         self._unmarked_since_s: float | None = None  # When the durable marker fell behind the log.
         self._is_full = self._is_low = False
@@ -130,6 +133,9 @@ class LogWriter:
         began_s = self._clock() if nobody_waits else 0.0
         events: list[Event] = []
         for op in ops:
+            if isinstance(op, TruncateDivergedLog):
+                # Safety: A running build could otherwise save the diverged state after its checkpoints are deleted.
+                self._stop_checkpoints()
             frees_space = isinstance(op, CompactLog)
             if frees_space:
                 self._look_at_s = 0.0

@@ -82,7 +82,8 @@ class Runtime:
             self.hub.node.sessions.stats.errors.take(PROGRESS.errors)
         self.over = self.loop.create_future()
         self._log = log
-        self._writer = Worker("log writer", LogWriter(log, self._post_from_thread), self._fail_from_thread)
+        writer = LogWriter(log, self._post_from_thread, stop_checkpoints=self._stop_checkpoints)
+        self._writer = Worker("log writer", writer, self._fail_from_thread)
         self._reader = Worker("log reader", LogReader(log, self._post_from_thread), self._fail_from_thread)
         self._checkpoint_process = CheckpointProcess(
             log.directory, self.config.checkpoint_min_bytes, self._post_from_thread
@@ -119,9 +120,13 @@ class Runtime:
         await asyncio.to_thread(self._close_log)
         self.hub.events.clear()
 
-    def _close_log(self) -> None:
+    def _stop_checkpoints(self) -> None:
+        """Kill the checkpoint process and wait for it. This can block, so it must not run on the event loop."""
         self._checkpoint_process.end()
         self._checkpoint_worker.stop()
+
+    def _close_log(self) -> None:
+        self._stop_checkpoints()
         self._reader.stop()
         self._writer.stop()
         self._log.close()

@@ -1171,4 +1171,12 @@ TABLE = {
         _in("cluster/test_http_access", "test_https_handshakes_run_only_within_the_time_share_of_the_http_port"),
         unseen=TESTS_ONLY,
     ),
+    "M445": Row(
+        _in("unit/node/test_node_stale_directories", "test_a_diverged_member_with_only_a_checkpoint_resyncs"),
+        unseen=TESTS_ONLY,
+    ),
+    "M446": Row(
+        _in("unit/test_runtime_disk", "test_a_checkpoint_that_is_finished_as_a_resync_begins_is_deleted"),
+        unseen=NO_RUNTIME,
+    ),
 }

@@ -14,9 +14,10 @@ import pytest
 import structlog.testing
 
 from kvnode.config import Config
+from kvnode.log.checkpoint import Checkpoint, checkpoint_seqs, write_checkpoint
 from kvnode.log.errors import DiskError
 from kvnode.log.identity import cluster_id
-from kvnode.log.mark import decode_mark
+from kvnode.log.mark import RecordEnd, decode_mark
 from kvnode.log.record import Record
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
@@ -310,6 +311,21 @@ def test_a_log_that_is_set_aside_while_the_disk_is_full() -> None:
     assert rig.pause() == [("on_set_aside", (records[0].last_seq,)), ROOM]
     assert rig.records() == raws(records[:1])
     assert rig.log.identity.set_aside == "why"
+
+
+def test_a_checkpoint_that_is_finished_as_a_resync_begins_is_deleted() -> None:
+    rig, records = Rig(), chain(3)
+    rig.perform(*appends(records))
+    written: list[Checkpoint] = []
+
+    def finish_the_checkpoint_and_exit() -> None:
+        end = RecordEnd(records[-1].last_seq, records[-1].term, records[-1].checksum)
+        written.append(write_checkpoint(rig.disk, DIRECTORY, cluster_id(MEMBERS), end, 0, []))
+
+    rig.writing = LogWriter(rig.log, rig.events.extend, stop_checkpoints=finish_the_checkpoint_and_exit)
+    rig.perform(TruncateDivergedLog(records[0].last_seq, "why"))
+    assert len(written) == 1
+    assert checkpoint_seqs(rig.disk, DIRECTORY) == []
 
 
 def test_ballots_stay_in_order_and_before_the_records_of_their_term() -> None:

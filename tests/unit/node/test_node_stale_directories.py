@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
+from kvnode.log.directory import segment_paths
 from kvnode.node.wire import StandAside
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, Host, led_by
+from tests.unit.node.small_cluster import DIRECTORY, Cluster, Host, led_by
 
 OLD, FORGOTTEN = b"old", b"forgotten"
 
@@ -91,6 +92,31 @@ def test_who_was_not_set_back_tells_nothing_until_it_has_what_the_majority_has(
     assert cluster.client("C").ask("GET k") == b"new"
     assert cluster.hosts["C"].life == 3
     assert cluster.hosts["A"].life == cluster.hosts["B"].life == 2
+
+
+@pytest.mark.parametrize(("records", "entries"), [(0, 1), (5, 1), (40, 1), (8, 9)])
+def test_a_diverged_member_with_only_a_checkpoint_resyncs(records: int, entries: int) -> None:
+    """Its log is empty, so the leader's conflict hints point before the start of that log."""
+    cluster = led_by("C")
+    write(cluster, OLD, 10, 1)
+    copies = {id: cluster.hosts[id].disk.copy() for id in "AB"}
+    write(cluster, FORGOTTEN, 12, 1)
+    assert "started" in str(cluster.client("C").ask("BGSAVE"))
+    cluster.run(500)
+    cluster.crash(*"ABC")
+    for id, disk in copies.items():
+        cluster.hosts[id].disk = disk
+    disk = cluster.hosts["C"].disk
+    for _, path in segment_paths(disk, DIRECTORY):
+        disk.unlink(path)
+    cluster.start("A", "B")
+    cluster.elect("A")
+    write(cluster, OLD, records, entries)
+    cluster.start("C")
+    index = cluster["C"].raft.index
+    assert index.base_seq == index.last_seq > 20
+    assert heard(cluster, "C", 6000) - {"-CLUSTERDOWN"} == {OLD}
+    assert is_one(cluster, "A", "B", "C")
 
 
 def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
