@@ -13,11 +13,12 @@ from pathlib import Path
 
 import click
 
+from tests.mutants.known_seeds import SEEDS_MAX, record_seeds
 from tests.mutants.patch import read_patches
 from tests.mutants.report import render
 from tests.mutants.table import TABLE
 from tests.mutants.tree import Children
-from tests.mutants.trial import SEEDS_MAX, TrialError, Verdict, check_unchanged, try_mutant
+from tests.mutants.trial import TrialError, Verdict, check_unchanged, try_mutant
 
 HELP = """Run the given mutants (for example M05), or all of them with --all.
 
@@ -32,10 +33,13 @@ that should catch it, then runs simulator seeds until the first violation. It re
 @click.option("--list", "lists", is_flag=True, help="List the mutants and exit.")
 @click.option("--jobs", default=os.cpu_count() or 1, show_default=True, help="Mutants to run in parallel.")
 @click.option("--seeds", default=SEEDS_MAX, show_default=True, help="Maximum simulator seeds per mutant; 0 skips them.")
+@click.option("--record", is_flag=True, help="Save the seeds that catch mutants, so that later runs try them first.")
 @click.option(
     "--report", type=click.Path(path_type=Path, dir_okay=False), help="Write the report to this file, not stdout."
 )
-def main(mutants: tuple[str, ...], takes_all: bool, lists: bool, jobs: int, seeds: int, report: Path | None) -> None:
+def main(
+    mutants: tuple[str, ...], takes_all: bool, lists: bool, jobs: int, seeds: int, record: bool, report: Path | None
+) -> None:
     patches = read_patches()
     if lists:
         for patch in patches.values():
@@ -54,8 +58,10 @@ def main(mutants: tuple[str, ...], takes_all: bool, lists: bool, jobs: int, seed
             trials = [pool.submit(try_mutant, children, patches[id], TABLE[id], seeds, _say) for id in ids]
             try:
                 for trial in as_completed(trials):
-                    verdicts.append(trial.result())
-                    _say(f"{len(verdicts)} of {len(ids)} done: {verdicts[-1]}")
+                    verdicts.append(verdict := trial.result())
+                    _say(f"{len(verdicts)} of {len(ids)} done: {verdict}")
+                    if record and verdict.violation is not None:
+                        record_seeds({verdict.patch.id: verdict.seed})
             except BaseException:
                 _stop(children, trials)
                 raise

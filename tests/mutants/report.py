@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from statistics import median
 
-from tests.mutants.trial import FIRST_SEED, Verdict
+from tests.mutants.trial import Verdict
 from tests.simulation.report import revision
 
 HEAD = """| Mutant | Description | Caught by | Test time (s) | Simulator | Simulator time (s) |
@@ -17,11 +16,10 @@ def render(verdicts: Iterable[Verdict]) -> str:
     """Return a summary line, the results table and the list of surviving mutants."""
     rows = sorted(verdicts, key=lambda verdict: verdict.patch.number)
     caught = [verdict for verdict in rows if verdict.test]
-    seeds = [verdict.seeds for verdict in rows if verdict.violation]
+    simulated = [verdict for verdict in rows if verdict.seeds]
     lines = [f"At revision {revision()}, the tests caught {len(caught)} of {len(rows)} mutants"]
-    if seeds:
-        lines[0] += f". The simulator caught {len(seeds)}, after a median of {median(seeds):.0f} seeds"
-        lines[0] += f" (maximum {max(seeds)}), starting at seed {FIRST_SEED}"
+    if simulated:
+        lines[0] += f". The simulator caught {sum(bool(each.violation) for each in simulated)} of {len(simulated)}"
     lines[0] += "."
     lines += ["", HEAD + "\n".join(map(_row, rows)), ""]
     survivors = [verdict for verdict in rows if verdict.survives]
@@ -43,7 +41,7 @@ def _row(verdict: Verdict) -> str:
         simulator = f"skipped: {verdict.row.unseen}"
     elif verdict.seeds:
         seeds_s = f"{verdict.seeds_s:.1f}"
-        simulator = f"{verdict.seeds} seeds: {_first_line(verdict.violation)}" if verdict.violation else ""
+        simulator = f"seed {verdict.seed}: {_first_line(verdict.violation)}" if verdict.violation else ""
         simulator = simulator or f"**not caught in {verdict.seeds} seeds**"
     cells = (f"{patch.id} {patch.name}", patch.why, caught, f"{verdict.tests_s:.1f}", simulator, seeds_s)
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"

@@ -1,4 +1,4 @@
-"""Run simulator seeds in order until the first violation: python -m tests.mutants.seeds FIRST COUNT.
+"""Run simulator seeds in order until the first violation: python -m tests.mutants.seeds SEED...
 
 Prints one line of JSON with the number of seeds run and the violation, or null if there was none. This runs as a
 separate process so that it imports the mutated copy of the source.
@@ -21,13 +21,13 @@ class Overtime(Exception):
     """A seed exceeded its time limit."""
 
 
-def main(first: int, count: int) -> None:
+def main(seeds: list[int]) -> None:
     signal.signal(signal.SIGALRM, _on_alarm)
     violation = None
     done = 0
-    while done < count and violation is None:
+    while done < len(seeds) and violation is None:
         signal.alarm(SEED_S_MAX)
-        violation = run(first + done).violation
+        violation = run(seeds[done]).violation
         signal.alarm(0)
         done += 1
     print(json.dumps({"seeds": done, "violation": violation}))
@@ -38,4 +38,4 @@ def _on_alarm(number: int, frame: FrameType | None) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]))
+    main([int(seed) for seed in sys.argv[1:]])

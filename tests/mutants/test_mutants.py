@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.mutants.known_seeds import FIRST_SEED, SEEDS_MAX, read_known_seeds, record_seeds, seeds_to_try
 from tests.mutants.patch import PATCHES, DoesNotApply, Hunk, Patch, read_patches
 from tests.mutants.report import render
 from tests.mutants.table import TABLE
 from tests.mutants.tree import ROOT, Children
-from tests.mutants.trial import FIRST_SEED, Verdict, try_mutant
+from tests.mutants.trial import Verdict, try_mutant
 from tests.simulation import test_simulation
 
 TRIED_HERE = ("M01", "M04", "M05", "M07", "M09", "M12", "M14", "M26", "M63", "M69")
@@ -95,13 +96,29 @@ def test_a_mutant_that_cannot_be_imported_is_not_caught() -> None:
 
 def test_report_is_a_markdown_table() -> None:
     patch, row = MUTANTS["M05"], TABLE["M05"]
-    text = render([Verdict(patch, row, test="tests/a.py::test_b", tests_s=1.25, seeds=7, violation="S3 | what\nwhere")])
+    text = render([Verdict(patch, row, "tests/a.py::test_b", 1.25, seeds=1, seed=7, violation="S3 | what\nwhere")])
     assert "| M05 commit old terms by count |" in text
-    assert "| `a.py::test_b` | 1.2 | 7 seeds: S3 \\| what |" in text
+    assert "| `a.py::test_b` | 1.2 | seed 7: S3 \\| what |" in text
 
 
 def test_first_seed_matches_the_simulation_suite() -> None:
     assert FIRST_SEED == test_simulation.FIRST_SEED
+
+
+def test_a_known_seed_is_tried_first_and_only_once(tmp_path: Path) -> None:
+    (file := tmp_path / "known.json").write_text("{}")
+    record_seeds({"M100": FIRST_SEED + 500, "M20": FIRST_SEED}, file)
+    record_seeds({"M20": FIRST_SEED + 1}, file)
+    known = read_known_seeds(file)
+    assert list(known) == ["M20", "M100"]
+    orders = {id: [seed - FIRST_SEED for seed in seeds_to_try(known.get(id), 3)] for id in ("M01", "M20", "M100")}
+    assert orders == {"M01": [0, 1, 2], "M20": [1, 0, 2], "M100": [500, 0, 1]}
+
+
+def test_known_seeds_are_among_those_that_a_search_tries() -> None:
+    for id, seed in read_known_seeds().items():
+        assert TABLE[id].unseen is None, id
+        assert 0 <= seed - FIRST_SEED < SEEDS_MAX, id
 
 
 def test_patch_paths_stay_inside_the_tree() -> None:

@@ -1,4 +1,4 @@
-"""Runs one mutant to find which test fails and how many seeds the simulator needs to catch it."""
+"""Runs one mutant to find which test fails and which simulator seed catches it."""
 
 from __future__ import annotations
 
@@ -9,13 +9,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from tests.mutants.known_seeds import SEEDS_MAX, read_known_seeds, seeds_to_try
 from tests.mutants.patch import DoesNotApply, Patch
 from tests.mutants.table import Row
-from tests.mutants.tree import Children, Finished, copied_tree
+from tests.mutants.tree import ROOT, Children, Finished, copied_tree
 
-FIRST_SEED = 1_000_000
-"""The test suite's first seed. A mutant that is caught within 1,000 seeds therefore also fails the suite."""
-SEEDS_MAX = 2_000
 TESTS_S_MAX = 300.0
 UNCHANGED_TEST_S = 5.0
 """Additional time for each test on the unmodified source, where the tests of all mutants run in one process."""
@@ -32,8 +30,8 @@ class TrialError(Exception):
 class Verdict:
     """The result of running one mutant.
 
-    `test` is the first test that failed, if any. `seeds` is the number of simulator seeds run, and `violation` is the
-    failure in the last one, if any. `trouble` is set to the reason if the mutant could not be run.
+    `test` is the first test that failed, if any. `seeds` is the number of simulator seeds run, `seed` is the last one,
+    and `violation` is its failure, if any. `trouble` is set to the reason if the mutant could not be run.
     """
 
     patch: Patch
@@ -41,6 +39,7 @@ class Verdict:
     test: str | None = None
     tests_s: float = 0.0
     seeds: int = 0
+    seed: int = 0
     violation: str | None = None
     seeds_s: float = 0.0
     trouble: str | None = None
@@ -57,7 +56,7 @@ class Verdict:
         caught = f"caught by {self.test}" if self.test else "SURVIVED its tests"
         text = f"{self.patch.id} {self.patch.name}: {caught} ({self.tests_s:.1f} s)"
         if self.seeds:
-            seen = f"caught after {self.seeds} seeds" if self.violation else f"not caught in {self.seeds} seeds"
+            seen = f"caught by seed {self.seed}" if self.violation else f"not caught in {self.seeds} seeds"
             text += f"; simulator: {seen} ({self.seeds_s:.1f} s)"
         return text
 
@@ -75,8 +74,10 @@ def try_mutant(
             verdict = _run_tests(children, root, Verdict(patch, row))
             if seeds_max and row.unseen is None:
                 tell(f"{verdict}; running the simulator")
-                verdict = _run_seeds(children, root, verdict, seeds_max)
-            return verdict
+                verdict = _search_seeds(children, root, verdict, seeds_max)
+        if verdict.violation is not None:
+            _check_seed_unchanged(children, verdict.seed)
+        return verdict
     except (TrialError, DoesNotApply) as error:
         return Verdict(patch, row, trouble=str(error))
 
@@ -87,15 +88,27 @@ def _run_tests(children: Children, root: Path, verdict: Verdict) -> Verdict:
     return replace(verdict, test=test, tests_s=time.monotonic() - began)
 
 
-def _run_seeds(children: Children, root: Path, verdict: Verdict, seeds_max: int) -> Verdict:
+def _search_seeds(children: Children, root: Path, verdict: Verdict, seeds_max: int) -> Verdict:
     began = time.monotonic()
-    arguments = ["-m", "tests.mutants.seeds", str(FIRST_SEED), str(seeds_max)]
-    finished = children.run(arguments, root, SEEDS_S_MAX)
+    seeds = seeds_to_try(read_known_seeds().get(verdict.patch.id), seeds_max)
+    count, violation = _run_seeds(children, root, seeds)
+    return replace(verdict, seeds=count, seed=seeds[count - 1], violation=violation, seeds_s=time.monotonic() - began)
+
+
+def _check_seed_unchanged(children: Children, seed: int) -> None:
+    """A seed that also fails without the mutant has found a bug, and says nothing about the mutant."""
+    violation = _run_seeds(children, ROOT, [seed])[1]
+    if violation is not None:
+        raise TrialError(f"seed {seed} also fails on the unmodified source:\n{violation}")
+
+
+def _run_seeds(children: Children, root: Path, seeds: Iterable[int]) -> tuple[int, str | None]:
+    """Return the number of seeds that ran, and the violation in the last one, if any."""
+    finished = children.run(["-m", "tests.mutants.seeds", *map(str, seeds)], root, SEEDS_S_MAX)
     if finished.code != 0:
         raise TrialError(f"the simulator exited with code {finished.code}:\n{finished.output[-2000:]}")
     found = json.loads(finished.output.splitlines()[-1])
-    seeds_s = time.monotonic() - began
-    return replace(verdict, seeds=found["seeds"], violation=found["violation"], seeds_s=seeds_s)
+    return found["seeds"], found["violation"]
 
 
 def check_unchanged(children: Children, rows: Iterable[Row]) -> None:
