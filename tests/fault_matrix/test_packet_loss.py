@@ -91,7 +91,7 @@ def namespace() -> Iterator[Namespace]:
 
 
 def test_n09_lost_packets(make_cluster: MakeCluster, namespace: Namespace) -> None:
-    """Thirty of a hundred, both ways: there is progress."""
+    """The cluster keeps making progress, although TCP's retransmission delays cause elections and slow it down."""
     cluster: FaultyCluster = make_cluster("n09.packets", is_started=False, **PATIENT)
     cluster.host = INSIDE
     cluster.prefixes = dict.fromkeys(cluster.ids, namespace.enter)
@@ -100,7 +100,8 @@ def test_n09_lost_packets(make_cluster: MakeCluster, namespace: Namespace) -> No
         traffic.wait_for(100)
         namespace.lose(LOST_PERCENT, list(cluster.peer_ports.values()))
         try:
-            traffic.wait_for(scaled(60, 5000), scaled(60, 600))
+            for _ in range(scaled(1, 15)):
+                traffic.wait_for(60, 60)
             assert namespace.lost() > scaled(20, 1000)
         finally:
             namespace.heal()

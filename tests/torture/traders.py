@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from random import Random
 from typing import Any, NamedTuple
 
@@ -117,12 +118,15 @@ class Trader:
 
     async def _connect(self) -> Line | None:
         node = self._random.choice(sorted(self._addresses))
-        try:
+        line = None
+        with suppress(OSError, TimeoutError, Ended):
             async with asyncio.timeout(CONNECT_S):
                 line = Line(node, *await asyncio.open_connection(*self._addresses[node]))
-                return line if await line.greet() else None
-        except (OSError, TimeoutError, Ended):
-            return None
+                if await line.greet():
+                    return line
+        if line is not None:
+            line.writer.transport.abort()
+        return None
 
     async def _use(self, line: Line) -> None:
         """Until an answer does not come, or an outcome is unknown."""
