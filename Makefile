@@ -40,7 +40,7 @@ $(LINKED): $(READY)
 
 # Build and install a wheel as `pip install .` would, but with the locked versions. A test reuses the wheel.
 $(BUILT): $(READY) setup.py $(shell find kvnode kvclient -name '*.py' -o -name '*.lua' -o -path '*/static/*')
-	@echo "Building kvnode. With a C compiler, this takes 2 to 3 minutes." 1>&2
+	@echo "Building kvnode. With a C compiler, this takes 3 to 5 minutes." 1>&2
 	@rm -rf build $(LINKED) $(WHEEL)
 	@sed -e '/^ /d' -e 's/ *\\$$//' requirements.lock > $(VENV)/constraints.txt
 	@PIP_CONSTRAINT=$(VENV)/constraints.txt PIP_BUILD_CONSTRAINT=$(VENV)/constraints.txt \

@@ -17,7 +17,7 @@ from setuptools import Extension, setup
 
 COMPILED = {
     "kvnode": "invariant latencies packing record_head reply versions",
-    "kvnode/access": "patterns permissions",
+    "kvnode/access": "patterns permissions state",
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
