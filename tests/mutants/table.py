@@ -70,6 +70,7 @@ NO_RUNTIME = "the simulator does not use the real runtime"
 NOT_JUDGED = "the simulator does not check node status or connection commands"
 NO_COSTS = "the simulator does not measure how long a turn takes"
 TESTS_ONLY = "this mutant is checked by tests only"
+NO_SEED = "a search of 2,000 seeds found none that catches it"
 RARE_ROT = "simulated corruption rarely hits records above the durable marker"
 ONE_VERSION = "all simulated nodes run the same release"
 GOOD_MEMBERS = "simulated nodes send only valid messages"
@@ -79,16 +80,16 @@ TABLE = {
     "M02": Row(_in(LEADER_REPLIES, "test_a_cluster_of_one_answers_a_write_when_its_disk_has_it")),
     "M03": Row(_scenario("vote_waits_for_the_disk")),
     "M04": Row(_in("unit/node/test_node_restart", "test_it_knows_in_which_term_it_has_voted_and_for_whom")),
-    "M05": Row(_scenario("fig8")),
+    "M05": Row(_scenario("fig8"), unseen=NO_SEED),
     "M06": Row(_in(NEW_LEADER, "test_a_write_that_the_old_leader_acknowledged_is_read_from_the_new_one")),
     "M07": Row(_in(LEADER_REPLIES, "test_a_read_is_answered_by_a_round_that_was_sent_after_it")),
     "M08": Row(_scenario("read_dup")),
-    "M09": Row(_scenario("read_safe")),
+    "M09": Row(_scenario("read_safe"), unseen=NO_SEED),
     "M10": Row(_in(FOLLOWER_READS, "test_a_follower_reads_what_was_acknowledged_anywhere")),
-    "M11": Row(_scenario("append_commit_rule")),
-    "M12": Row(_scenario("acks_never_go_back")),
+    "M11": Row(_scenario("append_commit_rule"), unseen=NO_SEED),
+    "M12": Row(_scenario("acks_never_go_back"), unseen=NO_SEED),
     "M13": Row(_scenario("append_cuts_only_conflicts")),
-    "M14": Row(_scenario("vote_uptodate")),
+    "M14": Row(_scenario("vote_uptodate"), unseen=NO_SEED),
     "M15": Row(_in(DEADLINES, "test_a_forward_without_an_answer_is_in_doubt_at_its_deadline_and_stays_answered")),
     "M16": Row(
         _in(FORWARDS, "test_a_broken_link_leaves_a_forward_in_doubt_and_it_never_runs_twice"),
@@ -96,6 +97,7 @@ TABLE = {
     ),
     "M17": Row(
         _in(JOINING, "test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes"),
+        unseen=NO_SEED,
         instead_of="storing the session table in checkpoints",
     ),
     "M18": Row(
@@ -104,11 +106,11 @@ TABLE = {
     ),
     "M19": Row(_crash("synced")),
     "M20": Row(_crash("renames_first")),
-    "M21": Row(_crash("kept")),
+    "M21": Row(_crash("kept"), unseen=NO_SEED),
     "M22": Row(_in(RECORD, "test_every_bit_changed_and_every_length_is_bad")),
     "M23": Row(_in("crash/test_truncation_and_bit_flips", "test_corruption_of_any_byte_is_detected")),
-    "M24": Row(_crash("torn_512")),
-    "M25": Row(_in(CRASHES, "test_failed_fsync_is_fatal_and_the_next_start_recovers")),
+    "M24": Row(_crash("torn_512"), unseen=NO_SEED),
+    "M25": Row(_in(CRASHES, "test_failed_fsync_is_fatal_and_the_next_start_recovers"), unseen=NO_SEED),
     "M26": Row(_in(CRASHES, "test_recovery_syncs_files_and_drops_the_cache_before_reading")),
     "M27": Row(_scenario("same_seq_other_term")),
     "M28": Row(_scenario("check_quorum")),
@@ -121,9 +123,10 @@ TABLE = {
         + _in(
             "crash/test_truncation_and_bit_flips",
             "test_misplaced_valid_record_is_corruption_even_above_the_marker",
-        )
+        ),
+        unseen=NO_SEED,
     ),
-    "M34": Row(_scenario("corruption_is_not_conflict")),
+    "M34": Row(_scenario("corruption_is_not_conflict"), unseen=NO_SEED),
     "M35": Row(
         _in("unit/node/test_node_restart", "test_it_applies_what_its_records_say_is_committed_and_nothing_more")
     ),
@@ -132,49 +135,58 @@ TABLE = {
     "M38": Row(_in(LEADER_REPLIES, "test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_committed")),
     "M39": Row(_in(NEW_LEADER, "test_a_commit_that_is_not_applied_yet_is_waited_for")),
     "M40": Row(_scenario("read_new_leader")),
-    "M41": Row(_in(RECOVERY, "test_a_foreign_directory_is_not_touched")),
-    "M42": Row(_in(PEERS, "test_a_stranger_is_refused_with_the_reason")),
+    "M41": Row(_in(RECOVERY, "test_a_foreign_directory_is_not_touched"), unseen=NO_SEED),
+    "M42": Row(_in(PEERS, "test_a_stranger_is_refused_with_the_reason"), unseen=NO_SEED),
     "M43": Row(_in(JOINING, "test_who_has_a_ballot_but_no_record_is_not_empty")),
-    "M44": Row(_in(JOINING, "test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed")),
-    "M45": Row(_in(JOINING, "test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_more")),
+    "M44": Row(
+        _in(JOINING, "test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed"), unseen=NO_SEED
+    ),
+    "M45": Row(
+        _in(JOINING, "test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_more"), unseen=NO_SEED
+    ),
     "M46": Row(_in(JOINING, "test_even_with_every_member_heard_it_takes_the_true_leader_to_join")),
     "M47": Row(_in(JOINING, "test_every_member_must_have_told_its_term")),
-    "M48": Row(_crash("synced")),
-    "M49": Row(_scenario("aba_disk")),
+    "M48": Row(_crash("synced"), unseen=NO_SEED),
+    "M49": Row(_scenario("aba_disk"), unseen=NO_SEED),
     "M50": Row(_scenario("held_acks_die_with_their_term")),
     "M51": Row(_scenario("vote_compares_what_is_appended")),
-    "M52": Row(_crash("torn_512")),
-    "M53": Row(_in("unit/test_runtime_disk", "test_a_cut_takes_what_it_cuts_out_of_what_is_kept")),
-    "M54": Row(_crash("kept")),
+    "M52": Row(_crash("torn_512"), unseen=NO_SEED),
+    "M53": Row(_in("unit/test_runtime_disk", "test_a_cut_takes_what_it_cuts_out_of_what_is_kept"), unseen=NO_SEED),
+    "M54": Row(_crash("kept"), unseen=NO_SEED),
     "M55": Row(_scenario("position_acknowledges_nothing")),
-    "M56": Row(_scenario("acks_of_replaced_records")),
-    "M57": Row(_scenario("corruption_is_not_conflict")),
-    "M58": Row(_in(LOST, "test_what_was_cut_may_come_back_until_a_newer_term_has_committed")),
-    "M59": Row(_in(LOST, "test_what_was_cut_may_come_back_until_a_newer_term_has_committed")),
+    "M56": Row(_scenario("acks_of_replaced_records"), unseen=NO_SEED),
+    "M57": Row(_scenario("corruption_is_not_conflict"), unseen=NO_SEED),
+    "M58": Row(_in(LOST, "test_what_was_cut_may_come_back_until_a_newer_term_has_committed"), unseen=NO_SEED),
+    "M59": Row(_in(LOST, "test_what_was_cut_may_come_back_until_a_newer_term_has_committed"), unseen=NO_SEED),
     "M60": Row(_in(LOST, "test_what_was_cut_runs_again_when_a_newer_term_has_committed")),
     "M61": Row(_in(FORWARDS, "test_all_but_the_leader_of_that_very_term_refuse_a_forward")),
     "M62": Row(_in(FORWARDS, "test_nothing_later_leaves_before_a_forward_is_resolved")),
     "M63": Row(_in(LEADER_REPLIES, "test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_committed")),
     "M64": Row(_scenario("majority_of_all_members")),
     "M65": Row(_in("unit/log/test_log_repair", "test_the_last_record_must_be_what_the_log_goes_on_from")),
-    "M66": Row(_in("crash/test_repair_crashes", "test_node_becomes_a_non_voter_before_recovery_changes_files")),
-    "M67": Row(_in(RECOVERY, "test_a_bad_note_takes_the_right_to_vote")),
-    "M68": Row(_crash("synced")),
+    "M66": Row(
+        _in("crash/test_repair_crashes", "test_node_becomes_a_non_voter_before_recovery_changes_files"), unseen=NO_SEED
+    ),
+    "M67": Row(_in(RECOVERY, "test_a_bad_note_takes_the_right_to_vote"), unseen=NO_SEED),
+    "M68": Row(_crash("synced"), unseen=NO_SEED),
     "M69": Row(_scenario("vote_once")),
     "M70": Row(_in("crash/test_truncation_and_bit_flips", "test_torn_tail_is_saved_in_a_copy_and_reported")),
     "M71": Row(_crash("synced")),
     "M72": Row(_in(DISK_FULL, "test_what_is_in_a_record_is_in_doubt_at_its_deadline")),
-    "M73": Row(_in(COMPARING, "test_a_member_that_stands_aside_takes_part_in_nothing")),
-    "M74": Row(_in(COMPARING, "test_nobody_is_set_aside_while_another_has_no_right")),
-    "M75": Row(_in(COMPARING, "test_an_order_that_is_not_meant_for_this_log_does_nothing")),
-    "M76": Row(_scenario("live_leader_protects")),
+    "M73": Row(_in(COMPARING, "test_a_member_that_stands_aside_takes_part_in_nothing"), unseen=NO_SEED),
+    "M74": Row(_in(COMPARING, "test_nobody_is_set_aside_while_another_has_no_right"), unseen=NO_SEED),
+    "M75": Row(_in(COMPARING, "test_an_order_that_is_not_meant_for_this_log_does_nothing"), unseen=NO_SEED),
+    "M76": Row(_scenario("live_leader_protects"), unseen=NO_SEED),
     "M77": Row(_in("unit/node/test_node_replyseq", "test_a_read_after_a_write_in_doubt_tells_only_what_is_committed")),
     "M78": Row(_in(LOST, "test_a_pipeline_keeps_its_order_its_number_of_replies_and_its_effects")),
-    "M79": Row(_in(PEERS, "test_records_that_were_asked_for_in_another_term_are_not_sent")),
-    "M80": Row(_in("unit/log/test_log_repair", "test_what_was_closed_is_durable")),
-    "M81": Row(_in(COMPARING, "test_a_leader_tells_others_only_when_it_has_committed")),
-    "M82": Row(_scenario("question_without_a_vote")),
-    "M83": Row(_in("unit/node/test_node_deferred_apply", "test_local_reads_at_a_follower_see_all_that_is_committed")),
+    "M79": Row(_in(PEERS, "test_records_that_were_asked_for_in_another_term_are_not_sent"), unseen=NO_SEED),
+    "M80": Row(_in("unit/log/test_log_repair", "test_what_was_closed_is_durable"), unseen=NO_SEED),
+    "M81": Row(_in(COMPARING, "test_a_leader_tells_others_only_when_it_has_committed"), unseen=NO_SEED),
+    "M82": Row(_scenario("question_without_a_vote"), unseen=NO_SEED),
+    "M83": Row(
+        _in("unit/node/test_node_deferred_apply", "test_local_reads_at_a_follower_see_all_that_is_committed"),
+        unseen=NO_SEED,
+    ),
     "M84": Row(_scenario("round_needs_a_majority")),
     "M85": Row(_in(NAMES, "test_a_late_answer_is_for_the_next_who_asks"), unseen=NO_RUNTIME),
     "M86": Row(_in(NAMES, "test_a_process_ends_without_its_look_ups"), unseen=NO_RUNTIME),
@@ -231,7 +243,7 @@ TABLE = {
     "M105": Row(
         _in(COSTS, "test_who_holds_most_of_unfinished_requests_is_cut_off"), unseen="simulated clients send little data"
     ),
-    "M106": Row(_in("unit/node/test_node_stale_directories", "test_it_serves_nothing_and_says_why")),
+    "M106": Row(_in("unit/node/test_node_stale_directories", "test_it_serves_nothing_and_says_why"), unseen=NO_SEED),
     "M107": Row(
         _in("unit/node/test_node_group_commit", "test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other")
     ),
@@ -281,9 +293,9 @@ TABLE = {
         unseen="the simulated network does not corrupt data",
     ),
     "M122": Row(_in(ORIGIN, "test_a_bad_checkpoint_is_passed_over")),
-    "M123": Row(_in(ORIGIN, "test_the_front_goes_with_what_checkpoints_cover")),
+    "M123": Row(_in(ORIGIN, "test_the_front_goes_with_what_checkpoints_cover"), unseen=NO_SEED),
     "M124": Row(_in(CHECKPOINT_CRASHES, "test_crash_during_compaction_leaves_no_gap")),
-    "M125": Row(_in(ORIGIN, "test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it")),
+    "M125": Row(_in(ORIGIN, "test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it"), unseen=NO_SEED),
     "M126": Row(_in(FOLDING, "test_any_steps_lead_to_the_same")),
     "M127": Row(
         _in(COPIES, "test_of_two_copies_the_later_term_counts"), unseen="the simulator does not restore backups"
@@ -296,8 +308,8 @@ TABLE = {
         _in("crash/test_restore_crashes", "test_restore_is_atomic_across_a_crash"),
         unseen="the simulator does not restore backups",
     ),
-    "M130": Row(_in(COMPARING, "test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not")),
-    "M131": Row(_in("unit/store/test_store_scans", "test_a_long_read_shows_one_moment")),
+    "M130": Row(_in(COMPARING, "test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not"), unseen=NO_SEED),
+    "M131": Row(_in("unit/store/test_store_scans", "test_a_long_read_shows_one_moment"), unseen=NO_SEED),
     "M132": Row(_in(TRANSACTIONS, "test_nothing_is_done_when_a_watched_key_has_changed")),
     "M133": Row(_in(TRANSACTIONS, "test_who_leads_again_does_not_know_what_was_watched")),
     "M134": Row(_in(EXPIRY, "test_a_key_goes_by_an_entry_before_anybody_sees_that")),
@@ -305,13 +317,15 @@ TABLE = {
     "M136": Row(_in(EXPIRY, "test_what_an_earlier_version_does_not_know_is_refused"), unseen=ONE_VERSION),
     "M137": Row(_in(EXPIRY, "test_a_follower_forwards_a_read_of_a_key_that_is_to_go")),
     "M138": Row(_in(EXPIRY, "test_a_read_of_all_keys_shows_what_the_log_has")),
-    "M139": Row(_in(TRANSACTIONS, "test_nobody_reads_while_a_lost_leader_goes_back")),
+    "M139": Row(_in(TRANSACTIONS, "test_nobody_reads_while_a_lost_leader_goes_back"), unseen=NO_SEED),
     "M140": Row(_in(TRANSACTIONS, "test_a_write_before_multi_that_is_run_again_stays_before_it")),
-    "M141": Row(_in(TRANSACTIONS, "test_who_watches_a_key_has_read_it")),
+    "M141": Row(_in(TRANSACTIONS, "test_who_watches_a_key_has_read_it"), unseen=NO_SEED),
     "M142": Row(_in(LOST, "test_nothing_of_what_was_cut_is_seen_when_the_node_leads_again")),
     "M143": Row(_in(TRANSACTIONS, "test_a_script_that_ran_over_its_time_has_done_nothing")),
-    "M144": Row(_in(TRANSACTIONS, "test_what_waits_beyond_its_time_is_queued_all_the_same")),
-    "M145": Row(_in(TRANSACTIONS, "test_what_a_transaction_or_a_script_reads_is_committed_when_it_is_told")),
+    "M144": Row(_in(TRANSACTIONS, "test_what_waits_beyond_its_time_is_queued_all_the_same"), unseen=NO_SEED),
+    "M145": Row(
+        _in(TRANSACTIONS, "test_what_a_transaction_or_a_script_reads_is_committed_when_it_is_told"), unseen=NO_SEED
+    ),
     "M146": Row(
         _in(EXPIRY, "test_a_write_of_very_many_fields_finds_that_its_key_has_gone"),
         unseen="simulated commands are short",

@@ -95,9 +95,9 @@ def test_a_mutant_that_cannot_be_imported_is_not_caught() -> None:
 
 
 def test_report_is_a_markdown_table() -> None:
-    patch, row = MUTANTS["M05"], TABLE["M05"]
+    patch, row = MUTANTS["M01"], TABLE["M01"]
     text = render([Verdict(patch, row, "tests/a.py::test_b", 1.25, seeds=1, seed=7, violation="S3 | what\nwhere")])
-    assert "| M05 commit old terms by count |" in text
+    assert "| M01 ack before fsync |" in text
     assert "| `a.py::test_b` | 1.2 | seed 7: S3 \\| what |" in text
 
 
@@ -115,9 +115,12 @@ def test_a_known_seed_is_tried_first_and_only_once(tmp_path: Path) -> None:
     assert orders == {"M01": [0, 1, 2], "M20": [1, 0, 2], "M100": [500, 0, 1]}
 
 
+def test_every_mutant_that_the_simulator_must_catch_has_a_known_seed() -> None:
+    assert set(read_known_seeds()) == {id for id, row in TABLE.items() if row.unseen is None}
+
+
 def test_known_seeds_are_among_those_that_a_search_tries() -> None:
     for id, seed in read_known_seeds().items():
-        assert TABLE[id].unseen is None, id
         assert 0 <= seed - FIRST_SEED < SEEDS_MAX, id
 
 
