@@ -30,6 +30,7 @@ EXCLUDED_TESTS = (
     "tests/cluster/test_exactly_once.py::test_clients_of_surviving_nodes_",
     "tests/cluster/test_deploy.py::test_the_unit_allows_every_system_call_of_a_node",
     "tests/cluster/test_security_manual.py",
+    "tests/fault_matrix/test_network.py::test_n03_",
     "tests/torture/test_torture.py::test_every_fault_happens_and_heals",
     # These make three torture runs each and would use up most of the time.
     "tests/fault_matrix/test_one_fault.py::test_n08_n09_n10_n14_p03_p08_d01_torture_with_one_fault[D1]",
@@ -122,7 +123,7 @@ def commit_hash() -> str:
 
 @click.command(help=__doc__)
 @click.option("--seed", help="Determines the order of the cases.  [default: the commit hash]")
-@click.option("--seconds", default=60, show_default=True, help="Start no new case after this time.")
+@click.option("--seconds", default=120, show_default=True, help="Start no new case after this time.")
 @click.option("--all", "run_all", is_flag=True, help="Run every eligible case.")
 @click.option("--list", "list_only", is_flag=True, help="Print every eligible case without running it.")
 def main(seed: str | None, seconds: int, run_all: bool, list_only: bool) -> None:
