@@ -69,7 +69,6 @@ def test_rolling_upgrade_from_0_2_0_under_load(make_cluster):
     assert "previous=1 version=2" in cluster.log_text("A")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("release", "version"), [("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)])
 def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster = start_release(make_cluster, release)

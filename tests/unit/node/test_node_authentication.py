@@ -240,7 +240,9 @@ def test_a_subscription_cannot_pass_to_a_user_who_may_not_have_it(id, login, sub
 
 def test_swapped_credentials_do_not_reach_the_acl_log():
     cluster = secured()
-    assert pipeline(cluster.client("A"), "AUTH admin-pw admin", "AUTH amdin admin-pw") == [WRONG, WRONG]
+    client = cluster.client("A")
+    assert pipeline(client, "AUTH admin-pw admin", "AUTH amdin admin-pw") == [WRONG, WRONG]
+    assert client.ask([b"AUTH", b"admin-pw", b""]) == WRONG
     entries = str(log_in(cluster, "A", "admin").ask("ACL LOG"))
     assert ("admin-pw" in entries, "amdin" in entries) == (False, True)
 
