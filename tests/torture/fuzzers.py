@@ -16,6 +16,7 @@ from typing import cast
 
 from kvnode.net.requests import REQUEST_BYTES_MAX
 from kvnode.node.sessions.gate import changes_user
+from kvnode.runtime.tls_connection import HANDSHAKE_RECORD
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Conversation, Unexpected
 from tests.torture.clients import AGAIN_S, CONNECT_S, POLL_S, Address, Overdue, Shared
@@ -156,6 +157,8 @@ class Fuzzer:
                 return  # After CLIENT REPLY OFF, no reply will ever make room.
             if not self._shared.is_paused and not talk.is_over and len(talk.asked) < DUE_MAX:
                 data = rest or talk.say(COMMANDS_MAX)
+                if not rest and not talk.count and data.startswith(HANDSHAKE_RECORD):
+                    continue  # The node would treat the connection as TLS, which the model does not cover.
                 end = random.randrange(len(data)) + 1 if random.random() < 0.2 else len(data)
                 data, rest = data[:end], data[end:]
                 line.send(data)
