@@ -58,7 +58,7 @@ def test_an_endless_writer_crashes_no_member(make_cluster: MakeCluster, name: st
         eventually(
             lambda id=id: cluster.info(id, "persistence")["checkpoint_seq"] >= last_seq,  # type: ignore[misc]
             f"{id} has written a checkpoint",
-            timeout_s=300,
+            timeout_s=900,  # The checkpoint process sleeps 90% of the time, and up to two builds are queued.
             poll_s=0.5,
         )
         assert MAXMEMORY < cluster.info(id, "memory")["used_memory_dataset"] < MAXMEMORY + 17 * MIB
