@@ -26,7 +26,7 @@ from benchmarks import page, results
 from benchmarks.bench import Bench
 from benchmarks.cases import CASES
 from benchmarks.load import LoadError, build
-from benchmarks.machine import busy_cores, describe
+from benchmarks.machine import busy_cores, cpu_time, describe
 from benchmarks.proof import LostWrites, Proof
 from benchmarks.results import Part
 from benchmarks.systems.install import NotInstalled, find_program, find_pysyncobj, find_valkey
@@ -121,7 +121,7 @@ def measure(bench: Bench, name: str) -> Part:
     home.mkdir()
     part = Part(describe(home, bench.rounds, bench.seconds, bench.peers))
     busy = busy_cores()
-    begin = time.monotonic()
+    begin, cpu = time.monotonic(), cpu_time()
     for item in CASES[name](replace(bench, home=home)):
         if isinstance(item, Proof):
             say(f"{name}: all {item.acknowledged:,} acknowledged writes are in the logs of a quorum")
@@ -132,6 +132,7 @@ def measure(bench: Bench, name: str) -> Part:
             part.samples.append(item)
     shutil.rmtree(home)
     part.taken["duration"] = f"{time.monotonic() - begin:.0f} s"
+    part.taken["steal"] = f"{cpu_time().steal_since(cpu):.0%}"
     part.taken["other_load"] = f"{max(busy, busy_cores()):.1f}"
     say(f"{name}: {part.taken['duration']}" if part.samples else f"{name}: skipped")
     return part

@@ -13,6 +13,7 @@ from collections.abc import Collection
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
+from typing import NamedTuple
 
 FSYNCS = 200
 BUSY_SECONDS = 1.0
@@ -64,14 +65,26 @@ def _is_compiled() -> bool:
 
 def busy_cores() -> float:
     """Return how many cores the whole machine keeps busy during the next second."""
-    begin, before = time.monotonic(), _busy_seconds()
+    begin, before = time.monotonic(), cpu_time().busy
     time.sleep(BUSY_SECONDS)
-    return (_busy_seconds() - before) / (time.monotonic() - begin)
+    return (cpu_time().busy - before) / (time.monotonic() - begin)
 
 
-def _busy_seconds() -> float:
+class CpuTime(NamedTuple):
+    """The machine's CPU seconds since it booted. `busy` includes `stolen`, which a hypervisor gave to other guests."""
+
+    busy: float
+    stolen: float
+
+    def steal_since(self, before: CpuTime) -> float:
+        """Return the fraction of the requested CPU time that the machine did not get."""
+        return (self.stolen - before.stolen) / (self.busy - before.busy or 1)
+
+
+def cpu_time() -> CpuTime:
     user, nice, system, _, _, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
-    return (user + nice + system + irq + softirq + steal) / os.sysconf("SC_CLK_TCK")
+    ticks = os.sysconf("SC_CLK_TCK")
+    return CpuTime((user + nice + system + irq + softirq + steal) / ticks, steal / ticks)
 
 
 def fsync_ms(directory: Path) -> float:

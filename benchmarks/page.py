@@ -103,9 +103,10 @@ def _render(name: str, parts: Parts) -> str:
 
 
 def _source(name: str, part: Part) -> str:
-    """Name a benchmark's commit and the CPU load that other processes caused."""
+    """Name a benchmark's commit and the CPU load that other processes and other virtual machines caused."""
     load = f"{part.taken['other_load']} cores" if "other_load" in part.taken else "not recorded"
-    return f"`{name}` at commit `{_taken([part], 'revision')}`, other load {load}"
+    steal = f", steal time {part.taken['steal']}" if "steal" in part.taken else ""
+    return f"`{name}` at commit `{_taken([part], 'revision')}`, other load {load}{steal}"
 
 
 def environment(parts: Parts) -> Iterator[str]:

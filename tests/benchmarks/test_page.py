@@ -79,12 +79,12 @@ def test_a_table_names_its_commit_and_the_other_load(tmp_path: Path) -> None:
     samples = [replace(sample, system=sample.system.replace("redis", "valkey")) for sample in part().samples]
     parts = {
         "throughput": Part({"revision": "old"}, part().samples),
-        "valkey": Part({"revision": "new", "other_load": "0.1"}, samples),
+        "valkey": Part({"revision": "new", "other_load": "0.1", "steal": "7%"}, samples),
     }
     written = page.write(parts, tmp_path).read_text(encoding="utf-8")
     assert "Source: `throughput` at commit `old`, other load not recorded." in written
     row = "| SET | 20 | 10 (1.00) | 0.50–3.00 |"
-    assert f"{row}\n\nSource: `valkey` at commit `new`, other load 0.1 cores." in written
+    assert f"{row}\n\nSource: `valkey` at commit `new`, other load 0.1 cores, steal time 7%." in written
 
 
 def test_every_table_of_results_has_a_source() -> None:
