@@ -225,13 +225,13 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
     """Format the lines below the table: the leader, any problems, and the size of the data."""
     alive = [member for member in statuses if member["alive"]]
     denied = sum("denied" in member for member in statuses)
-    if _is_denied(statuses):
-        return "\n".join(
-            ["The state of the cluster is unknown, because no member granted access.", *_problems(statuses)]
-        )
+    if reason := _why_unknown(statuses):
+        return "\n".join([f"The state of the cluster is unknown, because {reason}.", *_problems(statuses)])
     who = f"{leader} is the leader" if leader else "There is no leader"
     count = f"{len(alive)} of {len(statuses)} {'members' if len(statuses) != 1 else 'member'} up"
     lines = [f"{who}; {count}, and no access to {denied} more." if denied else f"{who}; {count}."]
+    if omitted := _omitted(statuses):
+        lines.append(f"The cluster also has {', '.join(omitted)}. To query all members, pass one address to --node.")
     lines += why_no_leader(alive, has_leader=leader is not None)
     if leader and (why := _why_no_writes(statuses, leader)):
         lines.append(f"Writes are refused: {why}")
@@ -244,6 +244,22 @@ def summary(statuses: Sequence[Status], leader: str | None) -> str:
     leading = next((member for member in alive if member["id"] == leader), None)
     largest = max(alive, key=lambda member: int(member["last_seq"]), default={})
     return "\n".join(lines + details(alive, leading or largest))
+
+
+def _why_unknown(statuses: Sequence[Status]) -> str:
+    """Return why nothing is known about a cluster whose nodes are running, or ""."""
+    if _is_denied(statuses):
+        return "no member granted access"
+    # The peer port and the HTTP port both answer a Redis client with an error that points to the client port.
+    if all(member.get("problem", "").endswith("client port") for member in statuses):
+        return "no address is a client port"
+    return ""
+
+
+def _omitted(statuses: Sequence[Status]) -> list[str]:
+    """Return the ids of the members that the nodes list, but that have no row in the table."""
+    shown = {member[field] for member in statuses for field in ("id", "address")}
+    return sorted({id for member in statuses for id, address in _others(member) if shown.isdisjoint((id, address))})
 
 
 def _ask_all(connector: Connector, targets: Sequence[Target], timeout: float) -> list[Status]:

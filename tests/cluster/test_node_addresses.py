@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from kvclient.cli import main as kvclient_main
 from kvnode.cli import backing_up, main
+from tests.cluster.conftest import started
 from tests.cluster.harness import Cluster, free_ports
 
 FORMS = ["127.0.0.1:{port}", ":{port}", "redis://localhost:{port}/0", " 'A=127.0.0.1:{port}/1234' "]
@@ -93,3 +94,17 @@ def test_a_backup_with_a_missing_or_second_source_writes_nothing(words, expected
 def test_replace_member_refuses_the_member_list_of_another_node(shared: Cluster):
     code, text = kvnode("replace-member", "C", "--node", f":{shared.client_ports['A']}")
     assert (code, "must name the new machine of C" in text) == (2, True), text
+
+
+def test_status_names_the_members_that_it_did_not_query(shared: Cluster):
+    nodes = [f":{shared.client_ports[id]}" for id in "ABC"]
+    assert "The cluster also has C." in kvnode("status", "--timeout", "10", "--node", ",".join(nodes[:2]))[1]
+    assert "also has" not in kvnode("status", "--timeout", "10", "--node", ",".join(nodes))[1]
+
+
+def test_status_at_another_port_does_not_report_an_outage(make_cluster):
+    (http_port,) = free_ports(1)
+    cluster = started(make_cluster("A", {"http": f":{http_port}"}))
+    for port in (http_port, cluster.peer_ports["A"]):
+        code, text = kvnode("status", "--timeout", "10", "--node", f":{port}")
+        assert (code, "no address is a client port" in text, "Start the nodes" in text) == (1, True, False), text
