@@ -33,6 +33,8 @@ class Credentials:
     username: bytes = field(default=DEFAULT_USER, repr=False)
     password: bytes = field(default=b"", repr=False)
     source: str = field(default="", compare=False)
+    hint: str = field(default="", compare=False, repr=False)
+    """Advice to append to a WRONGPASS error."""
 
     def hello(self) -> tuple[bytes, ...]:
         """Return the command that selects RESP3 and authenticates."""
@@ -47,7 +49,7 @@ class Credentials:
         elif not self.source:
             text = reply
         elif self.username == DEFAULT_USER:
-            text = f"{reply} Check {self.source}, or name a user with --user (username= in Python)"
+            text = f"{reply} Check {self.source}, or name a user with --user (username= in Python){self.hint}"
         else:
             text = f"{reply} Check the user's name and {self.source}"
         return Refusal(text, AuthenticationError)
@@ -81,10 +83,11 @@ def choose_credentials(
         is_in_url = node.username or node.password
         username = node.username if is_in_url else clean(environment.get(USER_VARIABLE, ""))
     user = _encode("username", username) or DEFAULT_USER
+    hint = url_hint(node, user)
     if password is not None:
-        return Credentials(user, _encode("password", password), "the password")
+        return Credentials(user, _encode("password", password), "the password", hint)
     if node.password:
-        return Credentials(user, node.password, "the password in the URL, in which % must be written as %25")
+        return Credentials(user, node.password, "the password in the URL, in which % must be written as %25", hint)
     if PASSWORD_FILE_VARIABLE in environment:
         if PASSWORD_VARIABLE in environment:
             raise ValueError(f"both {PASSWORD_VARIABLE} and {PASSWORD_FILE_VARIABLE} are set; use only one of them")
@@ -95,6 +98,13 @@ def choose_credentials(
         if variable in environment:
             return Credentials(user, parse_password(environment[variable], variable), f"the password in {variable}")
     return Credentials(user)
+
+
+def url_hint(node: Node, user: bytes) -> str:
+    """Return advice if the URL's password may be meant as a user, which is how redis-py reads `redis://word@host`."""
+    if node.password and not node.username and user == DEFAULT_USER:
+        return ". In a URL, a single word before @ is a password; write a user as user:@host"
+    return ""
 
 
 def _encode(name: str, value: object) -> bytes:

@@ -278,11 +278,12 @@ class Server:
         if not reply.startswith(("NOAUTH", "WRONGPASS")):
             hint = f"; {'use a rediss:// URL' if self.endpoint.is_remote else USE_TLS}" if "TLS" in reply else ""
             return without_echo(reply) + hint
+        credentials = self.endpoint.credentials
         if not self.endpoint.is_remote:
-            return self.endpoint.credentials.explain(reply)
-        if not self.endpoint.credentials.password:
+            return credentials.explain(reply)
+        if not credentials.password:
             return f"it requires a password; pass --remote-password-file, or set {REMOTE_PASSWORD_VARIABLE}"
-        return f"{reply} Check {self.endpoint.credentials.source}, and the user in the URL or in --remote-user"
+        return f"{reply} Check {credentials.source}, and the user in the URL or in --remote-user{credentials.hint}"
 
     def _explain_failure(self, failure: Exception, address: Node | str) -> str:
         if isinstance(failure, ssl.SSLError) and isinstance(address, Node):

@@ -30,7 +30,7 @@ from kvnode.config import ConfigError, load_access_files, load_members
 
 T = TypeVar("T")
 
-NO_TLS_ADVICE = "if it has no certificate yet, pass --no-tls"
+NO_TLS_ADVICE = "if it has no certificate yet, pass --no-tls instead of any TLS option or rediss:// URL"
 _PYTHON_HINT = re.compile(r" \([^()]* in Python\)")
 
 
@@ -140,7 +140,7 @@ def _advise_on_login(reason: str, credentials: Credentials) -> str:
         return f"{reason}, with --user unless it is the default user's"
     if not reason.startswith("WRONGPASS") or not credentials.password:
         return reason
-    return f"{reason.partition(' Check ')[0]} Check --user and {credentials.source}"
+    return f"{reason.partition(' Check ')[0]} Check --user and {credentials.source}{credentials.hint}"
 
 
 def is_url(text: str) -> bool:

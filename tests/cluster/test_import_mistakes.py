@@ -172,3 +172,13 @@ def test_a_silent_server_may_be_frozen():
 
 def test_the_help_gives_the_default_of_db():
     assert "Copy only this database. Default: all." in " ".join(kvclient("export", "--help")[1].split())
+
+
+def test_a_user_without_a_colon_in_the_url_gets_advice_that_works(single, old, tmp_path):
+    (password := tmp_path / "password").write_text("secret")
+    old.client().execute_command("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@all")
+    old.client().execute_command("CONFIG", "SET", "requirepass", "other")
+    words = ["--remote-password-file", password, *nodes(single)]
+    code, _, errors = kvclient("import", f"redis://reader@{HOST}:{old.port}", *words)
+    assert (code, "user:@host" in errors, "reader" in errors) == (1, True, False), errors
+    assert kvclient("import", f"redis://reader:@{HOST}:{old.port}", *words)[0] == 0

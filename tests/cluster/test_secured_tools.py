@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from kvclient.cli import main as kvclient_main
 from kvclient.security_options import SecurityOptions
 from kvnode.cli import backing_up, main
 from kvnode.cli.cluster_access import choose_access
@@ -123,6 +124,15 @@ def test_a_config_file_supplies_tls_and_the_default_password(secured):
     ):
         assert (code, "3 of 3 members up" in text) == (0, True), text
         assert text.splitlines()[-1].startswith("Cluster version"), "there is nothing to warn of"
+
+
+def test_a_user_without_a_colon_in_a_url_gets_advice_that_works(secured):
+    node = address(secured, "A")
+    mistake = ["--node", f"rediss://status@{node}", *map(str, secured.ca)]
+    assert "user:@host" in kvnode("status", *SLOW, *mistake)[1]
+    assert "user:@host" in CliRunner().invoke(kvclient_main, [*mistake, "ping"]).output
+    corrected = ["--node", f"rediss://status:@{node}", "--password-file", "password", *secured.ca]
+    assert kvnode("status", *SLOW, *corrected)[0] == 0
 
 
 def test_urls_and_variables_work_as_in_kvclient(secured):
