@@ -224,13 +224,11 @@ class _Reader:
             self._header_line = self._number
         elif fields.get("end") == FORMAT:
             self._header_line = 0
-            if (keys := fields.get("keys", self._keys)) != self._keys and not self._invalid:
-                self._report.warn(f"{self._name} was edited: it had {shown(keys)} keys and now has {self._keys}")
-            if failed := fields.get("failed"):
+            if (keys := decode_integer(fields.get("keys", self._keys), "keys")) != self._keys and not self._invalid:
+                self._report.warn(f"{self._name} was edited: it had {keys} keys and now has {self._keys}")
+            if failed := decode_integer(fields.get("failed") or 0, "failed"):
                 # Safety: in `export - | import -`, the shell returns only the exit code of the import.
-                self._report.incomplete(
-                    f"the export in {self._name} is incomplete: it reported {shown(failed)} failures"
-                )
+                self._report.incomplete(f"the export in {self._name} is incomplete: it reported {failed} failures")
         else:
             return False
         self._keys = 0
@@ -340,6 +338,8 @@ def _key_line(fields: dict[str, Any]) -> _Line:
         raise Invalid(f'"type" must be one of {", ".join(_TYPES)}, not {shown(fields.get("type"))}')
     if (expires_ms := fields.get("expires_ms")) is None:
         expires_ms = NO_EXPIRY
+    elif expires_ms in (0, -1):
+        raise Invalid(f'"expires_ms" cannot be {expires_ms}; omit it for a key that does not expire')
     elif (expires_ms := decode_integer(expires_ms, "expires_ms")) < _EXPIRY_MS_MIN:
         raise Invalid(f'"expires_ms" must be a Unix time in milliseconds, but {expires_ms} looks like seconds or a TTL')
     if fields.get("part") is None:

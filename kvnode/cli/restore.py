@@ -52,10 +52,11 @@ def restore(
       2    invalid usage, an unusable source, or DIR is not empty
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.cli.restoring import restore_member
+    from kvnode.cli.restoring import refuse_import_files, restore_member
     from kvnode.cli.timestamps import parse_moment
     from kvnode.log.record import SEQ_MAX
 
+    refuse_import_files(sources)
     try:
         time_ms = None if until_time is None else parse_moment(until_time)
     except ValueError as error:

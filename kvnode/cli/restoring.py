@@ -22,6 +22,7 @@ from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_a
 from kvnode.cli.surroundings import require_data_directory
 from kvnode.cli.views import count
 from kvnode.config import Config
+from kvnode.log.backup_format import refuse_imports
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.directory import LOCK
 from kvnode.log.discard import DISCARDED
@@ -29,6 +30,17 @@ from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX, BadRecord
+
+
+def refuse_import_files(texts: Sequence[str]) -> None:
+    """Raise Refusal for a source that needs `kvclient import`, before the user is asked for any missing option."""
+    for path in map(path_of, texts):
+        try:
+            with suppress(OSError):  # `restore_member` reports an unreadable source.
+                if path.is_file():
+                    refuse_imports(REAL, path)
+        except LogError as error:
+            raise Refusal(str(error)) from None
 
 
 def restore_member(

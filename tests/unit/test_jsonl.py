@@ -5,8 +5,11 @@ from __future__ import annotations
 import gzip
 import json
 import os
+import re
 import resource
+import shutil
 import stat
+import subprocess
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -197,6 +200,22 @@ def test_a_value_that_fails_during_the_export_is_not_imported(path: Path) -> Non
     assert "is incomplete" in read.problems[1]
 
 
+def test_the_counts_of_a_closing_line_can_be_text(path: Path) -> None:
+    read = read_lines(path, GOOD, '{"end":"kvclient-export","keys":"1","failed":"0"}')
+    assert (len(read.keys), read.problems, read.warnings) == (1, [], [])
+    assert "2 failures" in read_lines(path, GOOD, '{"end":"kvclient-export","failed":"2"}').problems[0]
+
+
+@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
+def test_the_filter_in_the_manual_keeps_binary_keys_and_detects_truncation(path: Path) -> None:
+    (program,) = re.findall(r"jq -c '(.*)'", (Path(__file__).parents[2] / "docs" / "MIGRATION.md").read_text())
+    export(path, [Batch(0, [(key, STRING, NO_EXPIRY, b"v") for key in (b"user:1", b"user:\xff", b"job", b"\xff")])])
+    lines = subprocess.check_output(["jq", "-c", program, path], text=True).splitlines()
+    read = read_lines(path, *lines)
+    assert ([key[1] for key in read.keys], read.problems) == ([b"user:1", b"user:\xff"], [])
+    assert "is truncated" in read_lines(path, *lines[:-1]).problems[0]
+
+
 def test_exports_can_be_filtered_and_concatenated(path: Path) -> None:
     export(path, [Batch(0, SMALL[:2])])
     header, first, second, end = path.read_text().splitlines()
@@ -225,6 +244,7 @@ def test_files_are_read_as_editors_save_them(path: Path, encoding: str, newline:
         ('{"key":"k"}', 'no "value"'),
         ('{"key":"k","value":"v","ttl":5}', 'unknown field "ttl"'),
         ('{"key":"k","value":"v","expires_ms":1800000000}', "looks like seconds"),
+        ('{"key":"k","value":"v","expires_ms":-1}', "omit it"),
         ('{"key":"k","value":"v","db":-1}', '"db" must be an integer'),
         ('{"key":"k","value":1.10}', "in quotes"),
         ('{"key":"k","value":true}', "in quotes"),
@@ -309,7 +329,7 @@ def test_a_fifo_is_written_in_place(path: Path) -> None:
 
 
 @pytest.mark.parametrize("data", [b"REDIS0010\xfa", b"VALKEY080\xfa", HEADER.encode()])
-@pytest.mark.parametrize("command", ["restore --id A --cluster-name new --data new", "verify", "inspect-log"])
+@pytest.mark.parametrize("command", ["restore", "restore --id A --cluster-name new", "verify", "inspect-log"])
 def test_kvnode_points_to_kvclient_import(
     data: bytes, command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
