@@ -22,6 +22,9 @@ from pathlib import Path
 
 import click
 
+# Search the checkout last, so that benchmarks in this process measure the installed build, which the nodes also run.
+sys.path.sort(key=lambda entry: Path(entry).resolve() == Path(__file__).resolve().parents[1])
+
 from benchmarks import page, results
 from benchmarks.bench import Bench
 from benchmarks.cases import CASES
