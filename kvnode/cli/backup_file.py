@@ -17,7 +17,7 @@ from kvnode.cli.common import Failure, Refusal, styled
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count
-from kvnode.log.backup_format import is_backup, refuse_imports
+from kvnode.log.backup_format import is_backup
 from kvnode.log.directory import LOCK, lock
 from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL, read_piece
@@ -50,10 +50,9 @@ def seems_backup(path: Path) -> bool:
 
 
 def refuse_other_files(path: Path) -> None:
-    """Raise Refusal unless `path` is a backup file, even a corrupt one. May also raise LogError or OSError."""
+    """Raise Refusal unless `path` is a backup file, even a corrupt one. May also raise OSError."""
     if is_backup(REAL, path):
         return
-    refuse_imports(REAL, path)
     head = read_piece(REAL, path, 0, 512)
     if any(head[at:].startswith(signs) for at, signs in ARCHIVES.items()):
         raise Refusal(f"{path} is an archive; unpack it first")
