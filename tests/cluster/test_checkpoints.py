@@ -77,19 +77,24 @@ def test_all_are_asked_for_one_and_compared(cluster: Cluster) -> None:
     assert done.stderr.startswith("kvnode: C at ")
 
 
-def test_who_was_away_for_too_long_takes_a_checkpoint_and_goes_on_where_it_broke_off(cluster: Cluster) -> None:
+def test_a_node_killed_while_it_fetches_a_checkpoint_catches_up(cluster: Cluster) -> None:
     cluster.client("A").set("before", "1")
     away = next(id for id in cluster.ids if id != cluster.wait_for_leader())
     cluster.kill(away)
-    with load(cluster, "key", clients=2, pipeline=32, value_bytes=1000) as writers:
-        eventually(lambda: oldest(cluster) > 100, "the log begins later")
+    with load(cluster, "missed", *cluster.running, pipeline=32, value_bytes=1000) as writers:
+        writers.wait_for(4000)
+        eventually(lambda: oldest(cluster) > 100, "the other nodes compact their logs")
+        missed = writers.stop()
+    # The node loads the checkpoint at low priority. Writers at full rate would starve it while the data keeps growing.
+    with load(cluster, "key", clients=1, pipeline=8, value_bytes=1000, pause_ms=50) as writers:
         cluster.start(away)
-        eventually(lambda: "fetching a checkpoint" in cluster.log_text(away), "it hears that it is behind")
+        eventually(lambda: "fetching a checkpoint" in cluster.log_text(away), "the node starts the transfer")
         cluster.kill(away)
         cluster.start(away)
-        eventually(lambda: "Installed a checkpoint" in cluster.log_text(away), "it has a checkpoint", 30)
+        eventually(lambda: "Installed a checkpoint" in cluster.log_text(away), "the node installs it", 30)
         told = writers.stop()
     cluster.wait_until_equal()
+    missed.check(cluster.client(away))
     told.check(cluster.client(away))
     assert cluster.info(away)["may_vote"] == 1
     assert len(digests(cluster)) == 1
