@@ -83,11 +83,10 @@ def choose_credentials(
         is_in_url = node.username or node.password
         username = node.username if is_in_url else clean(environment.get(USER_VARIABLE, ""))
     user = _encode("username", username) or DEFAULT_USER
-    hint = url_hint(node, user)
     if password is not None:
-        return Credentials(user, _encode("password", password), "the password", hint)
+        return Credentials(user, _encode("password", password), "the password", url_hint(node, user))
     if node.password:
-        return Credentials(user, node.password, "the password in the URL, in which % must be written as %25", hint)
+        return url_credentials(node, user)
     if PASSWORD_FILE_VARIABLE in environment:
         if PASSWORD_VARIABLE in environment:
             raise ValueError(f"both {PASSWORD_VARIABLE} and {PASSWORD_FILE_VARIABLE} are set; use only one of them")
@@ -98,6 +97,12 @@ def choose_credentials(
         if variable in environment:
             return Credentials(user, parse_password(environment[variable], variable), f"the password in {variable}")
     return Credentials(user)
+
+
+def url_credentials(node: Node, user: bytes) -> Credentials:
+    """Return `user` with the password in the URL of `node`."""
+    source = "the password in the URL, in which % must be written as %25"
+    return Credentials(user, node.password, source, url_hint(node, user))
 
 
 def url_hint(node: Node, user: bytes) -> str:

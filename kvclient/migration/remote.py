@@ -10,7 +10,14 @@ import os
 import re
 from dataclasses import dataclass, replace
 
-from kvclient.credentials import DEFAULT_USER, Credentials, parse_password, read_password_file, url_hint
+from kvclient.credentials import (
+    DEFAULT_USER,
+    Credentials,
+    parse_password,
+    read_password_file,
+    url_credentials,
+    url_hint,
+)
 from kvclient.migration.connection import Endpoint
 from kvclient.migration.server import REMOTE_PASSWORD_VARIABLE
 from kvclient.nodes import Node, clean, parse_node
@@ -67,12 +74,11 @@ def remote_endpoint(url: str, options: RemoteOptions, timeouts: Timeouts) -> End
 
 def _credentials(node: Node, options: RemoteOptions) -> Credentials:
     user = (node.username if options.user is None else os.fsencode(options.user)) or DEFAULT_USER
-    hint = url_hint(node, user)
     if options.password_file is not None:
         password = read_password_file(options.password_file, "--remote-password-file")
-        return Credentials(user, password, "the password in --remote-password-file", hint)
+        return Credentials(user, password, "the password in --remote-password-file", url_hint(node, user))
     if node.password:
-        return Credentials(user, node.password, "the password in the URL, in which % must be written as %25", hint)
+        return url_credentials(node, user)
     if REMOTE_PASSWORD_VARIABLE in os.environ:
         password = parse_password(os.environ[REMOTE_PASSWORD_VARIABLE], REMOTE_PASSWORD_VARIABLE)
         return Credentials(user, password, f"the password in {REMOTE_PASSWORD_VARIABLE}")
