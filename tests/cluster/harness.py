@@ -38,6 +38,8 @@ HOST = "127.0.0.1"
 SOURCE_SUFFIXES = (".py", ".lua", ".html", ".js", ".css")
 PORTS = range(12_000, 32_000)
 START_S = 20.0
+REPLAY_S = 90.0
+"""A node replays its log at low priority, which takes up to ten times as long on a busy machine."""
 STOP_S = 10.0
 POLL_S = 0.02
 LOG_CHARACTERS_SHOWN = 8_000
@@ -235,7 +237,7 @@ class Cluster:
         chosen = ids or tuple(id for id in self.ids if id not in self.running)
         self.launch(*chosen, **options)
         for id in chosen:
-            eventually(lambda id=id: self._accepts(id), f"{id} accepts connections", START_S)  # type: ignore[misc]
+            eventually(lambda id=id: self._accepts(id), f"{id} accepts connections", REPLAY_S)  # type: ignore[misc]
 
     def launch(self, *ids: str, **options: object) -> None:
         """Start processes, and wait for nothing."""
