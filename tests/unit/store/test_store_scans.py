@@ -203,6 +203,14 @@ def test_a_digest_is_sliced_by_bytes_too() -> None:
     assert len(list(digest(View(keyspace)))) >= 4 + 8
 
 
+@pytest.mark.parametrize("effect", ["HSET", "SADD", "RPUSH"])
+def test_a_digest_pauses_between_small_collections(effect: str) -> None:
+    keyspace = KeySpace()
+    items = [b"%d" % number for number in range(500)]
+    keyspace.apply([(effect, b"%d" % number, *items) for number in range(100)])
+    assert 10 <= len(list(digest(View(keyspace)))) < 100
+
+
 @pytest.mark.parametrize("size", [SLICE_BYTES - 1, SLICE_BYTES, 3 * SLICE_BYTES + 1])
 def test_the_digest_of_a_long_value_is_as_of_any(size: int) -> None:
     keyspace = KeySpace()
