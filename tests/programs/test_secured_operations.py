@@ -29,6 +29,7 @@ def secured_proxy(cluster: SecuredCluster, mode: str, password: str) -> Proxy:
         both.write_bytes(b"".join(path.read_bytes() for path in cluster.client_files))
         tls += f" crt {both}"
     configuration = CONFIGURATION.replace("default-server", f"default-server {tls}")
+    configuration = configuration.replace("inter 200ms", "inter 1s fastinter 200ms")
     configuration = configuration.replace("option tcp-check", "option tcp-check" + HEALTH_LOGIN)
     return Proxy(cluster, configuration, HEALTH_PASSWORD=password)
 
