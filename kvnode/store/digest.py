@@ -18,14 +18,14 @@ from typing import Any, Final
 
 from kvnode.store.effects import Entry, unwrap
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.table import Collection
 from kvnode.store.types.interface import DIGEST_BYTES, length_of
 from kvnode.store.types.registry import type_of
+from kvnode.store.types.strings import STRING
 from kvnode.store.view import DETACHED, Snapshot, View
 
 SLICE_BYTES: Final = 2 * 1024 * 1024  # hashed in 2 to 3 milliseconds
 PIECE_BYTES: Final = 500  # the cost of producing a piece, as a number of hashed bytes
-SLICE_FOOTPRINT: Final = 128 * 1024  # the memory of the small collections in a slice, about 1,000 short elements
+ELEMENT_BYTES: Final = 2_000  # the same for an element of a collection
 
 
 def digest(view: View) -> Generator[Any, None, str]:
@@ -51,17 +51,19 @@ def digest(view: View) -> Generator[Any, None, str]:
 
 def _pieces_of_all(snapshots: dict[int, Snapshot]) -> Iterator[bytes]:
     """Yield the pieces of all keys. A type pauses only within a large collection, so this pauses between small ones."""
-    footprint = 0
+    work = 0
     for number, snapshot in snapshots.items():
         if number:
             yield _heading(number)
         for keys in snapshot.slices():
             for key in keys:
                 value = snapshot.lookup(key)
-                footprint += value.footprint() if isinstance(value, Collection) else 0
+                if (type_ := type_of(value)) is not STRING:
+                    elements, size = type_.extent(value)
+                    work += ELEMENT_BYTES * elements + size
                 yield from _pieces(key, value, snapshot.expires_ms(key))
-                if footprint >= SLICE_FOOTPRINT:
-                    footprint = 0
+                if work >= SLICE_BYTES:
+                    work = 0
                     yield b""
 
 

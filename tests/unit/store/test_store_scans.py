@@ -204,10 +204,11 @@ def test_a_digest_is_sliced_by_bytes_too() -> None:
 
 
 @pytest.mark.parametrize("effect", ["HSET", "SADD", "RPUSH"])
-def test_a_digest_pauses_between_small_collections(effect: str) -> None:
+@pytest.mark.parametrize("size", [24, 500])  # The smallest hashes and sets are stored in packed form.
+def test_a_digest_pauses_between_small_collections(effect: str, size: int) -> None:
     keyspace = KeySpace()
-    items = [b"%d" % number for number in range(500)]
-    keyspace.apply([(effect, b"%d" % number, *items) for number in range(100)])
+    items = [b"%d" % number for number in range(size)]
+    keyspace.apply([(effect, b"%d" % number, *items) for number in range(50_000 // size)])
     assert 10 <= len(list(digest(View(keyspace)))) < 100
 
 
