@@ -1,40 +1,76 @@
-"""Shared pytest configuration.
-
-Hypothesis deadlines are disabled because the machine may be busy. The SIGINT handler is restored because processes that
-a script starts in the background ignore that signal. Under nohup, a handler that does nothing keeps the nodes from
-inheriting an ignored SIGHUP.
-"""
+"""Shared pytest configuration: the options `--suite` and `--full`, and the rules that apply to all tests."""
 
 from __future__ import annotations
 
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-settings.register_profile("kvnode", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("kvnode")
+from tests.support import forms, guard
+from tests.support.suites import DETERMINISTIC, SUITES, suite_of
 
+# A process that a script starts in the background ignores SIGINT. Under nohup, a handler that does nothing keeps the
+# nodes from inheriting an ignored SIGHUP.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
     signal.signal(signal.SIGHUP, lambda *_: None)
+
+guard.install()
 
 ROOT_FIXTURES = {"small_disk", "small_disks", "namespace"}
 """These fixtures mount a file system or create a network namespace, so they imply the `root` marker."""
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", action="append", choices=list(SUITES), help="run only this suite; can be repeated")
+    parser.addoption("--full", action="store_true", help="run the full form of exhaustive and randomized tests")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    for name, suite in SUITES.items():
+        config.addinivalue_line("markers", f"{name}: the test {suite.description}")
+    config.addinivalue_line("markers", "root: the test needs root, and is skipped for other users")
+    forms.is_full = config.getoption("full")
+    # Hypothesis must not judge a test by its duration, because the machine may be busy.
+    untimed = settings(settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    settings.register_profile("kvnode", untimed, **forms.size({"derandomize": True, "max_examples": 25}, {}))
+    settings.load_profile("kvnode")
+
+
+def suite(item: pytest.Item) -> str:
+    return suite_of(item.nodeid, {marker.name for marker in item.iter_markers()})
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     if ROOT_FIXTURES.intersection(getattr(item, "fixturenames", ())):
         item.add_marker(pytest.mark.root)
+        item.add_marker(pytest.mark.system)
     if item.get_closest_marker("root") and os.geteuid() != 0:
         item.add_marker(pytest.mark.skip(reason="needs root"))
 
 
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if chosen := config.getoption("suite"):
+        config.hook.pytest_deselected(items=[item for item in items if suite(item) not in chosen])
+        items[:] = [item for item in items if suite(item) in chosen]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Iterator[None]:
+    with guard.guarded() if suite(item) == DETERMINISTIC else nullcontext():
+        return (yield)
+
+
+pytest_runtest_call = pytest_runtest_setup
+
+
 @pytest.fixture(autouse=True)
 def _priority_stays() -> Iterator[None]:
-    """The nodes of all later tests would inherit a lower one, and starve beside those of other workers."""
+    """The nodes of all later tests would inherit a lower priority, and starve on a busy machine."""
     before = os.getpriority(os.PRIO_PROCESS, 0)
     yield
     assert os.getpriority(os.PRIO_PROCESS, 0) == before, "this test has lowered the priority of pytest's process"

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from benchmarks.load import LoadError, build
-from tests.cluster.conftest import _for_all, cluster, pytest_runtest_makereport
+from tests.cluster.conftest import _reused_cluster, cluster, pytest_runtest_makereport
 
-__all__ = ["_for_all", "cluster", "pytest_runtest_makereport"]
+__all__ = ["_reused_cluster", "cluster", "pytest_runtest_makereport"]
 
 
 @pytest.fixture(scope="session")

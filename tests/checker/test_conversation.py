@@ -12,7 +12,7 @@ from kvnode.store.commands.syntax import Arg
 from kvnode.store.limits import Limits
 from tests.checker.commands import FAULTS, ROWS, Speech
 from tests.checker.conversation import Conversation, Unexpected
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 LIMITS = Limits(key_bytes_max=200, value_bytes_max=2000)
 REQUEST_BYTES_MAX = 4096

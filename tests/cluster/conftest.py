@@ -38,7 +38,7 @@ def make_cluster(tmp_path: Path, clusters: list[Cluster]) -> MakeCluster:
     return make
 
 
-class Lasting:
+class ReusedCluster:
     """One cluster for one test after the other. Whom a test has stopped, killed, wiped or changed comes back before the
     next one. A test that fails leaves its cluster to nobody, and so does one that has written very much."""
 
@@ -49,7 +49,7 @@ class Lasting:
         self._cluster: Cluster | None = None
 
     @contextmanager
-    def lent(self, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    def borrow(self, request: pytest.FixtureRequest) -> Iterator[Cluster]:
         """All nodes run, one leads, and there is no key."""
         cluster, self._cluster = self._cluster or self._make(), None
         request.node.stash[CLUSTERS] = [cluster]
@@ -70,32 +70,32 @@ class Lasting:
 
 
 @pytest.fixture(scope="session")
-def _for_all(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
-    lasting = Lasting(lambda: Cluster(tmp_path_factory.mktemp("lasting") / "cluster"))
-    yield lasting
-    lasting.close()
+def _reused_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
+    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("reused") / "cluster"))
+    yield reused
+    reused.close()
 
 
 @pytest.fixture
-def cluster(_for_all: Lasting, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+def cluster(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three nodes with a leader, for a test that may do with them what they recover from. Others have used them."""
-    with _for_all.lent(request) as cluster:
+    with _reused_cluster.borrow(request) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="session")
-def _for_the_careful(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
+def _stable_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
     # No test of these is about elections, and on a busy machine 16 MiB may hold up heartbeats for longer than usual.
     patient = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000}
-    lasting = Lasting(lambda: Cluster(tmp_path_factory.mktemp("shared") / "cluster", options=patient))
-    yield lasting
-    lasting.close()
+    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("shared") / "cluster", options=patient))
+    yield reused
+    reused.close()
 
 
 @pytest.fixture
-def shared(_for_the_careful: Lasting, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+def shared(_stable_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """The same for a test that disturbs nobody: the nodes must all have lived on when it ends."""
-    with _for_the_careful.lent(request) as cluster:
+    with _stable_cluster.borrow(request) as cluster:
         pids = {id: cluster.pid(id) for id in cluster.ids}
         yield cluster
         assert cluster.running == list(cluster.ids), "a node has ended"

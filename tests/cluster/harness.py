@@ -30,6 +30,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tests.cluster.wire import Wire
+from tests.support import processes
 
 T = TypeVar("T")
 
@@ -197,13 +198,10 @@ class Cluster:
         return self.directory / id
 
     def wipe(self, id: str) -> None:
-        """Where a node is killed, the process that made its checkpoint writes for a moment longer."""
-
-        def is_gone() -> bool:
-            shutil.rmtree(self.data(id), ignore_errors=True)
-            return not self.data(id).exists()
-
-        eventually(is_gone, f"{self.data(id)} is gone")
+        """Delete the data directory of a node that is down."""
+        processes.kill_all(self._tag(id))
+        with suppress(FileNotFoundError):
+            shutil.rmtree(self.data(id))
 
     def output(self, id: str) -> Path:
         """What the node has printed, in all its lives."""
@@ -250,8 +248,11 @@ class Cluster:
                     stdout=out,
                     stderr=subprocess.STDOUT,
                     cwd=self.directory,
-                    env=self.environment(id),
+                    env=self.environment(id) | {processes.TAG: self._tag(id)},
                 )
+
+    def _tag(self, id: str) -> str:
+        return f"{os.getpid()}:{self.output(id)}"
 
     def environment(self, id: str) -> dict[str, str]:
         # A module of the tests changes what it finds: it must find the source.
@@ -280,12 +281,21 @@ class Cluster:
         return self._processes[id].pid
 
     def send_signal(self, id: str, number: int) -> None:
+        """Signal a node. SIGSTOP and SIGCONT also reach its checkpoint process, and SIGSTOP waits for both to stop."""
         self._processes[id].send_signal(number)
+        if number == signal.SIGSTOP:
+            eventually(lambda: processes.is_stopped(self.pid(id)), f"{id} is stopped")
+        if number in (signal.SIGSTOP, signal.SIGCONT):
+            processes.signal_all(self._tag(id), number)
+        if number == signal.SIGSTOP:
+            eventually(lambda: all(map(processes.is_stopped, processes.tagged(self._tag(id)))), f"{id} is stopped")
 
     def wait_for_exit(self, id: str, timeout_s: float = STOP_S) -> int:
-        """The exit code: negative for a signal."""
+        """Return the exit code, which is negative for a signal. No checkpoint process of the node remains."""
         self._forget_probe(id)
-        return self._processes[id].wait(timeout_s)
+        code = self._processes[id].wait(timeout_s)
+        processes.kill_all(self._tag(id))
+        return code
 
     def stop(self, id: str, number: int = signal.SIGTERM) -> int:
         """Ask a node to end, and wait for it; its exit code."""
@@ -340,11 +350,7 @@ class Cluster:
     def close(self) -> None:
         """End every process and connection of this cluster."""
         self._hang_up()
-        for process in self._processes.values():
-            if process.poll() is None:
-                process.kill()
-        for process in self._processes.values():
-            process.wait(STOP_S)
+        self.kill(*self._processes)
 
     # Clients
 

@@ -224,7 +224,7 @@ def set_request(key: bytes, value: bytes) -> bytes:
     return b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(key), key, len(value), value)
 
 
-@pytest.mark.alone  # On a busy machine, a write of 31 MiB can cause an election and time out.
+@pytest.mark.timing  # On a busy machine, a write of 31 MiB can cause an election and time out.
 @pytest.mark.parametrize("at", ["leader", "follower"])
 def test_sizes_up_to_the_caps(shared: Cluster, at: str) -> None:
     id = shared.wait_for_leader() if at == "leader" else shared.followers()[0]

@@ -44,7 +44,7 @@ class Stopwatch:
         return took[len(took) * 99 // 100]
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_it_ends_while_clients_write_at_full_rate(cluster: Cluster) -> None:
     """They are held up hardly longer than they hold each other up: measured, 99 of 100 writes within 15 ms, not 9."""
     node = cluster.followers()[0]

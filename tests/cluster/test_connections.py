@@ -51,7 +51,7 @@ def slowest_s(cluster: Cluster, node: str, count: int = 50) -> float:
     return slowest
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_a_thousand_idle_connections(shared: Cluster, follower: str) -> None:
     before = shared.resident_bytes(follower)
     began = time.monotonic()
@@ -192,7 +192,7 @@ def slow_wire(cluster: Cluster, node: str) -> Wire:
     return connection
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str) -> None:
     """1000 times a value of 1 MiB is asked for and not taken: the follower keeps a few of them, not all."""
     value = random.Random(6).randbytes(MIB)
@@ -270,7 +270,7 @@ def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[...
     cluster.wait_until_equal()
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: str) -> None:
     """It sends pings for as long as anybody takes them, and reads none of the answers."""
     before = shared.resident_bytes(follower)
@@ -331,7 +331,7 @@ def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
             process.stderr.close()
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_writes_that_nobody_waits_for(shared: Cluster, follower: str) -> None:
     """A client that sends 20 MiB of writes, then closes without reading: the follower and its neighbours are well."""
     value = b"x" * 10_000
@@ -344,7 +344,7 @@ def test_writes_that_nobody_waits_for(shared: Cluster, follower: str) -> None:
     shared.wait_until_equal()
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_long_reads_hold_up_nobody(shared: Cluster, follower: str) -> None:
     """Reads of the whole key space are done in slices: none takes 50 ms, four times that is for a busy machine."""
     loader = shared.client(shared.wait_for_leader(), socket_timeout=20)

@@ -11,7 +11,7 @@ from prometheus_client import ProcessCollector
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
-from tests.cluster.conftest import Lasting, started
+from tests.cluster.conftest import ReusedCluster, started
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.test_diverged_log import forge
 from tests.cluster.web import fetch
@@ -61,16 +61,16 @@ def segment_with_marker(cluster, id):
 
 
 @pytest.fixture(scope="module")
-def _lasting(tmp_path_factory):
+def _metrics_cluster(tmp_path_factory):
     options = {"scrub_pause_ms": 200}
-    lasting = Lasting(lambda: Cluster(tmp_path_factory.mktemp("metrics") / "cluster", options=options).with_http())
-    yield lasting
-    lasting.close()
+    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("metrics") / "cluster", options=options).with_http())
+    yield reused
+    reused.close()
 
 
 @pytest.fixture
-def cluster(_lasting, request):
-    with _lasting.lent(request) as cluster:
+def cluster(_metrics_cluster, request):
+    with _metrics_cluster.borrow(request) as cluster:
         yield cluster
 
 

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from tests.cluster.conftest import Lasting, MakeCluster, started
+from tests.cluster.conftest import MakeCluster, ReusedCluster, started
 from tests.cluster.harness import Cluster, eventually
 
 TIME = "script_time_max_ms"
@@ -53,15 +53,15 @@ FAILING = {
 
 
 @pytest.fixture(scope="module")
-def lasting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
-    lasting = Lasting(lambda: Cluster(tmp_path_factory.mktemp("scripts"), "A", {TIME: 40}))
-    yield lasting
-    lasting.close()
+def reused(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
+    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("scripts"), "A", {TIME: 40}))
+    yield reused
+    reused.close()
 
 
 @pytest.fixture
-def client(lasting: Lasting, request: pytest.FixtureRequest) -> Iterator[redis.Redis]:
-    with lasting.lent(request) as cluster:
+def client(reused: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[redis.Redis]:
+    with reused.borrow(request) as cluster:
         yield cluster.client("A", protocol=2, socket_timeout=40)
 
 

@@ -20,7 +20,7 @@ from typing import Any
 
 import kvnode
 from benchmarks.keys import key_name, value_length
-from tests.unit.node.small_cluster import Cluster, Host
+from tests.support.small_cluster import Cluster, Host
 
 SOURCE = str(Path(kvnode.__file__).parent)
 LEADER = "A"

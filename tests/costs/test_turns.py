@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.node import tail
 from tests.costs.counting import LEADER, Counts, count_pipelines, get_pipeline, kept_blocks, set_pipeline
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 PIPELINES = 50
 FOLLOWER = "B"  # the one that is asked

@@ -146,7 +146,7 @@ def test_d14_slow_fsync_of_the_leader(make_cluster: MakeCluster) -> None:
                     assert cluster.info(slow)["role"] != "leader"
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_d14_slow_fsync_of_a_follower(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("d14.follower", **PATIENT)
     with under_traffic(cluster, "d14.follower") as traffic:

@@ -49,7 +49,7 @@ def terms(cluster: TorturedCluster, ids: Collection[str] | None = None) -> set[i
     return {cluster.info(id)["term"] for id in ids or cluster.ids}
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_n01_leader_isolated(make_network: MakeNetwork) -> None:
     """Another one leads within two election timeouts; the old one steps down, and answers nobody as if it led."""
     cluster, rng = make_network("n01", **USUAL), Random("n01")
@@ -217,7 +217,7 @@ def test_n12_cut_in_the_middle_of_a_frame(make_network: MakeNetwork) -> None:
         assert "link dropped" not in cluster.log_text(id)
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_n13_narrow_link_to_a_follower(make_network: MakeNetwork) -> None:
     """32 kB a second, less than what there is to send: the others are as fast as before, and the leader keeps no more
     for it than it may."""

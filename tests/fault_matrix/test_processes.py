@@ -40,7 +40,7 @@ FAILOVER_S_MAX = 5.0
 SIGTERM_S = 5.0
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_p01_leader_killed(make_cluster: MakeCluster) -> None:
     """Somebody else takes writes within two seconds, mostly, and within five in any case."""
     cluster = make_cluster("p01", **USUAL)
@@ -60,7 +60,7 @@ def test_p01_leader_killed(make_cluster: MakeCluster) -> None:
     assert usual_s < FAILOVER_S, took_s
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_p02_follower_killed(make_cluster: MakeCluster) -> None:
     """At the other nodes there are no fewer answers than half of what there were."""
     cluster = make_cluster("p02", **PATIENT)
@@ -133,7 +133,7 @@ def test_p05_paused_leader_answers_no_stale_read(make_cluster: MakeCluster) -> N
                 assert eventually(lambda: first.ask("GET", key), "it answers again") == newest  # noqa: B023
 
 
-@pytest.mark.alone
+@pytest.mark.timing
 def test_p06_paused_follower_holds_up_nobody(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("p06", **PATIENT)
     with under_traffic(cluster, "p06") as traffic:

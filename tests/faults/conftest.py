@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import CLUSTERS, Lasting, clusters, pytest_runtest_makereport, started
+from tests.cluster.conftest import CLUSTERS, ReusedCluster, clusters, pytest_runtest_makereport, started
 from tests.cluster.harness import Cluster
 from tests.faults.disks import QUICK, FaultyCluster, build_shim
 from tests.faults.small_disks import CanNotMount, SmallDisks
@@ -57,20 +57,20 @@ def small_disks(tmp_path: Path, library: Path, request: pytest.FixtureRequest) -
 
 
 @pytest.fixture(scope="session")
-def _for_all(tmp_path_factory: pytest.TempPathFactory, library: Path) -> Iterator[Lasting]:
+def _reused_cluster(tmp_path_factory: pytest.TempPathFactory, library: Path) -> Iterator[ReusedCluster]:
     def make() -> FaultyCluster:
-        directory = tmp_path_factory.mktemp("lasting") / "cluster"
+        directory = tmp_path_factory.mktemp("reused") / "cluster"
         return FaultyCluster(directory, "ABC", QUICK | {"segment_bytes": 16384}, library)
 
-    lasting = Lasting(make, log_bytes_max=2 * 1024 * 1024)
-    yield lasting
-    lasting.close()
+    reused = ReusedCluster(make, log_bytes_max=2 * 1024 * 1024)
+    yield reused
+    reused.close()
 
 
 @pytest.fixture
-def cluster(_for_all: Lasting, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+def cluster(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three nodes with a leader, which others have used. Their segments are small: they are sealed often."""
-    with _for_all.lent(request) as cluster:
+    with _reused_cluster.borrow(request) as cluster:
         yield cluster
 
 

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from kvnode.cli.user import user
 from tests.certificates import Authority
-from tests.cluster.conftest import Lasting
+from tests.cluster.conftest import ReusedCluster
 from tests.cluster.harness import Cluster
 
 CELERY_PATTERNS = ["&shop:/1.celeryev/worker.*", "&shop:/1.celery.pidbox"]
@@ -82,16 +82,18 @@ def _add_user(acl_file: Path, name: str, rules: list[str]) -> str:
         pytest.param(("127.0.0.1", "optional"), id="ip", marks=pytest.mark.long),
     ],
 )
-def _secured_clusters(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
-    lasting = Lasting(lambda: SecuredCluster(tmp_path_factory.mktemp("secured") / "cluster", *request.param))
-    yield lasting
-    lasting.close()
+def _secured_clusters(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[ReusedCluster]:
+    reused = ReusedCluster(lambda: SecuredCluster(tmp_path_factory.mktemp("secured") / "cluster", *request.param))
+    yield reused
+    reused.close()
 
 
 @pytest.fixture
-def secured(_secured_clusters: Lasting, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+def secured(_secured_clusters: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three nodes with empty ACL logs: once named by IP address, and once by hostname with client certificates."""
-    with _secured_clusters.lent(request) as cluster:
+    with _secured_clusters.borrow(request) as cluster:
         for id in cluster.ids:
             cluster.client(id).acl_log_reset()
         yield cluster

@@ -3,7 +3,7 @@
 from kvnode.access.rules import parse_users
 from kvnode.access.users import OPEN, Users
 from tests.every_command import USERS
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 
 def load_users(cluster, text, ids=None):

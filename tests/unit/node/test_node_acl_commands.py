@@ -11,7 +11,7 @@ from kvnode.access.categories import CATEGORIES
 from kvnode.access.rules import AclError, parse_users
 from kvnode.access.users import OPEN, Users, hash_password
 from kvnode.node.commands.acl import USERS_AT_ONCE
-from tests.unit.node.small_cluster import Client, led_by
+from tests.support.small_cluster import Client, led_by
 
 HASH = hash_password(b"secret").encode()
 FILE = b"""

@@ -5,8 +5,8 @@ import pytest
 from kvnode.access.throttle import BURST, INTERVAL_MS
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_MS_MAX, changes_user
 from tests.every_command import SPECS, USERS, as_array
+from tests.support.small_cluster import led_by
 from tests.unit.node.secured import load_users, log_in, pipeline, secured
-from tests.unit.node.small_cluster import led_by
 
 at_any_node = pytest.mark.parametrize("id", ["A", "B"], ids=["leader", "follower"])
 NO_AUTH = "-NOAUTH Authentication required."

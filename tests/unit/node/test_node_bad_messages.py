@@ -18,7 +18,7 @@ from kvnode.net.frames import FrameError, frame
 from kvnode.node import links, wire
 from kvnode.node.record_validation import RUN_BYTES_MAX
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 TYPES = [
     None,

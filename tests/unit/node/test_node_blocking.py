@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.node.forwarding.messages import Forward
 from kvnode.node.service import waiters
-from tests.unit.node.small_cluster import _encode, led_by
+from tests.support.small_cluster import _encode, led_by
 from tests.unit.node.test_node_exactly_once import any_fault
 
 any_node = pytest.mark.parametrize("node", "AB")
@@ -218,7 +218,7 @@ def test_a_pop_that_is_rolled_back_wakes_the_waiter():
     cluster.hold("A>B A>C")
     popper = cluster.client("A").send("LPOP k")
     cluster.settle()
-    cluster.let_go("B>A C>A")
+    cluster.release("B>A C>A")
     cluster.settle()
     popper.close()
     cluster.lose("A")

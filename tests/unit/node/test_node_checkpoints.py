@@ -13,7 +13,7 @@ from kvnode.node.checkpoints import transfer
 from kvnode.node.disk_ops import CompactLog, SavePiece
 from kvnode.node.repair.record_server import PIN_IDLE_MS
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import DIRECTORY, Cluster, Host, led_by
+from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
 
 SMALL = {"checkpoint_min_bytes": 1000, "retain_bytes": 0}
 
@@ -197,7 +197,7 @@ def test_after_a_restart_members_that_were_away_have_what_is_still_there(kept: i
     assert cluster.hosts["C"].log.last_seq == cluster.hosts["A"].log.last_seq
 
 
-def rot(host: Host, seq: int) -> None:
+def corrupt(host: Host, seq: int) -> None:
     path = checkpoint_path(DIRECTORY, seq)
     data = bytes(host.disk.file(path).data)
     host.disk.put(path, data[:-60] + bytes([data[-60] ^ 1]) + data[-59:])
@@ -210,7 +210,7 @@ def test_the_newest_is_read_again_and_made_anew_or_fetched(how_many: int) -> Non
     host = cluster.hosts["B"]
     newest = checkpoint_path(DIRECTORY, seqs(host)[-1])
     for seq in seqs(host)[-how_many:]:
-        rot(host, seq)
+        corrupt(host, seq)
     cluster.run(40_000)
     assert read_checkpoint(host.disk, newest) == read_checkpoint(cluster.hosts["A"].disk, newest)
     told = [text for _, text, _ in host.log_events]
@@ -275,7 +275,7 @@ def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
 def test_one_that_has_rotted_at_its_sender_is_fetched_from_another() -> None:
     cluster = small(down="C")
     write(cluster, 60)
-    rot(cluster.hosts["A"], seqs(cluster.hosts["A"])[-1])
+    corrupt(cluster.hosts["A"], seqs(cluster.hosts["A"])[-1])
     host = cluster.hosts["C"]
     host.begin()
     cluster.run(3000)
@@ -288,7 +288,7 @@ def test_who_cannot_make_the_next_from_its_own_fetches_one() -> None:
     write(cluster, 60)
     host = cluster.hosts["B"]
     for seq in seqs(host):
-        rot(host, seq)
+        corrupt(host, seq)
     write(cluster, 20)
     cluster.run(12_000)
     assert host.up.checkpoints.newest == cluster["A"].checkpoints.newest
@@ -299,7 +299,7 @@ def test_one_that_a_start_has_passed_over_is_made_again() -> None:
     write(cluster, 60)
     host = cluster.hosts["B"]
     host.end()
-    rot(host, seqs(host)[-1])
+    corrupt(host, seqs(host)[-1])
     host.begin()
     cluster.run(1000)
     newest = checkpoint_path(DIRECTORY, seqs(host)[-1])

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode.node import wire
-from tests.unit.node.small_cluster import EPOCH_MS, Cluster, led_by
+from tests.support.small_cluster import EPOCH_MS, Cluster, led_by
 
 HOUR_MS = 3_600_000
 both_versions = pytest.mark.parametrize("version", [1, 2])
@@ -253,7 +253,7 @@ def test_delayed_readings_do_not_move_time_back() -> None:
     cluster.run(400)
     cluster.hold("A>B A>C")
     cluster.now_ms += 50
-    cluster.let_go("B>A C>A")
+    cluster.release("B>A C>A")
     cluster.settle()
     assert info(cluster, "A")["clock_skew_ms"] == "0"
 

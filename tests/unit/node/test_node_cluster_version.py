@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.net.frames import frame
 from kvnode.node import cluster_version, wire
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 DELAY_MS = 3_000
 

@@ -10,7 +10,7 @@ from kvnode.node import applying, node
 from kvnode.node.sessions.session import OUTCOMES_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from tests.key_space import content
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 KEYS = [b"key:%06d" % number for number in range(10 * WORDS_AT_ONCE)]
 

@@ -11,7 +11,7 @@ from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands import transactions
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from tests.key_space import content
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 anywhere = pytest.mark.parametrize("at", ["A", "B"])
 

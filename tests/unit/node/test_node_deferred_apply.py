@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.node.applying import DEFER_ENTRIES_MIN, DEFER_MS_MAX
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 MANY = DEFER_ENTRIES_MIN
 

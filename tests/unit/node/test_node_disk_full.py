@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.node.disk_health import FREE_SPACE_STABLE_MS, FULL, ROOM, TRANSFER_RETRY_MS
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 UNKNOWN = "-UNKNOWN the command may or may not have been applied: the leader was lost or the request timed out"
 NODE_A_FULL = (
@@ -116,7 +116,7 @@ def test_while_it_hands_over_writes_wait() -> None:
     write = cluster.client("A").send("SET k 2")
     cluster.run(500)
     assert write.replies == []
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.run(10)
     assert write.take() == [b"OK"]
 
@@ -257,7 +257,7 @@ def test_reads_without_room_are_linearizable() -> None:
     client = cluster.client("A").send("GET k", "DBSIZE")
     cluster.settle()
     assert client.replies == []
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.run(10)
     assert client.take() == [b"1", 2]
 
@@ -580,7 +580,7 @@ def test_a_new_leader_without_room_hears_the_members_out_but_not_for_ever() -> N
     cluster.hold("C>B D>B E>B")
     cluster.campaign("B")
     cluster.settle()
-    cluster.let_go("C>B D>B E>B")
+    cluster.release("C>B D>B E>B")
     while not cluster["B"].raft.leading:
         cluster._step()
     cluster.hold("C>B D>B E>B")

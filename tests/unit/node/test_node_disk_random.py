@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.node.small_cluster import Client, Host, led_by
+from tests.support.small_cluster import Client, Host, led_by
 
 SEEDS = int(os.environ.get("KVNODE_DISK_STORIES", "25"))
 STEPS = 120

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 HAND_OVER = "handing over leadership"
 

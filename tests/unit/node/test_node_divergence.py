@@ -15,7 +15,7 @@ from kvnode.node.disk_ops import GrantRightToVote, TruncateDivergedLog
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.wire import CompareAnswer, CompareQuestion, StandAside
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, Host, led_by
+from tests.support.small_cluster import Cluster, Host, led_by
 
 MANY = 5000
 
@@ -418,7 +418,7 @@ def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
     cluster.campaign("A")
     cluster.run(300)
     assert cluster.leaders == ["A"]
-    cluster.let_go("C>A")
+    cluster.release("C>A")
     comparing = cluster["A"].divergence_detector
     while not comparing._differences:
         assert cluster._step()
@@ -428,7 +428,7 @@ def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
 
 def test_lost_questions_are_asked_again() -> None:
     cluster, _ = asked_of_c()
-    cluster.let_go("C>A")
+    cluster.release("C>A")
     cluster.lose("A-C")
     cluster.run(4000)
     assert agree(cluster, "A", "B", "C")
@@ -437,11 +437,11 @@ def test_lost_questions_are_asked_again() -> None:
 def test_an_order_is_given_once_in_a_while() -> None:
     cluster, comparing = asked_of_c()
     cluster.hold("B>A")
-    cluster.let_go("C>A")
+    cluster.release("C>A")
     while "C" not in comparing._differences["C"].answers:
         assert cluster._step()
     cluster.hold("A>C")
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.run(900)
     assert len(cluster.messages("A>C", StandAside)) == 1
 
@@ -541,7 +541,7 @@ def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
     queue.clear()
     queue.append(together)
     before = said_by(cluster, "C")
-    cluster.let_go("A>C")
+    cluster.release("A>C")
     cluster.settle()
     assert cluster["C"].restart.is_over
     assert said_by(cluster, "C") == before
@@ -802,7 +802,7 @@ def test_answers_that_do_not_fit_the_question_are_not_heard(extra: int) -> None:
     difference = comparing._differences["C"]
     comparing.on_message("C", CompareAnswer(difference.nonce, [1] * (len(difference.seqs) + extra), True))
     assert "C" not in difference.answers
-    cluster.let_go("C>A")
+    cluster.release("C>A")
     cluster.run(2000)
     assert agree(cluster, "A", "B", "C")
 
@@ -832,7 +832,7 @@ def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> N
     cluster.settle()
     (question,) = cluster.messages("A>C", CompareQuestion)
     assert len(question.seqs) <= 3
-    cluster.let_go("A>C")
+    cluster.release("A>C")
     cluster.run(500)
     assert not cluster["A"].divergence_detector._differences
     assert agree(cluster, "A", "B", "C")

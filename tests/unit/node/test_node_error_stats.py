@@ -3,8 +3,8 @@
 import pytest
 
 from kvnode.node.error_stats import CODES_MAX, ErrorStats
+from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.secured import log_in, pipeline, secured
-from tests.unit.node.small_cluster import Cluster, led_by
 
 at_any_node = pytest.mark.parametrize("id", ["A", "B"], ids=["leader", "follower"])
 

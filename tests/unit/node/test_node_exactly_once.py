@@ -11,7 +11,7 @@ from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies
 from kvnode.node.sessions.session import UNLOGGED_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.script_sources import sha_of
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 LARGE_MSET = [b"MSET", *(word for number in range(6 * WORDS_AT_ONCE) for word in (b"key:%d" % number, b"v"))]
 LARGE_MGET = [b"MGET", b"large", *[b"none"] * 2 * WORDS_AT_ONCE]
@@ -204,7 +204,7 @@ def test_the_outcome_is_kept_while_later_requests_come_and_go():
     (replies,) = cluster.messages("A>B", ForwardReplies)
     assert replies.outcomes[0][2] == b":1\r\n"
     link.pop()
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     other = cluster.client("B")
     for number in range(5):
         assert other.ask("INCR other") == number + 1
@@ -237,7 +237,7 @@ def test_a_leader_that_restarts_to_resync_leaves_the_answer_to_the_log():
     cluster.hold("B>A C>A")
     client = cluster.client("B").send("INCR n")
     cluster.stop_disk("B", "C")
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     cluster["A"].restart.on_received(0)
     outputs = cluster["A"].present.outputs
@@ -368,7 +368,7 @@ def test_an_earlier_fence_settles_its_requests_although_the_link_broke_again():
     cluster.run(60)  # The fence and the second write commit, but B does not know yet.
     cluster.cut_off("B>A")
     cluster.settle()
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.run(60)
     assert (second.take(), cluster["B"].services.sender._requests) == ([1], {})
     cluster.lose("A>B")
@@ -463,7 +463,7 @@ def test_a_request_that_a_rollback_ended_does_not_resume():
     assert cluster["A"].disk.refusal
     cluster.free_disk("B", "C")
     cluster.lose("A>B")
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.hold_link(cluster.links["B", "A", "data"])
     cluster.run(1000)
     assert all(row[3] for row in rows(cluster) if row[2])

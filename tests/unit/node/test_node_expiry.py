@@ -7,7 +7,7 @@ import pytest
 from kvnode.node import wire
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 
 def with_a_key(left_ms: int = 5000) -> Cluster:

@@ -18,7 +18,7 @@ from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import ClientConnection
 from kvnode.runtime.loop import Runtime
 from tests.unit.node.test_node_divergence import forged
-from tests.unit.node.test_node_scrubbing import PAUSE_MS, VALUE, events, fill, forget, look_away, rot, scrubbed
+from tests.unit.node.test_node_scrubbing import PAUSE_MS, VALUE, corrupt, events, fill, forget, look_away, scrubbed
 
 
 def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -35,7 +35,7 @@ def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeyp
     cluster.run(5 * PAUSE_MS)
     assert cluster["B"].scrubbing.passes == 0
     assert events(cluster, "B").count("the log can not be read again now") == 1
-    rot(cluster, "B", 7)
+    corrupt(cluster, "B", 7)
     monkeypatch.setattr(log, "scrub", works)
     cluster.run(3 * PAUSE_MS)
     assert cluster["B"].scrubbing.healed == 1
@@ -159,14 +159,14 @@ def test_damage_that_nobody_can_heal_now_does_not_hold_up_what_can_be_healed_or_
     fill(cluster)
     cluster.run(100)
     cluster.crash("C")
-    rot(cluster, "A", 5)
-    rot(cluster, "B", 5)
-    rot(cluster, "B", 9)
+    corrupt(cluster, "A", 5)
+    corrupt(cluster, "B", 5)
+    corrupt(cluster, "B", 9)
     forget(cluster, "A")
     forget(cluster, "B")
     cluster.run(6 * PAUSE_MS)
     assert cluster.hosts["B"].rotten == {5}
-    later = rot(cluster, "B", 20)
+    later = corrupt(cluster, "B", 20)
     cluster.run(6 * PAUSE_MS)
     assert later.last_seq not in cluster.hosts["B"].rotten
     cluster.start("C")
@@ -213,7 +213,7 @@ def test_damage_in_records_that_are_cut_is_forgotten() -> None:
     host = cluster.hosts["A"]
     lost = host.records[-1]
     before = lost.first_seq - 1
-    host.rot(lost.last_seq)
+    host.corrupt(lost.last_seq)
     forget(cluster, "A")
     cluster.run(4 * PAUSE_MS)
     scrubbing = cluster["A"].scrubbing
@@ -231,7 +231,7 @@ def test_a_member_with_another_history_that_verifies_does_not_heal() -> None:
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)
-    damaged = rot(cluster, "B", 9)
+    damaged = corrupt(cluster, "B", 9)
     forget(cluster, "B")
     cluster.cut_off("B-C")
     host = cluster.hosts["A"]

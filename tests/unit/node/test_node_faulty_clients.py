@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node import turn
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 FAULT = b"*x\r\n"
 
@@ -48,7 +48,7 @@ def test_a_leader_logs_on_after_a_commit_a_local_read_and_a_fault_in_one_turn() 
     reader.send("GET k")
     faulty.send_bytes(b"GET / HTTP/1.1\r\nHost: a\r\n")
     leader.turn()
-    cluster.let_go("B>A C>A")
+    cluster.release("B>A C>A")
     cluster.settle()
     assert writer.take() == [b"OK"]
     for number in range(3):

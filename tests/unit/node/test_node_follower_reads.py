@@ -7,7 +7,7 @@ import pytest
 from kvnode.node import applying
 from kvnode.node.wire import Forward
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 
 def test_a_follower_reads_what_was_acknowledged_anywhere() -> None:
@@ -18,7 +18,7 @@ def test_a_follower_reads_what_was_acknowledged_anywhere() -> None:
     cluster.settle()
     assert cluster.local("B", "k") is None
     assert reader.replies == []
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.settle()
     assert reader.take() == [b"1", [b"1", None], 1]
 
@@ -71,11 +71,11 @@ def test_the_question_leaves_after_the_replies_to_earlier_writes() -> None:
     cluster.hold("B>A")
     cluster.run(10)
     assert cluster.messages("B>A", m.ReadIndexRequest) == []
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.settle()
     assert client.take() == [b"OK"]
     assert len(cluster.messages("B>A", m.ReadIndexRequest)) == 1
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     assert client.take() == [[b"k"]]
 
@@ -87,7 +87,7 @@ def test_a_later_write_leaves_after_the_read_was_evaluated() -> None:
     client = cluster.client("B").send("GET k", "SET k 2")
     cluster.settle()
     assert cluster.messages("B>A", Forward) == []
-    cluster.let_go("A>B B>A")
+    cluster.release("A>B B>A")
     cluster.settle()
     assert client.take() == [b"1", b"OK"]
 
@@ -100,17 +100,17 @@ def test_reads_of_one_turn_share_a_question_and_those_after_it_share_the_next() 
     cluster.settle()
     assert len(cluster.messages("B>A", m.ReadIndexRequest)) == 1
     cluster.hold("A>B")
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     late = [cluster.client("B").send("GET k") for _ in range(3)]
     cluster.hold("B>A")
     cluster.settle()
     assert cluster.messages("B>A", m.ReadIndexRequest) == []
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.settle()
     assert len(cluster.messages("B>A", m.ReadIndexRequest)) == 1
     assert [client.replies for client in late] == [[], [], []]
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     assert [client.take() for client in late] == [[None], [None], [None]]
 
@@ -124,11 +124,11 @@ def test_an_answer_to_an_earlier_question_answers_no_later_read() -> None:
     cluster.client("C").ask("SET k 1")
     late = cluster.client("B").send("GET k")
     cluster.settle()
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.settle()
     assert early.take() in ([None], [b"1"])
     assert late.replies == []
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     assert late.take() == [b"1"]
 

@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.node.wire import Forward, ForwardReplies
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 
 def requests(cluster: Cluster, pair: str) -> list[list[bytes]]:
@@ -66,10 +66,10 @@ def test_a_refused_forward_runs_through_the_new_leader_once() -> None:
     cluster.hold("B>C")
     cluster.run(100)
     assert requests(cluster, "B>C") == []  # not refused yet: it may have had its effect
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.run(100)
     assert requests(cluster, "B>C") == [[b"INCR", b"n"]]
-    cluster.let_go("B>C")
+    cluster.release("B>C")
     cluster.run(100)
     assert client.take() == [1]
     assert cluster.log("C") == [("LEVEL", 1), ("NOOP",), ("SET", b"n", b"1")]
@@ -148,7 +148,7 @@ def test_nothing_later_leaves_before_a_forward_is_resolved() -> None:
     assert requests(cluster, "B>A") == [[b"INCR", b"n"]]
     assert cluster.messages("B>A", m.ReadIndexRequest) == []
     assert client.replies == []
-    cluster.let_go("A>B B>A")
+    cluster.release("A>B B>A")
     cluster.run(50)
     assert client.take() == [1, b"PONG", 2, b"2", 3, [b"n"]]
 
@@ -162,7 +162,7 @@ def test_a_forward_is_resolved_first_even_where_its_sender_leads_meanwhile() -> 
     client.send("INCR n", "GET n")
     cluster.settle()
     assert cluster["B"].raft.index.last_seq == 2
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.run(100)
     assert client.take() == [1, 2, b"2"]
 
@@ -174,7 +174,7 @@ def test_outcomes_for_an_earlier_life_are_not_taken() -> None:
     cluster.client("B").send("INCR n")
     cluster.settle()
     (earlier,) = cluster.messages("B>A", Forward)
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     assert cluster["A"].raft.index.last_seq == 2
     cluster.crash("B")
@@ -186,13 +186,13 @@ def test_outcomes_for_an_earlier_life_are_not_taken() -> None:
     (later,) = cluster.messages("B>A", Forward)
     assert earlier.requests[0][0] != later.requests[0][0]
     cluster.hold("A>B")
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     cluster.start_disk("A", "C")
     cluster.settle()
     told = [outcome[0] for replies in cluster.messages("A>B", ForwardReplies) for outcome in replies.outcomes]
     assert told == [later.requests[0][0]]
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.settle()
     assert client.take() == [b"OK"]
     assert cluster.client("A").ask("GET n") == b"1"
@@ -207,7 +207,7 @@ def test_an_outcome_of_another_member_is_not_taken() -> None:
     cluster.inject("C", "B", ForwardReplies([[request_id, 1, b":99\r\n", 0]]))
     cluster.settle()
     assert client.replies == []
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     assert client.take() == [1]
 
@@ -277,7 +277,7 @@ def test_commands_that_arrive_during_a_forward_share_the_next_one():
         client.send("INCR n")
         cluster.settle()
     records = len(cluster.hosts["A"].records)
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.settle()
     assert client.take() == list(range(1, 11))
     assert len(cluster.hosts["A"].records) == records + 1

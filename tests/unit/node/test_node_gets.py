@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node.sessions.session import REPLY_BYTES_MAX
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 VALUES = {"empty": b"", "k": b"v", "almost": b"x" * 1023, "just": b"y" * 1024, "long": b"z" * 100_000}
 WRONG = "-ERR wrong number of arguments for 'get' command"
@@ -73,7 +73,7 @@ def test_they_wait_for_a_round_and_run_again_where_leadership_is_lost() -> None:
     assert client.replies == []
     cluster.elect("B")
     assert cluster.client("B").ask("SET k w") == b"OK"
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.run(1000)
     assert client.take() == [b"w", b"w"]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.node.service.batches import LINGER_MS
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 
 def answered_together(cluster: Cluster, count: int) -> list[Client]:
@@ -15,7 +15,7 @@ def answered_together(cluster: Cluster, count: int) -> list[Client]:
     for client in clients[1:]:
         client.send("SET other 1")
     cluster.settle()
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.settle()
     assert all(client.take() == [b"OK"] for client in clients)
     return clients

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.node.status import AHEAD
 from kvnode.runtime.http.routes import why_not_ready
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.test_node_stale_directories import set_back
 
 
@@ -130,7 +130,7 @@ def test_a_node_is_not_serving_while_it_catches_up(fault: str) -> None:
             cluster.client("A").send("BGSAVE")
             cluster.run(2000)
     if fault == "slow link":
-        cluster.let_go("A>C")
+        cluster.release("A>C")
         while cluster["C"].raft.index.last_seq < 4:
             cluster._step()
     cluster.stop_disk("C")

@@ -1,7 +1,7 @@
 """Tests that short requests on large collections stay within the limits of records and turns."""
 
 from kvnode.node import applying
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 
 def test_a_write_whose_effects_exceed_a_record_is_rolled_back():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.store.table import SPREAD_MIN
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 FIELDS = [b"%d" % number for number in range(3 * SPREAD_MIN)]
 

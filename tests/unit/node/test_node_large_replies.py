@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node.sessions.session import REPLY_BYTES_MAX
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 SIZE = REPLY_BYTES_MAX // 2 + 1000
 
@@ -61,7 +61,7 @@ def test_a_client_that_sends_far_ahead_of_its_replies_is_paused_and_resumed() ->
     client = cluster.client("A").send("DBSIZE", [b"SET", b"k", b"x" * 1_200_000])
     host.turn()
     assert host.outputs.client_pauses == (client.id,)
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     resumed: list[int] = []
     while cluster._step():
         resumed += host.outputs.client_resumes

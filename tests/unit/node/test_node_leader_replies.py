@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.node.service.batches import LINGER_MS
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 
 def test_a_write_is_answered_when_a_majority_has_it_on_disk() -> None:
@@ -64,7 +64,7 @@ def test_increments_that_are_not_committed_build_on_each_other() -> None:
     third = cluster.client("A").send("SET n x NX", "GET n", "DEL n", "INCR n")
     cluster.settle()
     assert (first.replies, second.replies, third.replies) == ([], [], [])
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.settle()
     assert (first.take(), second.take(), third.take()) == ([1, 2], [3], [None, b"3", 1, 1])
 
@@ -77,7 +77,7 @@ def test_a_flush_that_is_not_committed_hides_what_is_applied() -> None:
     client.send("FLUSHALL")
     cluster.settle()
     client.send("INCR n", "EXISTS n")
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.settle()
     assert client.take() == [b"OK", 1, 1]
 
@@ -128,11 +128,11 @@ def test_a_read_is_answered_by_a_round_that_was_sent_after_it() -> None:
     cluster.hold("A>B A>C")  # the round of the next read will not arrive
     late = cluster.client("A").send("GET k")
     cluster.settle()
-    cluster.let_go("B>A C>A")
+    cluster.release("B>A C>A")
     cluster.settle()
     assert early.take() == [None]
     assert late.replies == []
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.settle()
     assert late.take() == [None]
 
@@ -179,10 +179,10 @@ def test_a_deposed_leader_tells_followers_nothing_either() -> None:
     assert cluster.messages("C>A", m.ReadIndexRequest)
     cluster.campaign("B")
     cluster.hold("B>C C>B")
-    cluster.let_go("C>A")
+    cluster.release("C>A")
     cluster.lose("B>A")
     cluster.settle()  # C's question reaches A with a term that has passed, or is answered while A still leads
-    cluster.let_go("B>C C>B")
+    cluster.release("B>C C>B")
     cluster.settle()
     writer = cluster.client("B").send("SET k new")
     cluster.settle()
@@ -288,6 +288,6 @@ def test_an_error_that_tells_of_a_key_waits_until_the_leader_is_confirmed() -> N
     client.send("HGET k field")
     cluster.settle()
     assert client.take() == []
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.settle()
     assert client.take()[0].startswith("-WRONGTYPE")

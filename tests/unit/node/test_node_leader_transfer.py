@@ -7,7 +7,7 @@ import pytest
 from kvnode.node import wire
 from kvnode.node.compatibility import PeerInfo
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 TO = {id: f"FAILOVER TO host {3000 + place}" for place, id in enumerate("ABCDE")}
 SENTINEL = "SENTINEL FAILOVER mymaster"

@@ -11,7 +11,7 @@ from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node import links, peers, wire
 from kvnode.node.disk_ops import ENDS
 from kvnode.node.wire import CHANNELS, CONTROL, DATA, RECORDS
-from tests.unit.node.small_cluster import Cluster, Host, led_by
+from tests.support.small_cluster import Cluster, Host, led_by
 
 MIB = 1024 * 1024
 OURS = cluster_id("ABC")
@@ -187,7 +187,7 @@ def test_many_large_answers_to_forwards_come_in_several_messages() -> None:
     cluster.settle()
     answers = cluster.messages("A>B", wire.ForwardReplies)
     assert [len(answer.outcomes) for answer in answers] == [1] * len(clients)
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.settle()
     assert [client.take() for client in clients] == [[b"OK", value]] * len(clients)
 

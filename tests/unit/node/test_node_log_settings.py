@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.support.small_cluster import led_by
 from tests.unit.node.secured import pipeline
-from tests.unit.node.small_cluster import led_by
 
 
 def slow(client):

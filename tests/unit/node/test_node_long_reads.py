@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 
 def test_a_read_of_all_keys_waits_for_a_flush_without_turns() -> None:
@@ -19,6 +19,6 @@ def test_a_read_of_all_keys_waits_for_a_flush_without_turns() -> None:
         other.send("KEYS *")
     cluster.settle()  # else this never ends
     assert not any(other.replies for other in others)
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.settle()
     assert all(other.take() == [[]] for other in others)

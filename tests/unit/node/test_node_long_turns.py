@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.node import wire
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 ENDLESS = [b"EVAL", b"while true do end", b"0"]
 SLOW_WRITE = [b"EVAL", b"for i = 1, 200000 do end return redis.call('INCR', 'n')", b"0"]

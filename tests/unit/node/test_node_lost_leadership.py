@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 
 def test_what_the_new_leader_has_is_answered_when_it_is_committed() -> None:
@@ -19,7 +19,7 @@ def test_what_the_new_leader_has_is_answered_when_it_is_committed() -> None:
     cluster.settle()
     cluster.elect("B")
     assert client.replies == []
-    cluster.let_go("B>A C>A")
+    cluster.release("B>A C>A")
     cluster.settle()
     assert client.take() == [1]
     assert cluster.log("B").count(("SET", b"n", b"1")) == 1
@@ -48,10 +48,10 @@ def test_what_was_cut_stays_pending_until_the_newer_term_has_committed() -> None
     cluster.campaign("B")
     cluster.settle()
     cluster.stop_disk("B", "C")  # A alone will have what B logs
-    cluster.let_go("C>B")
+    cluster.release("C>B")
     cluster.settle()
     cluster.lose("A")
-    cluster.let_go("A-B")
+    cluster.release("A-B")
     cluster.run(150)
     assert cluster.log("A") == [("VERSION", 2), ("NOOP",)]
     cluster.run(100)
@@ -77,12 +77,12 @@ def test_what_was_cut_may_come_back_until_a_newer_term_has_committed() -> None:
     cluster.campaign("B")
     cluster.settle()
     cluster.hold("B>D B>E")
-    cluster.let_go("D>B E>B B>A")
+    cluster.release("D>B E>B B>A")
     cluster.settle()
     assert [cluster[id].raft.index.last_seq for id in "ABCDE"] == [2, 2, 3, 1, 1]
     assert cluster["A"].raft.commit_seq == 1
     cluster.crash("B")
-    cluster.let_go("C-D C-E")
+    cluster.release("C-D C-E")
     cluster.campaign("C")  # in term 2, where the others have voted for B
     cluster.elect("C")
     cluster.run(10)

@@ -5,7 +5,7 @@ import pytest
 from kvclient.errors import NotApplied, from_reply
 from kvclient.status import details
 from kvnode.config import MIB, ConfigError, load
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 OOM = "-OOM command not allowed when used memory > 'maxmemory'."
 DISCARDED = f"-EXECABORT Transaction discarded because of: {OOM[1:]}"
@@ -132,7 +132,7 @@ def test_padding_that_the_journal_holds_counts_as_uncommitted_data():
     cluster.run(100)
     held = cluster["A"].applier.keyspace.journal.padding_after(0)
     assert 0 < held <= cluster["A"].config.uncommitted_bytes_max + 16 * MIB
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.run(500)
     assert client.take() == [0, 1] * 10
 

@@ -5,8 +5,8 @@ import re
 import pytest
 
 from kvnode.node.sessions import monitors
+from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.secured import load_users, log_in, pipeline, secured
-from tests.unit.node.small_cluster import Cluster, led_by
 
 at_any_node = pytest.mark.parametrize("id", ["A", "B"], ids=["leader", "follower"])
 LINE = re.compile(rb"\d+\.\d{6} \[(\d+) client:\d+\] (.*)")

@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.node.command_stats import RUNS_PER_SAMPLE, CommandStats
 from kvnode.store.commands.scans import SCAN_SLICE
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 
 def fields(client: Client, section: str) -> dict[str, str]:

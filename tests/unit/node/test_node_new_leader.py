@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvnode.raft.core import Role
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 
 def inherit(*requests: str, **settings: Any) -> Cluster:
@@ -28,7 +28,7 @@ def win_without_noop(cluster: Cluster) -> None:
     cluster.campaign("B")
     cluster.settle()
     cluster.stop_disk("B", "C")
-    cluster.let_go("C>B")
+    cluster.release("C>B")
     cluster.settle()
     leader = cluster["B"].raft.leading
     assert leader is not None

@@ -14,7 +14,7 @@ from kvnode.store.commands.keys import RENAME_COPIES_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.strings import IN_PLACE_BYTES
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 FIELDS = [b"%d" % number for number in range(SPREAD_MIN + 1)]
 LARGE_HASH = [b"HSET", b"h", *(word for field in FIELDS for word in (field, b"old"))]

@@ -10,7 +10,7 @@ from kvnode.backup.build import write_initial_checkpoint
 from kvnode.backup.data_dir import read_copy
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
-from tests.unit.node.small_cluster import DIRECTORY, Cluster, led_by
+from tests.support.small_cluster import DIRECTORY, Cluster, led_by
 
 MONDAY, MONDAY_EVENING, TUESDAY = 2, 20, 30
 

@@ -13,7 +13,7 @@ from kvnode.node import tail as tails
 from kvnode.node import wire
 from kvnode.node.tail import Tail
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 OURS = cluster_id("ABC")
 GOOD = [wire.MAGIC, wire.VERSION, OURS, "B", "A", "data"]
@@ -199,7 +199,7 @@ def test_nothing_overtakes_records_that_are_read_from_the_disk() -> None:
     sent = [a for a in cluster.messages("A>C", m.Append) if a.last_seq > a.prev_seq]
     assert [a.prev_seq for a in sent[1:]] == [a.last_seq for a in sent[:-1]]
     assert sent[-1].last_seq == cluster["A"].raft.index.last_seq
-    cluster.let_go("A>C")
+    cluster.release("A>C")
     cluster.run(100)
     assert cluster.local("C", "later") == b"1"
 
@@ -216,7 +216,7 @@ def test_records_that_were_asked_for_in_another_term_are_not_sent() -> None:
     cluster.settle()
     for append in cluster.messages("A>C", m.Append):
         assert append.prev_seq >= 5 or append.last_seq == append.prev_seq
-    cluster.let_go("A>C")
+    cluster.release("A>C")
     host.reader_is_stopped = False
     cluster.run(1500)
     assert cluster.log("C") == cluster.log("A")
@@ -246,7 +246,7 @@ def test_what_a_link_was_sent_is_not_sent_on_the_next_one_by_a_late_read() -> No
         host.events.append(read.perform(host.log))
     cluster.settle()
     assert all(append.last_seq == append.prev_seq for append in cluster.messages("A>C", m.Append))
-    cluster.let_go("A>C")
+    cluster.release("A>C")
     host.reader_is_stopped = False
     cluster.run(1500)
     assert cluster.log("C") == cluster.log("A")

@@ -4,7 +4,7 @@ import pytest
 
 from kvnode.node.commands.pubsub import NAMES_AT_ONCE
 from kvnode.node.pubsub import subscriptions
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 from tests.unit.node.test_node_exactly_once import any_fault
 
 TIMEOUT_MS = 4_000  # the default of request_timeout_ms
@@ -52,7 +52,7 @@ def test_a_message_is_delivered_only_after_it_commits():
     cluster.hold("B>A C>A")
     cluster.client("A").send("MULTI", "SET k v", "PUBLISH c 1", "EXEC")
     assert payloads(client) == []
-    cluster.let_go("B>A C>A")
+    cluster.release("B>A C>A")
     assert payloads(client) == [b"1"]
 
 
@@ -61,7 +61,7 @@ def test_a_message_is_logged_although_the_leader_knows_no_subscriber():
     cluster.hold("B>A")
     client = subscriber(cluster, "B")
     assert cluster.client("A").ask("PUBLISH c 1") == 0
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     assert payloads(client) == [b"1"]
 
 
@@ -97,7 +97,7 @@ def test_a_node_that_is_catching_up_delays_a_subscription():
     client = cluster.client("B").send("SUBSCRIBE c")
     cluster.run(100)
     assert client.take() == []
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.run(200)
     cluster.client("A").ask("PUBLISH c new")
     assert payloads(client) == [1, b"new"]

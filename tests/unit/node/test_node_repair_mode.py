@@ -11,7 +11,7 @@ from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found, Reader
 from kvnode.node.repair import record_fetcher
 from kvnode.node.repair.repair_mode import EntriesLost, RepairMode
-from tests.unit.node.small_cluster import Cluster
+from tests.support.small_cluster import Cluster
 
 VALUE = "v" * 300
 WRITES = 60  # some segments of 4 KiB

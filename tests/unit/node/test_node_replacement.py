@@ -15,7 +15,7 @@ from kvnode.net.frames import frame
 from kvnode.node import wire
 from kvnode.node.info import members
 from kvnode.runtime import addresses
-from tests.unit.node.small_cluster import Cluster, Host, led_by
+from tests.support.small_cluster import Cluster, Host, led_by
 
 
 def accept(host: Host, link_id: int, run_id: Any) -> None:

@@ -22,7 +22,7 @@ from kvnode.node.reports.timeline import EVENTS_PER_KIND, Timeline
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http import status
 from kvnode.runtime.http.status_peer import QUERIES_PER_ROUND_MAX, PeerStatus
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 
 class Viewer:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node.wire import Forward
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 REFUSED = "-CLUSTERDOWN no leader accepted the request before it timed out; the command was not applied"
 UNKNOWN = "-UNKNOWN the command may or may not have been applied: the leader was lost or the request timed out"
@@ -106,7 +106,7 @@ def test_reads_of_one_round_are_refused_each_at_its_own_deadline() -> None:
         cluster.run(wait_ms)
     assert [read.take() for read in reads[:2]] == [[REFUSED]] * 2
     assert [read.replies for read in reads[2:]] == [[], []]
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     cluster.run(100)
     assert [read.take() for read in reads[2:]] == [[b"1"]] * 2
 
@@ -147,7 +147,7 @@ def test_a_forward_without_an_answer_is_in_doubt_at_its_deadline_and_stays_answe
     client = cluster.client("B").send("INCR n", "GET n")
     cluster.run(4100)
     assert client.take() == [UNKNOWN, REFUSED]
-    cluster.let_go("A>B")
+    cluster.release("A>B")
     cluster.run(100)
     assert client.replies == []
     assert client.ask("INCR n") == 2

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 
 def test_it_knows_in_which_term_it_has_voted_and_for_whom() -> None:

@@ -14,8 +14,8 @@ from kvnode.log.space import UNLIMITED
 from kvnode.node.checkpoints.job import NO_SPACE, PACKAGE_REPLACED
 from kvnode.node.wire import FetchCheckpoint
 from tests.simulation.rot import intact_restore_points
-from tests.unit.node.small_cluster import DIRECTORY, led_by
-from tests.unit.node.test_node_checkpoints import rot, seqs
+from tests.support.small_cluster import DIRECTORY, led_by
+from tests.unit.node.test_node_checkpoints import corrupt, seqs
 
 
 def with_checkpoints(count, **settings):
@@ -39,7 +39,7 @@ def events(host):
 def limit_disk(host, free, total=None):
     host.disk.room = host.disk.bytes_used + free
     host.disk.size_in_all = total or host.disk.room
-    host.has_other_room = True
+    host.disk_space_changed = True
 
 
 def restart(cluster):
@@ -52,7 +52,7 @@ def restart(cluster):
 def test_corrupt_newest_checkpoint_is_rebuilt_before_history_is_deleted(free, restarts):
     cluster, host = with_checkpoints(3, retain_bytes=0)
     newest = seqs(host)[-1]
-    rot(host, newest)
+    corrupt(host, newest)
     if restarts:
         restart(cluster)
     limit_disk(host, free, total=1_000_000)
@@ -66,8 +66,8 @@ def test_corrupt_newest_checkpoint_is_rebuilt_before_history_is_deleted(free, re
 def test_nothing_is_deleted_while_the_newest_checkpoint_cannot_be_rebuilt():
     cluster, host = with_checkpoints(3, retain_bytes=0)
     older, newest = seqs(host)
-    rot(host, newest)
-    host.rot(older + 1)
+    corrupt(host, newest)
+    host.corrupt(older + 1)
     host.post("on_disk_full", "No space left on device")
     cluster.run(3000)
     assert (seqs(host), host.log.base.seq) == ([older, newest], older)
@@ -76,7 +76,7 @@ def test_nothing_is_deleted_while_the_newest_checkpoint_cannot_be_rebuilt():
 def test_scrub_rebuilds_an_older_checkpoint():
     cluster, host = with_checkpoints(6, retain_bytes=25_000, scrub_pause_ms=0)
     kept = seqs(host)
-    rot(host, kept[1])
+    corrupt(host, kept[1])
     cluster.run(11_000)
     assert intact_restore_points(host.disk, DIRECTORY) == set(kept)
     assert "a checkpoint was damaged: it is made anew" in events(host)
@@ -85,7 +85,7 @@ def test_scrub_rebuilds_an_older_checkpoint():
 def test_scrub_reports_and_deletes_a_corrupt_oldest_checkpoint():
     cluster, host = with_checkpoints(6, retain_bytes=25_000, scrub_pause_ms=0)
     oldest, *others = seqs(host)
-    rot(host, oldest)
+    corrupt(host, oldest)
     cluster.run(11_000)
     assert seqs(host) == others
     assert info(host)["earliest_restorable_seq"] == others[0]
@@ -101,8 +101,8 @@ def test_verification_detects_every_flipped_byte_and_every_change_of_length():
     data = bytes(host.disk.file(path).data)
     verify_checkpoint(host.disk, path, lambda: None)
     for at in range(len(data)):
-        for corrupt in data[:at], data + bytes(at + 1), data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]:
-            host.disk.put(path, corrupt)
+        for damaged in data[:at], data + bytes(at + 1), data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]:
+            host.disk.put(path, damaged)
             with pytest.raises(BadRecord):
                 verify_checkpoint(host.disk, path, lambda: None)
 
@@ -205,7 +205,7 @@ def test_verification_from_before_the_disk_filled_up_does_not_count():
     while seqs(host)[-1] == previous:
         cluster.run(1)
     newest = seqs(host)[-1]
-    rot(host, newest)
+    corrupt(host, newest)
     limit_disk(host, 30_000, total=1_000_000)
     cluster.run(3000)
     assert intact_restore_points(host.disk, DIRECTORY) == {newest}

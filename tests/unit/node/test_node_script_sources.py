@@ -7,7 +7,7 @@ from kvnode.node.forwarding.messages import Forward, ForwardReplies
 from kvnode.store import script_sources
 from kvnode.store.commands import scripts
 from kvnode.store.script_sources import sha_of
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 CREDIT = b"return redis.call('INCR', 'credit')"
 LONG = CREDIT + b" --" + b"x" * 20_000

@@ -10,7 +10,7 @@ from kvnode.log.errors import NoSpaceError
 from kvnode.log.record import Record, encode
 from kvnode.node import wire
 from kvnode.node.tail import TAIL_BYTES_MAX
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 PAUSE_MS = 1000
 VALUE = "v" * 900
@@ -34,8 +34,8 @@ def forget(cluster: Cluster, member: str) -> None:
         tail._forget(last=False)
 
 
-def rot(cluster: Cluster, member: str, seq: int) -> Record:
-    return cluster.hosts[member].rot(seq)
+def corrupt(cluster: Cluster, member: str, seq: int) -> Record:
+    return cluster.hosts[member].corrupt(seq)
 
 
 def look_away(cluster: Cluster, member: str) -> None:
@@ -60,7 +60,7 @@ def test_a_pass_reads_the_whole_log_again_and_says_so() -> None:
 def test_a_rate_of_zero_reads_nothing() -> None:
     cluster = scrubbed(scrub_bytes_per_second=0)
     fill(cluster)
-    rot(cluster, "B", 5)
+    corrupt(cluster, "B", 5)
     cluster.run(5 * PAUSE_MS)
     assert cluster["B"].scrubbing.bytes_read == 0
 
@@ -78,7 +78,7 @@ def test_the_rate_is_kept() -> None:
 def test_newest_records_are_healed_from_memory() -> None:
     cluster = scrubbed()
     fill(cluster)
-    rot(cluster, "B", 7)
+    corrupt(cluster, "B", 7)
     cluster.cut_off("B")
     cluster.run(2 * PAUSE_MS)
     assert not cluster.hosts["B"].rotten
@@ -89,7 +89,7 @@ def test_older_records_come_from_another_member() -> None:
     cluster = scrubbed()
     fill(cluster)
     for seq in (3, 5, 20):
-        rot(cluster, "B", seq)
+        corrupt(cluster, "B", seq)
     forget(cluster, "B")
     cluster.run(3 * PAUSE_MS)
     assert not cluster.hosts["B"].rotten
@@ -101,7 +101,7 @@ def test_older_records_come_from_another_member() -> None:
 def test_a_leader_with_damage_hands_over_and_heals_without_a_lost_reply() -> None:
     cluster = scrubbed()
     fill(cluster)
-    rot(cluster, "A", 9)
+    corrupt(cluster, "A", 9)
     forget(cluster, "A")
     cluster.run(4 * PAUSE_MS)
     assert cluster["A"].raft.leading is None
@@ -115,14 +115,14 @@ def test_what_a_member_gives_is_compared_with_what_this_node_remembers() -> None
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)
-    rotten = rot(cluster, "B", 9)
+    corrupted = corrupt(cluster, "B", 9)
     forget(cluster, "B")
-    r = rotten
+    r = corrupted
     forged = encode(
         r.prev_checksum, r.first_seq, r.term, r.time_ms, r.commit_seq, [["SET", b"key8", b"f" * len(VALUE)]]
     )
     cluster.cut_off("B-C")
-    cluster.hosts["A"].rot(9, forged.raw)
+    cluster.hosts["A"].corrupt(9, forged.raw)
     look_away(cluster, "A")
     cluster.run(4 * PAUSE_MS)
     assert cluster.hosts["B"].rotten, "A gives another record, C can not be reached"
@@ -136,7 +136,7 @@ def test_damaged_records_are_given_to_nobody_and_looked_at() -> None:
     cluster = scrubbed()
     fill(cluster)
     for member in "BC":
-        rot(cluster, member, 9)
+        corrupt(cluster, member, 9)
         forget(cluster, member)
     cluster.cut_off("A")
     cluster.run(3 * PAUSE_MS)
@@ -154,7 +154,7 @@ def damaged_where_a_member_was_away() -> Cluster:
     fill(cluster)
     cluster.crash("C")
     fill(cluster)
-    rot(cluster, "A", 45)
+    corrupt(cluster, "A", 45)
     forget(cluster, "A")
     return cluster
 
@@ -182,7 +182,7 @@ def test_what_was_sent_damaged_is_sent_as_it_was_healed(monkeypatch: pytest.Monk
 def test_a_cluster_of_one_says_that_nobody_can_heal_it() -> None:
     cluster = led_by("A", ids="A", scrub_pause_ms=PAUSE_MS)
     fill(cluster)
-    rot(cluster, "A", 5)
+    corrupt(cluster, "A", 5)
     forget(cluster, "A")
     cluster.run(3 * PAUSE_MS)
     assert events(cluster, "A").count("damage in the log that no member can heal now") == 1
@@ -198,7 +198,7 @@ def test_damage_in_what_was_cut_meanwhile_is_forgotten() -> None:
     lonely = cluster.client("A").send("SET lost 1")
     cluster.run(50)
     last_seq = cluster["A"].raft.index.last_seq
-    bad = [(last_seq - 1, last_seq, "rotten")]
+    bad = [(last_seq - 1, last_seq, "corrupted")]
     cluster["A"].scrubbing.on_scrubbed(last_seq - 1, [(last_seq, 0)], bad, 10)
     cluster.run(3000)
     cluster.heal()
@@ -225,7 +225,7 @@ def test_a_pass_ends_while_clients_write() -> None:
     """It ends where the log ended when it began."""
     cluster = scrubbed(scrub_bytes_per_second=20_000)
     fill(cluster)
-    rot(cluster, "B", 3)
+    corrupt(cluster, "B", 3)
     forget(cluster, "B")
     client = cluster.client("A")
     for number in range(150):
@@ -249,7 +249,7 @@ def test_a_member_has_one_question_answered_at_a_time() -> None:
 def test_what_could_not_be_healed_is_tried_again() -> None:
     cluster = scrubbed()
     fill(cluster)
-    rot(cluster, "B", 7)
+    corrupt(cluster, "B", 7)
     log = cluster.hosts["B"].log
     heal, log.heal = log.heal, _no_room
     cluster.run(3 * PAUSE_MS)
@@ -275,7 +275,7 @@ def alone_with_damage() -> Cluster:
     cluster.crash("A", "B", "C")
     cluster.heal()
     cluster.start("A", "B", "C")
-    rot(cluster, "A", cluster.hosts["A"].log.last_seq)
+    corrupt(cluster, "A", cluster.hosts["A"].log.last_seq)
     return cluster
 
 

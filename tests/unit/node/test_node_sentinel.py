@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 from tests.unit.node.test_node_repair_mode import filled, flip, is_set_aside
 
 ADDRESSES = {id: [b"host", b"%d" % (3000 + number)] for number, id in enumerate("ABCDE")}

@@ -9,7 +9,7 @@ import pytest
 from kvnode.node.commands import clients
 from kvnode.node.commands.table import WORDS_MAX
 from kvnode.store.keyspace import KeySpace
-from tests.unit.node.small_cluster import Client, Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 INTEGERS = "id age idle db sub psub multi qbuf qbuf-free obl argv-mem oll omem tot-mem"
 """What redis-py 4 and 5 take for integers in CLIENT INFO: one that is missing is a KeyError there."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 
 def with_an_expired_weight():

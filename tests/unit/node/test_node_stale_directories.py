@@ -15,7 +15,7 @@ import pytest
 from kvnode.log.directory import segment_paths
 from kvnode.node.wire import StandAside
 from kvnode.raft import messages as m
-from tests.unit.node.small_cluster import DIRECTORY, Cluster, Host, led_by
+from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
 
 OLD, FORGOTTEN = b"old", b"forgotten"
 
@@ -252,7 +252,7 @@ def test_a_member_that_doubted_its_leader_reads_as_soon_as_it_hears_it_again() -
     write(cluster, OLD, 3, 1)
     cluster.hold("A>C")
     cluster["C"].raft.become_follower(cluster["C"].raft.term)
-    cluster.let_go("A>C")
+    cluster.release("A>C")
     cluster.run(101)  # the next heartbeat
     assert cluster["C"].raft.leader == "A"
     assert cluster.client("C").ask("GET k") == OLD

@@ -5,7 +5,7 @@ import pytest
 from kvnode.log.files import REAL
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.types.registry import effects_of
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 ENTRY = [b"1-0", [b"f", b"v"]]
 

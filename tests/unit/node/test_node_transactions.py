@@ -9,7 +9,7 @@ from kvnode.store import evaluation
 from kvnode.store.commands.running import CHANGED_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.commands.transactions import ANSWERED, pack
-from tests.unit.node.small_cluster import Client, led_by
+from tests.support.small_cluster import Client, led_by
 
 
 def execute(client: Client, *commands: str) -> object:
@@ -78,7 +78,7 @@ def test_nobody_reads_while_a_lost_leader_goes_back(monkeypatch: pytest.MonkeyPa
     cluster.settle()
     client.close()
     cluster.elect("B")
-    cluster.let_go("A")
+    cluster.release("A")
     while cluster["A"].raft.leading:
         assert cluster._step()
     assert cluster.local("A", "k0") == b"1"
@@ -140,7 +140,7 @@ def test_all_replies_leave_together(at: str) -> None:
     client.send("SET before 1", *TRANSACTION, "GET a")
     cluster.settle()
     assert client.take() == []
-    cluster.let_go("A>B A>C B>A C>A")
+    cluster.release("A>B A>C B>A C>A")
     cluster.settle()
     assert client.take() == [b"OK", *REPLIES, b"2"]
 
@@ -239,7 +239,7 @@ def test_who_watches_reads_nothing_old_though_it_has_asked_for_local_reads(at: s
     client.send("GET k")
     cluster.settle()
     assert client.take() == []
-    cluster.let_go("A>B A>C")
+    cluster.release("A>B A>C")
     assert execute(client, "SET k 1") == [b"OK"]
     cluster.hold("A>B A>C")
     assert client.ask("GET k") == b"1"

@@ -11,7 +11,7 @@ from kvnode.node.disk_ops import AppendRecords
 from kvnode.node.wire import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
 from kvnode.raft import messages as m
 from kvnode.raft.state import Campaign
-from tests.unit.node.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Cluster, led_by
 
 
 def may_vote(cluster: Cluster, member: str) -> bool:
@@ -127,7 +127,7 @@ def test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_
     assert cluster["A"].raft.durable_seq == 2
     assert client.replies == []
     assert cluster["A"].raft.commit_seq == 1
-    cluster.let_go("A>C")
+    cluster.release("A>C")
     cluster.run(200)  # it holds the record after all, and says so
     assert client.take() == [b"OK"]
 
@@ -155,7 +155,7 @@ def test_a_wiped_member_does_not_believe_a_leader_that_was_deposed() -> None:
     assert cluster.client("B").ask("SET k acknowledged") == b"OK"
     wiped(cluster, "C")
     cluster.cut_off("B-C A-B")
-    cluster.let_go("A-C")
+    cluster.release("A-C")
     cluster.start("C")
     cluster.run(300)
     assert cluster.leaders == ["A", "B"]
@@ -176,7 +176,7 @@ def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None
     assert cluster.client("B").ask("SET k acknowledged") == b"OK"
     wiped(cluster, "C")
     cluster.cut_off("A-B B-C")
-    cluster.let_go("A-C")
+    cluster.release("A-C")
     cluster.start("C")
     cluster.run(250)
     node = cluster["C"]
@@ -225,7 +225,7 @@ def test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes() -> None:
     cluster.inject("B", "C", m.VoteRequest(1, 100, 1, True))
     cluster.settle()
     assert m.VoteReply(1, False) in cluster.messages("C>B")
-    cluster.let_go("C>B")
+    cluster.release("C>B")
     cluster.inject("B", "C", m.VoteRequest(2, 100, 1, True))
     cluster.hold("C>B")
     cluster.settle()
@@ -276,7 +276,7 @@ def campaigns_unheard(cluster: Cluster, member: str) -> int:
     ballot = cluster.hosts[member].log.hard_state
     assert ballot.vote == member
     wiped(cluster, member)
-    cluster.let_go(member)
+    cluster.release(member)
     return int(ballot.term)
 
 
@@ -285,7 +285,7 @@ def votes_for(cluster: Cluster, member: str, candidate: str, term: int) -> bool:
     cluster.inject(candidate, member, m.VoteRequest(term, 100, term - 1, True))
     cluster.settle()
     granted = m.VoteReply(term, True) in cluster.messages(f"{member}>{candidate}")
-    cluster.let_go(f"{member}>{candidate}")
+    cluster.release(f"{member}>{candidate}")
     return granted
 
 
@@ -372,7 +372,7 @@ def test_a_leader_that_has_not_committed_in_its_term_names_no_target() -> None:
     cluster.campaign("A")
     cluster.settle()
     cluster.stop_disk("A", "B")
-    cluster.let_go("B>A")
+    cluster.release("B>A")
     cluster.settle()
     assert cluster.leaders == ["A"]
     cluster.start("C")

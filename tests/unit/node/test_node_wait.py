@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 
 @pytest.mark.parametrize("at", ["A", "B"])

@@ -14,7 +14,7 @@ from kvnode.store import commands
 from kvnode.store.commands.spec import _DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
 from kvnode.store.commands.syntax import Arg
 from kvnode.store.commands.table import find, find_full, resolve
-from tests.unit.node.small_cluster import led_by
+from tests.support.small_cluster import led_by
 
 ROWS = [row for command in COMMANDS for row in (command, *command.subcommands)]
 

@@ -8,7 +8,7 @@
 
 Tests reach intermediate states and inject faults with these methods:
 
-    hold, let_go              delay and release the messages from one node to another
+    hold, release             delay and release the messages from one node to another
     cut_off, heal             close and reconnect links
     stop_disk, start_disk     pause and resume disk operations
     slow_disk                 add latency to disk operations
@@ -103,7 +103,7 @@ class Host(Machine):
     def _mend_disk(self) -> None:
         self.disk_is_stopped = self.reader_is_stopped = False
         self.disk_ms = 0.0
-        self.disk_is_full = self.has_other_room = False
+        self.disk_is_full = self.disk_space_changed = False
         self.reserve = 0  # records for which a full disk has room
 
     def _forget(self) -> None:
@@ -184,8 +184,8 @@ class Host(Machine):
 
     def work_on_disk(self, count: int | None = None) -> bool:
         """Perform the first `count` deeds (all: None); whether there were any."""
-        if self.has_other_room:
-            self.has_other_room = False
+        if self.disk_space_changed:
+            self.disk_space_changed = False
             self.writing.pause()
         ops = [self.ops.popleft() for _ in range(len(self.ops) if count is None else min(count, len(self.ops)))]
         if ops:
@@ -247,7 +247,7 @@ class Host(Machine):
             for start in range(0, len(records), RECORDS_AT_ONCE):
                 log.append(records[start : start + RECORDS_AT_ONCE])
 
-    def rot(self, seq: int, data: bytes = b"") -> Record:
+    def corrupt(self, seq: int, data: bytes = b"") -> Record:
         """The disk gives other bytes of the record that holds `seq`: `data`, or a wrong one at its end. What it was."""
         for segment, start, end, last_seq in self._places():
             if last_seq >= seq:
@@ -399,11 +399,11 @@ class Cluster:
         """`reserve`: how many records can still be written."""
         for id in ids:
             self.hosts[id].disk_is_full, self.hosts[id].reserve = True, reserve
-            self.hosts[id].has_other_room = True
+            self.hosts[id].disk_space_changed = True
 
     def free_disk(self, *ids: str) -> None:
         for id in ids:
-            self.hosts[id].disk_is_full, self.hosts[id].has_other_room = False, True
+            self.hosts[id].disk_is_full, self.hosts[id].disk_space_changed = False, True
 
     def log(self, member_id: str) -> list[tuple[Any, ...]]:
         """The entries on the disk of a member."""
@@ -440,7 +440,7 @@ class Cluster:
         """Keep what is sent from now on in the links."""
         self._held.update(self._between(pairs))
 
-    def let_go(self, pairs: str) -> None:
+    def release(self, pairs: str) -> None:
         self._held.difference_update(self._between(pairs))
 
     def hold_link(self, link: Link) -> None:

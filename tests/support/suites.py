@@ -1,0 +1,65 @@
+"""Assigns each test to exactly one suite, by its path and its markers. `pytest --suite NAME` runs one suite."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Suite:
+    """A test is in the suite if it has a marker with the suite's name, or if its ID starts with one of `paths`."""
+
+    description: str
+    paths: tuple[str, ...] = ()
+
+
+DETERMINISTIC = "deterministic"
+
+SUITES = {
+    "timing": Suite("asserts an elapsed time or a rate, so it needs an idle machine"),
+    "tools": Suite(
+        "tests a checker, a proxy or another part of the test and benchmark tools",
+        (
+            "tests/benchmarks/",
+            "tests/checker/",
+            "tests/fault_matrix/test_rows.py",
+            "tests/faults/test_shim.py",
+            "tests/mutants/",
+            "tests/support/",
+            "tests/torture/control/",
+            "tests/torture/test_proxy.py",
+        ),
+    ),
+    "matrix": Suite("is a case of the fault matrix", ("tests/fault_matrix/",)),
+    "integrations": Suite(
+        "runs kvnode with a third-party library, browser, proxy or monitoring system",
+        (
+            "tests/programs/",
+            *(
+                f"tests/cluster/test_{name}"
+                for name in ("deploy", "exporter", "haproxy", "import_", "live_page", "prometheus", "rdb_", "sharding")
+            ),
+        ),
+    ),
+    "long": Suite("uses real processes and is too slow for `make test-system`"),
+    "smoke": Suite(
+        "kills and restarts real processes in `make test`, whatever the machine's speed",
+        ("tests/cluster/test_acceptance.py", "tests/cluster/test_crash_replay.py", "tests/crash/test_wal_replay.py"),
+    ),
+    "system": Suite(
+        "uses real processes, sockets, threads or time",
+        (
+            "tests/cluster/",
+            "tests/costs/",
+            "tests/differential/",
+            "tests/faults/",
+            "tests/install/",
+            "tests/simulation/test_compiled.py",
+            "tests/torture/",
+        ),
+    ),
+    DETERMINISTIC: Suite("runs in one thread and in virtual time", ("",)),
+}
+"""The first suite that matches applies."""
+
+
+def suite_of(test_id, markers=()):
+    return next(name for name, suite in SUITES.items() if name in markers or test_id.startswith(suite.paths))
