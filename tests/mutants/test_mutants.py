@@ -1,129 +1,145 @@
-"""Checks that every mutant still applies, and runs ten of the fastest. `make test-mutants` runs them all."""
+"""Tests of the mutant runner. `python -m tests.mutants --check` checks the patches themselves."""
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
-from tests.mutants.known_seeds import FIRST_SEED, SEEDS_MAX, read_known_seeds, record_seeds, seeds_to_try
-from tests.mutants.patch import PATCHES, DoesNotApply, Hunk, Patch, read_patches
-from tests.mutants.report import render
-from tests.mutants.table import TABLE
-from tests.mutants.tree import ROOT, Children
-from tests.mutants.trial import Verdict, try_mutant
-from tests.simulation import test_simulation
+from tests.mutants import __main__ as command
+from tests.mutants.patch import Hunk, Patch, PatchError, read_patch, read_patches, resolve_test
+from tests.mutants.tree import Children
+from tests.mutants.trial import FIRST_SEED, SEEDS_MAX, Verdict, seeds_to_try, try_mutant
 
-TRIED_HERE = ("M01", "M04", "M05", "M07", "M09", "M12", "M14", "M26", "M63", "M69")
-"""Each of these is caught by a single test that takes less than a second."""
-
-MUTANTS = read_patches()
+SOURCE = "kvnode/raft/core.py"
+LINE = "class Role(StrEnum):\n"
+TEST = "test_scenarios.py::test_scenario[fig8]"
+TEXT = f"A bug\nand its consequence.\n\nTest: {TEST}\n\n--- a/{SOURCE}\n+++ b/{SOURCE}\n@@\n a\n\n-b\n+c\n"
 
 
-def test_each_mutant_has_tests_and_a_description() -> None:
-    assert list(MUTANTS) == list(TABLE) == [f"M{number:02}" for number in range(1, len(TABLE) + 1)]
-    assert len(list(PATCHES.iterdir())) == len(MUTANTS)
-    for patch in MUTANTS.values():
-        assert patch.why.endswith("."), patch.id
-        assert len(patch.why) > 60, patch.id
+def a_patch(old: str = LINE, new: str = f"# Harmless.\n{LINE}", path: str = SOURCE) -> Patch:
+    return Patch(Path("example.patch"), "An example.", (TEST,), None, (Hunk(path, old, new),))
 
 
-@pytest.mark.parametrize("patch", MUTANTS.values(), ids=MUTANTS.keys())
-def test_mutant_applies_and_compiles(patch: Patch) -> None:
-    """If this fails after a source change, update the patch so that it removes the same rule from the new code."""
-    assert {hunk.path.partition("/")[0] for hunk in patch.hunks} <= {"kvnode", "kvclient"}
-    for path, text in patch.changed(ROOT).items():
-        assert text != (ROOT / path).read_text()
-        if path.endswith(".py"):
-            compile(text, path, "exec")
+def test_patch_file_is_parsed(tmp_path: Path) -> None:
+    (file := tmp_path / "example.patch").write_text(TEXT)
+    expected = Patch(file, "A bug and its consequence.", (TEST,), None, (Hunk(SOURCE, "a\n\nb\n", "a\n\nc\n"),))
+    assert read_patches(tmp_path) == {"example": expected}
+    assert expected.tests == (f"tests/raft/{TEST}",)
 
 
-def test_listed_tests_exist() -> None:
-    for id, row in TABLE.items():
-        assert row.tests, id
-        for test in row.tests:
-            file, _, name = test.partition("::")
-            source = (ROOT / file).read_text()
-            function, _, parameter = name.removesuffix("]").partition("[")
-            assert f"def {function}(" in source, test
-            if function == "test_scenario":
-                assert list((ROOT / "tests/raft").rglob(f"{parameter}.txt")), test
+@pytest.mark.parametrize(
+    "text", ["", TEXT.replace("Test:", "Tests:"), TEXT.replace("-b", "b"), TEXT.partition("@@")[0]]
+)
+def test_malformed_patch_is_refused(tmp_path: Path, text: str) -> None:
+    (file := tmp_path / "example.patch").write_text(text)
+    with pytest.raises(PatchError, match=r"example\.patch"):
+        read_patch(file)
 
 
-def test_ten_mutants_are_caught() -> None:
-    """Each mutant runs in its own copy of the source tree."""
-    children = Children()
-    with ThreadPoolExecutor(2) as pool:
-        verdicts = list(pool.map(lambda id: try_mutant(children, MUTANTS[id], TABLE[id], 0), TRIED_HERE))
-    assert not [str(verdict) for verdict in verdicts if verdict.survives]
-    assert len(verdicts) == 10
+def test_names_are_unique_across_areas(tmp_path: Path) -> None:
+    for area in "ab":
+        (tmp_path / area).mkdir()
+        (tmp_path / area / "example.patch").write_text(TEXT)
+    with pytest.raises(PatchError, match="same name"):
+        read_patches(tmp_path)
 
 
-# The runner must distinguish mutants that survive, are caught, or cannot be run.
+def test_recording_changes_only_the_seed(tmp_path: Path) -> None:
+    (file := tmp_path / "example.patch").write_text(TEXT)
+    for seed in (7, 8):
+        read_patch(file).record_seed(seed)
+        assert read_patch(file).seed == seed
+        assert file.read_text().replace(f"Seed: {seed}\n", "") == TEXT
 
 
-def a_patch(old: str, new: str) -> Patch:
-    return Patch("M99", "changes nothing", "Nothing.", (Hunk("kvnode/raft/core.py", old, new),))
+def test_known_seed_is_tried_first_and_only_once() -> None:
+    assert seeds_to_try(FIRST_SEED + 1, 3) == [FIRST_SEED + 1, FIRST_SEED, FIRST_SEED + 2]
+    assert seeds_to_try(7, 3) == [7, FIRST_SEED, FIRST_SEED + 1]
 
 
-def test_a_mutant_that_changes_nothing_survives() -> None:
-    line = "class Role(StrEnum):\n"
-    verdict = try_mutant(Children(), a_patch(line, line), TABLE["M01"], 0)
-    assert verdict.test is None
-    assert verdict.survives
-    assert "Survivors" in render([verdict])
+def test_hunk_matches_whole_lines(tmp_path: Path) -> None:
+    (tmp_path / "kvnode").mkdir()
+    (tmp_path / "kvnode/a.py").write_text("  a\na\nb\nb\nb\n")
+    assert a_patch("a\n", "c\n", "kvnode/a.py").changed(tmp_path) == {"kvnode/a.py": "  a\nc\nb\nb\nb\n"}
+    with pytest.raises(PatchError, match="found 2"):
+        a_patch("b\nb\n", "", "kvnode/a.py").changed(tmp_path)
 
 
-@pytest.mark.parametrize("old", ["    invariant(", "no such line\n"])
-def test_hunk_must_match_exactly_once(old: str) -> None:
-    with pytest.raises(DoesNotApply, match=r"kvnode/raft/core.py"):
-        a_patch(old, "").changed(ROOT)
+def test_directory_tells_tests_of_the_same_name_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    files = ["tests/a/test_x.py", "tests/b/test_x.py"]
+    for file in files:
+        (tmp_path / file).parent.mkdir(parents=True)
+        (tmp_path / file).write_text("def test_y(): pass\n")
+    monkeypatch.setattr("tests.mutants.patch.ROOT", tmp_path)
+    monkeypatch.setattr("tests.mutants.patch._test_files", lambda: files)
+    with pytest.raises(PatchError, match="add the directory"):
+        resolve_test("test_x.py::test_y")
+    assert resolve_test("b/test_x.py::test_y[1]") == "tests/b/test_x.py::test_y[1]"
 
 
-def test_a_mutant_that_cannot_be_run_counts_as_a_survivor() -> None:
-    verdict = try_mutant(Children(), a_patch("no such line\n", ""), TABLE["M01"], 0)
-    assert verdict.survives
+@pytest.mark.parametrize(
+    ("patch", "message"),
+    [
+        (a_patch(old="no such line\n"), "found 0"),
+        (a_patch(new=LINE), "not changed"),
+        (a_patch(new="class (:\n"), "does not compile"),
+        (a_patch(path="kvnode/missing.py"), "does not exist"),
+        (a_patch(path="kvnode/../setup.py"), "outside"),
+        (a_patch(path="tests/conftest.py"), "outside"),
+        (replace(a_patch(), test_names=("test_missing.py::test_scenario",)), "no test"),
+        (replace(a_patch(), test_names=("test_scenarios.py::test_missing",)), "no test"),
+        (replace(a_patch(), test_names=("test_scenarios.py::test_scenario[missing]",)), "no test"),
+    ],
+)
+def test_check_reports_a_broken_patch(patch: Patch, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "read_patches", lambda: {"good": a_patch(), "broken": patch})
+    result = CliRunner().invoke(command.main, ["--check"])
+    assert result.exit_code == 1
+    for text in ("example.patch", message, "1 of 2", command.REPAIR):
+        assert text in result.output
+
+
+def test_mistyped_name_gets_a_suggestion() -> None:
+    result = CliRunner().invoke(command.main, ["ack_before_sync"])
+    assert result.exit_code == 2
+    assert "Did you mean ack_before_fsync" in result.output
+
+
+def test_mutant_is_caught() -> None:
+    result = CliRunner().invoke(command.main, ["--seeds", "0", "ack_before_fsync"])
+    assert result.exit_code == 0, result.output
+    assert "1 caught, 0 survived, 0 could not be run" in result.output
+
+
+def test_harmless_mutant_survives() -> None:
+    verdict = try_mutant(Children(), a_patch(), 0)
+    assert not verdict.is_caught
+    assert "SURVIVED" in str(verdict)
+
+
+def test_mutant_survives_if_a_complete_search_misses_it() -> None:
+    verdict = Verdict(a_patch(), TEST, seeds=SEEDS_MAX)
+    assert not verdict.is_caught
+    assert replace(verdict, violation="lost write").is_caught
+    assert replace(verdict, seeds=1).is_caught
+
+
+@pytest.mark.parametrize(
+    ("patch", "reason"),
+    [
+        (a_patch(old="no such line\n"), "found 0"),
+        # An import error fails the tests, but does not show that they check the rule.
+        (a_patch(new=f"raise SystemError\n{LINE}"), "pytest exited"),
+        (a_patch(new=f"import pytest\npytest.skip('no tool', allow_module_level=True)\n{LINE}"), "no tool"),
+        (a_patch(new=f"import pytest\nState.__new__ = lambda *_, **__: pytest.skip()\n{LINE}"), "was skipped"),
+    ],
+    ids=["does not apply", "import error", "skipped module", "skipped test"],
+)
+def test_mutant_that_cannot_be_run_is_not_caught(patch: Patch, reason: str) -> None:
+    verdict = try_mutant(Children(), patch, 0)
+    assert not verdict.is_caught
     assert "COULD NOT BE RUN" in str(verdict)
-
-
-def test_a_mutant_that_cannot_be_imported_is_not_caught() -> None:
-    """An import error fails the tests, but does not show that they check the rule."""
-    verdict = try_mutant(Children(), a_patch("class Role(StrEnum):\n", "raise SystemError\n"), TABLE["M01"], 0)
-    assert verdict.test is None
-    assert verdict.trouble is not None
-
-
-def test_report_is_a_markdown_table() -> None:
-    patch, row = MUTANTS["M01"], TABLE["M01"]
-    text = render([Verdict(patch, row, "tests/a.py::test_b", 1.25, seeds=1, seed=7, violation="S3 | what\nwhere")])
-    assert "| M01 ack before fsync |" in text
-    assert "| `a.py::test_b` | 1.2 | seed 7: S3 \\| what |" in text
-
-
-def test_first_seed_matches_the_simulation_suite() -> None:
-    assert FIRST_SEED == test_simulation.FIRST_SEED
-
-
-def test_a_known_seed_is_tried_first_and_only_once(tmp_path: Path) -> None:
-    (file := tmp_path / "known.json").write_text("{}")
-    record_seeds({"M100": FIRST_SEED + 500, "M20": FIRST_SEED}, file)
-    record_seeds({"M20": FIRST_SEED + 1}, file)
-    known = read_known_seeds(file)
-    assert list(known) == ["M20", "M100"]
-    orders = {id: [seed - FIRST_SEED for seed in seeds_to_try(known.get(id), 3)] for id in ("M01", "M20", "M100")}
-    assert orders == {"M01": [0, 1, 2], "M20": [1, 0, 2], "M100": [500, 0, 1]}
-
-
-def test_every_mutant_that_the_simulator_must_catch_has_a_known_seed() -> None:
-    assert set(read_known_seeds()) == {id for id, row in TABLE.items() if row.unseen is None}
-
-
-def test_known_seeds_are_among_those_that_a_search_tries() -> None:
-    for id, seed in read_known_seeds().items():
-        assert 0 <= seed - FIRST_SEED < SEEDS_MAX, id
-
-
-def test_patch_paths_stay_inside_the_tree() -> None:
-    for patch in MUTANTS.values():
-        assert all(not Path(hunk.path).is_absolute() and ".." not in hunk.path for hunk in patch.hunks)
+    assert reason in str(verdict)

@@ -9,17 +9,18 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.mutants.known_seeds import SEEDS_MAX, read_known_seeds, seeds_to_try
-from tests.mutants.patch import DoesNotApply, Patch
-from tests.mutants.table import Row
+from tests.mutants.patch import Patch, PatchError
 from tests.mutants.tree import ROOT, Children, Finished, copied_tree
 
+PYTEST = ("-m", "pytest", "--full", "--hypothesis-seed=0", "-rfEs", "--tb=no", "--maxfail=1", "-pno:cacheprovider")
+FAILED = 1
+"""The exit code of pytest when tests fail. Any other nonzero code means a bad test selection or a broken patch."""
 TESTS_S_MAX = 300.0
 UNCHANGED_TEST_S = 5.0
 """Additional time for each test on the unmodified source, where the tests of all mutants run in one process."""
+FIRST_SEED = 1_000_000
+SEEDS_MAX = 2_000
 SEEDS_S_MAX = 3_600.0
-FAILED = 1
-"""The exit code of pytest when tests fail. Any other nonzero code means a bad test selection or a broken patch."""
 
 
 class TrialError(Exception):
@@ -31,30 +32,28 @@ class Verdict:
     """The result of running one mutant.
 
     `test` is the first test that failed, if any. `seeds` is the number of simulator seeds run, `seed` is the last one,
-    and `violation` is its failure, if any. `trouble` is set to the reason if the mutant could not be run.
+    and `violation` is its failure, if any. `error` is set to the reason if the mutant could not be run.
     """
 
     patch: Patch
-    row: Row
     test: str | None = None
     tests_s: float = 0.0
     seeds: int = 0
     seed: int = 0
     violation: str | None = None
     seeds_s: float = 0.0
-    trouble: str | None = None
+    error: str | None = None
 
     @property
-    def survives(self) -> bool:
-        """Whether no test failed, or the simulator was expected to catch the mutant and did not."""
-        is_missed = self.row.unseen is None and self.violation is None and self.seeds >= SEEDS_MAX
-        return self.test is None or is_missed
+    def is_caught(self) -> bool:
+        """Whether a test failed, and the simulator did not miss the mutant in a complete search."""
+        return self.test is not None and (self.violation is not None or self.seeds < SEEDS_MAX)
 
     def __str__(self) -> str:
-        if self.trouble is not None:
-            return f"{self.patch.id} {self.patch.name} COULD NOT BE RUN: {self.trouble}"
+        if self.error is not None:
+            return f"{self.patch.name} COULD NOT BE RUN: {self.error}"
         caught = f"caught by {self.test}" if self.test else "SURVIVED its tests"
-        text = f"{self.patch.id} {self.patch.name}: {caught} ({self.tests_s:.1f} s)"
+        text = f"{self.patch.name}: {caught} ({self.tests_s:.1f} s)"
         if self.seeds:
             seen = f"caught by seed {self.seed}" if self.violation else f"not caught in {self.seeds} seeds"
             text += f"; simulator: {seen} ({self.seeds_s:.1f} s)"
@@ -62,35 +61,41 @@ class Verdict:
 
 
 def try_mutant(
-    children: Children, patch: Patch, row: Row, seeds_max: int, tell: Callable[[str], None] = lambda text: None
+    children: Children, patch: Patch, seeds_max: int, tell: Callable[[str], None] = lambda text: None
 ) -> Verdict:
-    """Run the mutant's tests, then the simulator. Raises Interrupted.
+    """Run the mutant's tests, then the simulator if the mutant has a seed. Raises Interrupted.
 
     `tell` receives a progress message before the simulator starts, because it may run for minutes.
     """
     try:
         with copied_tree() as root:
             patch.apply(root)
-            verdict = _run_tests(children, root, Verdict(patch, row))
-            if seeds_max and row.unseen is None:
+            verdict = _run_tests(children, root, patch)
+            if seeds_max and patch.seed is not None:
                 tell(f"{verdict}; running the simulator")
-                verdict = _search_seeds(children, root, verdict, seeds_max)
+                verdict = _search_seeds(children, root, verdict, seeds_to_try(patch.seed, seeds_max))
         if verdict.violation is not None:
             _check_seed_unchanged(children, verdict.seed)
         return verdict
-    except (TrialError, DoesNotApply) as error:
-        return Verdict(patch, row, trouble=str(error))
+    except (TrialError, PatchError) as error:
+        return Verdict(patch, error=str(error))
 
 
-def _run_tests(children: Children, root: Path, verdict: Verdict) -> Verdict:
+def seeds_to_try(known: int, count: int) -> list[int]:
+    """Return `count` different seeds. The known one is first, but a change to the simulator can make it useless."""
+    return [known, *(seed for seed in range(FIRST_SEED, FIRST_SEED + count) if seed != known)][:count]
+
+
+def _run_tests(children: Children, root: Path, patch: Patch) -> Verdict:
     began = time.monotonic()
-    test = first_failure(children, root, verdict.row.tests)
-    return replace(verdict, test=test, tests_s=time.monotonic() - began)
+    test, skipped = _run_pytest(children, root, patch.tests, TESTS_S_MAX)
+    if test is None and skipped is not None:
+        raise TrialError(f"a test was skipped: {skipped}")
+    return Verdict(patch, test, time.monotonic() - began)
 
 
-def _search_seeds(children: Children, root: Path, verdict: Verdict, seeds_max: int) -> Verdict:
+def _search_seeds(children: Children, root: Path, verdict: Verdict, seeds: list[int]) -> Verdict:
     began = time.monotonic()
-    seeds = seeds_to_try(read_known_seeds().get(verdict.patch.id), seeds_max)
     count, violation = _run_seeds(children, root, seeds)
     return replace(verdict, seeds=count, seed=seeds[count - 1], violation=violation, seeds_s=time.monotonic() - began)
 
@@ -106,33 +111,33 @@ def _run_seeds(children: Children, root: Path, seeds: Iterable[int]) -> tuple[in
     """Return the number of seeds that ran, and the violation in the last one, if any."""
     finished = children.run(["-m", "tests.mutants.seeds", *map(str, seeds)], root, SEEDS_S_MAX)
     if finished.code != 0:
-        raise TrialError(f"the simulator exited with code {finished.code}:\n{finished.output[-2000:]}")
+        raise TrialError(_why("the simulator", finished, SEEDS_S_MAX))
     found = json.loads(finished.output.splitlines()[-1])
     return found["seeds"], found["violation"]
 
 
-def check_unchanged(children: Children, rows: Iterable[Row]) -> None:
-    """Raise TrialError unless the tests in `rows` pass on the unmodified source."""
-    tests = sorted({test for row in rows for test in row.tests})
+def check_unchanged(children: Children, patches: Iterable[Patch]) -> None:
+    """Raise TrialError if a test of these mutants fails on the unmodified source."""
+    tests = sorted({test for patch in patches for test in patch.tests})
     with copied_tree() as root:
-        failed = first_failure(children, root, tests, TESTS_S_MAX + UNCHANGED_TEST_S * len(tests))
-        if failed is not None:
-            raise TrialError(f"{failed} fails on the unmodified source")
+        failed, _ = _run_pytest(children, root, tests, TESTS_S_MAX + UNCHANGED_TEST_S * len(tests))
+    if failed is not None:
+        raise TrialError(f"{failed} fails on the unmodified source")
 
 
-def first_failure(children: Children, root: Path, tests: Iterable[str], timeout_s: float = TESTS_S_MAX) -> str | None:
-    """Return the first failing test, or None if all pass. Raises TrialError if the tests could not be run."""
-    arguments = ["-m", "pytest", "-q", "-rfE", "--tb=no", "--maxfail=1", "-p", "no:cacheprovider", *tests]
-    finished = children.run(arguments, root, timeout_s)
-    if finished.code == 0:
-        return None
-    found = re.search(r"^(?:FAILED|ERROR) (\S+::\S.*?)(?: - .*)?$", finished.output, re.MULTILINE)
-    if finished.code != FAILED or found is None:
-        raise TrialError(_why(finished, timeout_s))
-    return found[1]
+def _run_pytest(
+    children: Children, root: Path, tests: Iterable[str], timeout_s: float
+) -> tuple[str | None, str | None]:
+    """Return the first failing test and the first reason for a skip, each None if there is none. Raises TrialError."""
+    finished = children.run([*PYTEST, *tests], root, timeout_s)
+    failed = re.search(r"^(?:FAILED|ERROR) (\S+::\S.*?)(?: - .*)?$", finished.output, re.MULTILINE)
+    skipped = re.search(r"^SKIPPED \[\d+\] (.*)$", finished.output, re.MULTILINE)
+    if finished.code != (FAILED if failed else 0):
+        raise TrialError(_why("pytest", finished, timeout_s))
+    return failed[1] if failed else None, skipped[1] if skipped else None
 
 
-def _why(finished: Finished, timeout_s: float) -> str:
+def _why(program: str, finished: Finished, timeout_s: float) -> str:
     if finished.code is None:
-        return f"the tests did not finish within {timeout_s:.0f} s"
-    return f"pytest exited with code {finished.code}:\n{finished.output[-2000:]}"
+        return f"{program} did not finish within {timeout_s:.0f} s"
+    return f"{program} exited with code {finished.code}:\n{finished.output[-2000:]}"
