@@ -83,19 +83,10 @@ def cluster(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> I
         yield cluster
 
 
-@pytest.fixture(scope="session")
-def _stable_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
-    # No test of these is about elections, and on a busy machine 16 MiB may hold up heartbeats for longer than usual.
-    patient = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000}
-    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("shared") / "cluster", options=patient))
-    yield reused
-    reused.close()
-
-
 @pytest.fixture
-def shared(_stable_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+def shared(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """The same for a test that disturbs nobody: the nodes must all have lived on when it ends."""
-    with _stable_cluster.borrow(request) as cluster:
+    with _reused_cluster.borrow(request) as cluster:
         pids = {id: cluster.pid(id) for id in cluster.ids}
         yield cluster
         assert cluster.running == list(cluster.ids), "a node has ended"

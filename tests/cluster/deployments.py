@@ -20,7 +20,7 @@ from typing import Any
 
 import yaml
 
-from tests.cluster.harness import ROOT, START_S, Cluster, eventually, free_ports, node_environment, program
+from tests.cluster.harness import HANG_S, ROOT, Cluster, eventually, free_ports, node_environment, program
 from tests.cluster.test_dns import Names
 
 DEPLOY = ROOT / "deploy"
@@ -208,9 +208,9 @@ class Containers(Deployment):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         address = self.hosts[id], self.http_ports[id]
         connection = (
-            HTTPSConnection(*address, timeout=START_S, context=context)
+            HTTPSConnection(*address, timeout=HANG_S, context=context)
             if scheme == "HTTPS"
-            else HTTPConnection(*address, timeout=START_S)
+            else HTTPConnection(*address, timeout=HANG_S)
         )
         try:
             connection.request("GET", path)
@@ -262,7 +262,7 @@ class Compose(Containers):
                 self.config(id).symlink_to(self.working_directory / mounts[CONFIG])
             self.start_all()
             for id in self.ids:
-                eventually(lambda id=id: self.health_check(id).returncode == 0, f"{id} is healthy", START_S)
+                eventually(lambda id=id: self.health_check(id).returncode == 0, f"{id} is healthy")
 
 
 class Kubernetes(Containers):

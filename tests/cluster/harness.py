@@ -29,7 +29,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tests.cluster.wire import Wire
+from tests.cluster.wire import HANG_S, Wire
 from tests.support import processes
 
 T = TypeVar("T")
@@ -38,10 +38,10 @@ ROOT = Path(__file__).resolve().parents[2]
 HOST = "127.0.0.1"
 SOURCE_SUFFIXES = (".py", ".lua", ".html", ".js", ".css")
 PORTS = range(12_000, 32_000)
-START_S = 20.0
-REPLAY_S = 90.0
-"""A node replays its log at low priority, which takes up to ten times as long on a busy machine."""
-STOP_S = 10.0
+STABLE_TIMEOUTS = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000, "request_timeout_ms": 10_000}
+"""The harness's defaults. A busy machine causes no election, and a request outlasts a failover with split votes."""
+PRODUCT_TIMEOUTS = {"election_timeout_ms": 500, "election_timeout_max_ms": 1000, "request_timeout_ms": 4000}
+"""kvnode's own defaults, for tests about elections and for figures that the docs cite."""
 POLL_S = 0.02
 LOG_CHARACTERS_SHOWN = 8_000
 NO_NUMBERS = {"node", "role", "leader", "log_checksum"}
@@ -49,7 +49,7 @@ NO_NUMBERS = {"node", "role", "leader", "log_checksum"}
 Info = dict[str, Any]
 
 
-def eventually(condition: Callable[[], T], what: str, timeout_s: float = 15.0, poll_s: float = POLL_S) -> T:
+def eventually(condition: Callable[[], T], what: str, timeout_s: float = HANG_S, poll_s: float = POLL_S) -> T:
     """Ask until the answer is true and return it; fail with `what` after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
     while True:
@@ -142,6 +142,7 @@ class Cluster:
     """The members of one cluster, their processes, and clients for them.
 
     `options` are those of `kvnode start` without the dashes, the same for all: {"request_timeout_ms": 1000}.
+    They override STABLE_TIMEOUTS, which are in the environment so that they also reach nodes with a config file.
     """
 
     def __init__(
@@ -164,6 +165,7 @@ class Cluster:
         self.credentials: dict[str, Any] = {}
         """The redis-py options (`password`, `ssl`, …) with which the harness itself queries the nodes."""
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._paused: set[str] = set()
         self._clients: list[redis.Redis] = []
         self._probes: dict[str, redis.Redis] = {}
         directory.mkdir(parents=True, exist_ok=True)
@@ -235,12 +237,13 @@ class Cluster:
         chosen = ids or tuple(id for id in self.ids if id not in self.running)
         self.launch(*chosen, **options)
         for id in chosen:
-            eventually(lambda id=id: self._accepts(id), f"{id} accepts connections", REPLAY_S)  # type: ignore[misc]
+            eventually(lambda id=id: self._accepts(id), f"{id} accepts connections")  # type: ignore[misc]
 
     def launch(self, *ids: str, **options: object) -> None:
         """Start processes, and wait for nothing."""
         for id in ids:
             assert id not in self.running, f"{id} runs already"
+            self._paused.discard(id)
             with self.output(id).open("ab") as out:
                 self._processes[id] = subprocess.Popen(
                     self.command(id, **options),
@@ -257,7 +260,8 @@ class Cluster:
     def environment(self, id: str) -> dict[str, str]:
         # A module of the tests changes what it finds: it must find the source.
         path = {"PYTHONPATH": str(ROOT)} if id in self.modules else {}
-        return node_environment() | path | self.environments.get(id, {})
+        timeouts = {f"KVNODE_{name.upper()}": str(value) for name, value in STABLE_TIMEOUTS.items()}
+        return node_environment() | timeouts | path | self.environments.get(id, {})
 
     def _accepts(self, id: str) -> bool:
         code = self._processes[id].poll()
@@ -270,7 +274,7 @@ class Cluster:
             self.command(id, **options),
             capture_output=True,
             text=True,
-            timeout=START_S,
+            timeout=HANG_S,
             cwd=self.directory,
             env=self.environment(id),
             check=False,
@@ -284,13 +288,16 @@ class Cluster:
         """Signal a node. SIGSTOP and SIGCONT also reach its checkpoint process, and SIGSTOP waits for both to stop."""
         self._processes[id].send_signal(number)
         if number == signal.SIGSTOP:
+            self._paused.add(id)
             eventually(lambda: processes.is_stopped(self.pid(id)), f"{id} is stopped")
+        elif number == signal.SIGCONT:
+            self._paused.discard(id)
         if number in (signal.SIGSTOP, signal.SIGCONT):
             processes.signal_all(self._tag(id), number)
         if number == signal.SIGSTOP:
             eventually(lambda: all(map(processes.is_stopped, processes.tagged(self._tag(id)))), f"{id} is stopped")
 
-    def wait_for_exit(self, id: str, timeout_s: float = STOP_S) -> int:
+    def wait_for_exit(self, id: str, timeout_s: float = HANG_S) -> int:
         """Return the exit code, which is negative for a signal. No checkpoint process of the node remains."""
         self._forget_probe(id)
         code = self._processes[id].wait(timeout_s)
@@ -361,11 +368,11 @@ class Cluster:
         self._clients.append(client)
         return client
 
-    def connect(self, id: str, timeout_s: float = 10.0) -> Wire:
+    def connect(self, id: str, timeout_s: float = HANG_S) -> Wire:
         """A bare connection to the client port; the caller closes it."""
         return Wire(self.address(id), timeout_s)
 
-    def connect_to_peer_port(self, id: str, timeout_s: float = 10.0) -> Wire:
+    def connect_to_peer_port(self, id: str, timeout_s: float = HANG_S) -> Wire:
         """A bare connection to the port for members; the caller closes it."""
         return Wire(self.peer_address(id), timeout_s)
 
@@ -373,7 +380,8 @@ class Cluster:
         if id not in self._probes:
             host, port = self.address(id)
             retry: Any = Retry(NoBackoff(), 0)
-            self._probes[id] = redis.Redis(host, port, retry=retry, protocol=2, socket_timeout=10, **self.credentials)
+            options = {"protocol": 2, "socket_timeout": HANG_S, **self.credentials}
+            self._probes[id] = redis.Redis(host, port, retry=retry, **options)
             self._probes[id].response_callbacks.pop("INFO", None)
         return self._probes[id]
 
@@ -387,10 +395,12 @@ class Cluster:
         text: Any = self._probe(id).execute_command("INFO", section)
         return parse_info(text.decode() if isinstance(text, bytes) else str(text))
 
-    def maybe_info(self, id: str) -> Info | None:
-        """INFO raft, None of a node that does not answer or still loads."""
+    def maybe_info(self, id: str, section: str = "raft") -> Info | None:
+        """One section of INFO, or None if the node is down, paused or still loading."""
+        if id in self._paused:
+            return None
         try:
-            return self.info(id)
+            return self.info(id, section)
         except (redis.ConnectionError, redis.TimeoutError):
             self._forget_probe(id)
             return None
@@ -402,7 +412,22 @@ class Cluster:
 
     # Waiting
 
-    def wait_for_leader(self, timeout_s: float = START_S) -> str:
+    def wait_for_info(self, id: str, section: str = "raft", **expected: object) -> Info:
+        """Wait until one INFO reply has all the expected values, and return that reply."""
+        seen: Info = {}
+
+        def matches() -> bool:
+            seen.update(self.maybe_info(id, section) or {})
+            return all(seen.get(name) == value for name, value in expected.items())
+
+        try:
+            eventually(matches, f"INFO {section} of {id} has {expected}")
+        except AssertionError as error:
+            error.add_note(f"it has { ({name: seen.get(name) for name in expected}) }")
+            raise
+        return seen
+
+    def wait_for_leader(self, timeout_s: float = HANG_S) -> str:
         """Wait until all running nodes name the same leader, which has committed in its term; its id."""
         return eventually(self.maybe_leader, "all running nodes name one leader", timeout_s)
 
@@ -415,7 +440,7 @@ class Cluster:
         info = self.maybe_info(leader)
         return leader if info and info["role"] == "leader" and info["commit_seq"] == info["last_seq"] else None
 
-    def wait_until_all_vote(self, timeout_s: float = START_S) -> None:
+    def wait_until_all_vote(self, timeout_s: float = HANG_S) -> None:
         """Wait until every running node has the right to vote."""
 
         def all_vote() -> bool:
@@ -429,7 +454,7 @@ class Cluster:
         leader = self.wait_for_leader()
         return [id for id in self.running if id != leader]
 
-    def wait_until_equal(self, *ids: str, timeout_s: float = START_S) -> str:
+    def wait_until_equal(self, *ids: str, timeout_s: float = HANG_S) -> str:
         """Wait until the nodes (all that run) have applied the same log to its end; their digest.
 
         Two nodes that differ at the same applied seq fail at once: no waiting could mend that.

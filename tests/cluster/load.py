@@ -16,7 +16,7 @@ from typing import Any
 
 import redis
 
-from tests.cluster.harness import POLL_S, Cluster, eventually
+from tests.cluster.harness import HANG_S, POLL_S, Cluster, eventually
 
 CERTAINLY_NOT = ("CLUSTERDOWN", "LOADING", "MISCONF")
 
@@ -91,7 +91,7 @@ class Writer:
         self._ends.set()
 
     def join(self) -> None:
-        self._thread.join(30)
+        self._thread.join(HANG_S)
         assert not self._thread.is_alive(), f"a write hangs at {self._id}"
 
     def _run(self) -> None:
@@ -152,7 +152,7 @@ class Load:
         """When the last write was acknowledged."""
         return max((told.times[-1] for told in self._told if told.times), default=0.0)
 
-    def wait_for(self, more: int, timeout_s: float = 20.0) -> None:
+    def wait_for(self, more: int, timeout_s: float = HANG_S) -> None:
         """Wait until so many more writes are acknowledged."""
         until = self.count + more
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.load import load
-from tests.cluster.test_crash_replay import check_everywhere
+from tests.cluster.recovery import check_everywhere
 
 LAG_MAX = 1000
 """Entries; far more than are on their way to a member that keeps up."""

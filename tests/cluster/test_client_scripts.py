@@ -22,8 +22,7 @@ RAISES_ERROR = "redis.call('INCR', 'n') error({err = ARGV[1]})"
 
 @pytest.fixture(scope="module")
 def released_cluster(tmp_path_factory):
-    options = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000}
-    cluster = Cluster(tmp_path_factory.mktemp("scripts"), "AB", options)
+    cluster = Cluster(tmp_path_factory.mktemp("scripts"), "AB")
     cluster.environments = dict.fromkeys(cluster.ids, release_environment("0.2.0"))
     try:
         yield started(cluster)

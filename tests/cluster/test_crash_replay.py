@@ -15,17 +15,9 @@ import pytest
 
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.load import Told, load
+from tests.cluster.recovery import check_everywhere, recovered_seq
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_KILL_ROUNDS", "3"))
-
-
-def check_everywhere(cluster: Cluster, told: Told) -> None:
-    """Check that all nodes converge, and that a local read on each one finds every acknowledged write."""
-    cluster.wait_until_equal()
-    for id in cluster.running:
-        client = cluster.client(id)
-        client.readonly()
-        told.check(client)
 
 
 @pytest.mark.parametrize("killed", ["follower", "leader"])
@@ -50,12 +42,6 @@ def test_killed_node_replays_its_log_and_fetches_only_missed_entries(cluster: Cl
     assert missed >= 1500
     assert end - recovered <= missed <= end - recovered + 1  # A new leader may have logged one more entry.
     assert cluster.info(node)["catch_up_entries_received"] == missed
-
-
-def recovered_seq(log: str) -> int:
-    """Return the last seq that a node replayed at startup, according to its server log."""
-    line = next(line for line in log.splitlines() if "log read" in line)
-    return int(next(word for word in line.split() if word.startswith("last_seq=")).removeprefix("last_seq="))
 
 
 def test_restarted_node_that_missed_nothing_fetches_nothing(cluster: Cluster) -> None:

@@ -21,8 +21,6 @@ from tests.releases import release_environment
 Document = dict[str, Any]
 POSITIONS = ("last_seq", "durable_seq", "commit_seq", "applied_seq")
 CHECKPOINTING = {"checkpoint_min_bytes": "256KiB", "segment_bytes": "128KiB", "retain_bytes": "64KiB"}
-STABLE_LEADER = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000}
-"""On a busy machine, the default timeouts can cause an election, which adds an entry to the log."""
 
 
 class Viewer:
@@ -83,7 +81,7 @@ def seqs_on_disk(cluster: Cluster, id: str) -> list[int]:
 
 
 def test_a_follower_shows_a_member_fall_behind_and_fetch_what_it_missed(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster("ABC", STABLE_LEADER | {"log_level": "error"})
+    cluster = make_cluster("ABC", {"log_level": "error"})
     viewer, here, leader, other = watched(cluster)
     client = cluster.client(leader)
     client.set("secret-key", "secret-value")
@@ -136,7 +134,7 @@ def test_a_single_member_shows_itself(make_cluster: MakeCluster) -> None:
 
 @pytest.mark.long
 def test_the_fetched_range_is_exact_while_clients_write(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster("ABC", STABLE_LEADER)
+    cluster = make_cluster("ABC")
     viewer, _, leader, other = watched(cluster)
     with load(cluster, "key", leader, clients=2, pause_ms=2) as writers:
         writers.wait_for(100)

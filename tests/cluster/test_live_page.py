@@ -15,7 +15,7 @@ import pytest
 
 from tests.cluster.browser import CHROMEDRIVER, CHROMIUM, Browser, HttpCluster, member
 from tests.cluster.conftest import started
-from tests.cluster.harness import HOST, START_S, eventually, free_ports
+from tests.cluster.harness import HOST, eventually, free_ports
 from tests.cluster.load import load
 
 pytestmark = pytest.mark.skipif(not (CHROMIUM and CHROMEDRIVER), reason="chromium or chromedriver is not installed")
@@ -122,7 +122,7 @@ def figure(page, chart):
 
 
 def test_a_killed_member_falls_behind_and_then_fetches_exactly_what_it_missed(page, make):
-    cluster = started(make(election_timeout_ms=1500, election_timeout_max_ms=2000))
+    cluster = started(make())
     leader = cluster.wait_for_leader()
     victim, viewer = cluster.followers()
     page.open(cluster.url(viewer))
@@ -207,7 +207,7 @@ def test_a_loading_node_says_so(page, make, tmp_path):
     cluster = make("AB")
     cluster.modules["A"] = ["tests.cluster.slow_opening", str(tmp_path / "loaded")]
     cluster.launch("A")
-    eventually(lambda: is_listening(cluster.http_ports["A"]), "the HTTP port is open", START_S)
+    eventually(lambda: is_listening(cluster.http_ports["A"]), "the HTTP port is open")
     page.open(cluster.url("A"))
     page.wait_for("#headline", "A is loading its log")
     assert page.text(member("B", ".state")) == "unknown"

@@ -5,11 +5,15 @@ from __future__ import annotations
 import socket
 from types import TracebackType
 
+HANG_S = 90.0
+"""The timeout of every wait that must succeed. It only detects a hang: a node replays its log at low priority, which
+takes up to ten times as long on a busy machine."""
+
 
 class Wire:
     """A blocking connection: what is expected must come within `timeout_s`."""
 
-    def __init__(self, address: tuple[str, int], timeout_s: float = 10.0) -> None:
+    def __init__(self, address: tuple[str, int], timeout_s: float = HANG_S) -> None:
         self.socket = socket.create_connection(address, timeout_s)
         self._stream = self.socket.makefile("rb")
 

@@ -18,7 +18,7 @@ import pytest
 
 from kvnode.node.cluster_time import ROUND_INTERVAL_MS
 from tests.cluster.conftest import started
-from tests.cluster.harness import START_S, eventually, node_environment, program
+from tests.cluster.harness import HANG_S, eventually, node_environment, program
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import (
     PATIENT,
@@ -181,7 +181,7 @@ def time_namespaces(offsets_s: dict[str, int]) -> Iterator[dict[str, list[str]]]
         yield enter
     finally:
         for holder in holders:
-            holder.communicate(timeout=START_S)  # with its input it ends
+            holder.communicate(timeout=HANG_S)  # with its input it ends
 
 
 def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 import redis
 
 from tests.cluster.harness import Cluster, eventually
-from tests.cluster.load import Load, Told, code_of
+from tests.cluster.load import Load, code_of
 
 EXIT_DISK_FAILED = 3
 EXIT_LOST = 4
@@ -25,8 +25,6 @@ QUICK = {"heartbeat_ms": 50, "election_timeout_ms": 250, "election_timeout_max_m
 """Options of clusters that lose their leader often: a test is not to spend its time with waiting for elections."""
 WRITERS = {"clients": 1, "pause_ms": 5}
 """Options of a load that leaves the processors to nodes that start."""
-LEADER_S = 15.0
-"""There is a leader again after this long, on a machine that does other things too."""
 
 
 def build_shim(directory: Path) -> Path:
@@ -97,15 +95,6 @@ class FaultyCluster(Cluster):
         return fired.read_text().splitlines() if fired.exists() else []
 
 
-def check_everywhere(cluster: Cluster, told: Told) -> None:
-    """Every node holds the same, and every acknowledged write, read locally."""
-    cluster.wait_until_equal()
-    for id in cluster.running:
-        client = cluster.client(id)
-        client.readonly()
-        told.check(client)
-
-
 def who_leads(cluster: Cluster) -> str | None:
     """The running node that says it leads the latest term. Under load, and when two may think so for a moment."""
     infos = [info for id in cluster.running if (info := cluster.maybe_info(id)) and info["role"] == "leader"]
@@ -113,7 +102,7 @@ def who_leads(cluster: Cluster) -> str | None:
 
 
 def wait_for_a_leader(cluster: Cluster) -> str:
-    return eventually(lambda: who_leads(cluster), "there is a leader", LEADER_S)
+    return eventually(lambda: who_leads(cluster), "there is a leader")
 
 
 def leader_and_follower(cluster: Cluster, turn: int) -> tuple[str, str]:

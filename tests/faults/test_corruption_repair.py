@@ -15,8 +15,9 @@ import pytest
 
 from kvnode.log.mark import decode_mark
 from tests.cluster.conftest import started
-from tests.cluster.harness import ROOT, START_S, Cluster, Info, eventually, node_environment, program
+from tests.cluster.harness import HANG_S, ROOT, Cluster, Info, eventually, node_environment, program
 from tests.cluster.load import Told, load
+from tests.cluster.recovery import check_everywhere
 from tests.faults import damage
 from tests.faults.conftest import MakeFaulty
 from tests.faults.disks import (
@@ -24,7 +25,6 @@ from tests.faults.disks import (
     KILLED,
     WRITERS,
     FaultyCluster,
-    check_everywhere,
     leader_and_follower,
     wait_for_a_leader,
     who_leads,
@@ -47,7 +47,7 @@ def verify(cluster: Cluster, id: str) -> None:
         [*program("kvnode"), "verify", str(cluster.data(id))],
         capture_output=True,
         text=True,
-        timeout=START_S,
+        timeout=HANG_S,
         cwd=ROOT,
         env=node_environment(),
         check=False,
@@ -360,7 +360,7 @@ def test_lost_at_every_member(make_faulty: MakeFaulty) -> None:
     names = {id: {path.name: path.read_bytes() for path in damage.segments(cluster.data(id))} for id in cluster.ids}
     cluster.launch(*cluster.ids)
     for id in cluster.ids:
-        assert cluster.wait_for_exit(id, START_S) == EXIT_LOST
+        assert cluster.wait_for_exit(id) == EXIT_LOST
         errors = [line for line in cluster.log_text(id).splitlines() if "level=error" in line]
         entries = f"entries {spoilt.record.first_seq} to {spoilt.record.last_seq}"
         if spoilt.record.first_seq == spoilt.record.last_seq:

@@ -16,14 +16,8 @@ import signal
 import pytest
 
 from tests.cluster.load import load
-from tests.faults.disks import (
-    KILLED,
-    WRITERS,
-    FaultyCluster,
-    check_everywhere,
-    end_and_return,
-    wait_for_a_leader,
-)
+from tests.cluster.recovery import check_everywhere
+from tests.faults.disks import KILLED, WRITERS, FaultyCluster, end_and_return, wait_for_a_leader
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_CRASH_ROUNDS", "1"))
 SEED = os.environ.get("KVNODE_TEST_SEED", "crashes")

@@ -14,11 +14,11 @@ import redis
 from kvnode.log.record import BadRecord
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.load import load
+from tests.cluster.recovery import check_everywhere
 from tests.faults import damage
 from tests.faults.disks import (
     EXIT_DISK_FAILED,
     FaultyCluster,
-    check_everywhere,
     check_one_sentence,
     end_and_return,
     leader_and_follower,

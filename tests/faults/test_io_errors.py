@@ -14,12 +14,12 @@ import os
 import pytest
 
 from tests.cluster.load import load
+from tests.cluster.recovery import check_everywhere
 from tests.faults.disks import (
     EXIT_DISK_FAILED,
     EXIT_REFUSED,
     WRITERS,
     FaultyCluster,
-    check_everywhere,
     check_one_sentence,
     end_and_return,
     leader_and_follower,

@@ -7,9 +7,9 @@ import pytest
 from tests.cluster.conftest import started
 from tests.cluster.harness import eventually
 from tests.cluster.load import load
-from tests.cluster.test_crash_replay import recovered_seq
+from tests.cluster.recovery import check_everywhere, recovered_seq
 from tests.faults.conftest import MakeFaulty
-from tests.faults.disks import KILLED, FaultyCluster, check_everywhere, leader_and_follower
+from tests.faults.disks import KILLED, FaultyCluster, leader_and_follower
 
 PARTS = 50
 PART_BYTES = 20_000

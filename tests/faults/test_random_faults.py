@@ -15,15 +15,9 @@ from pathlib import Path
 
 from tests.cluster.harness import eventually
 from tests.cluster.load import Told, load
+from tests.cluster.recovery import check_everywhere
 from tests.faults import damage
-from tests.faults.disks import (
-    EXIT_DISK_FAILED,
-    EXIT_REFUSED,
-    KILLED,
-    WRITERS,
-    FaultyCluster,
-    check_everywhere,
-)
+from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, WRITERS, FaultyCluster
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_FAULT_ROUNDS", "3"))
 SEED = os.environ.get("KVNODE_TEST_SEED", "faults")

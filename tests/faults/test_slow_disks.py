@@ -12,7 +12,8 @@ import pytest
 
 from tests.cluster.harness import eventually
 from tests.cluster.load import load
-from tests.faults.disks import FaultyCluster, check_everywhere, leader_and_follower, wait_for_a_leader, who_leads
+from tests.cluster.recovery import check_everywhere
+from tests.faults.disks import FaultyCluster, leader_and_follower, wait_for_a_leader, who_leads
 
 SLOW_MS = 2000
 SERVED_S = 1.5

@@ -1,6 +1,19 @@
 """Provides the cluster fixtures for the third-party library tests."""
 
-from tests.cluster.conftest import _reused_cluster, cluster, pytest_runtest_makereport
+from collections.abc import Iterator
+
+import pytest
+
+from tests.cluster.conftest import ReusedCluster, cluster, pytest_runtest_makereport
+from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.programs.secured import _secured_clusters, secured
 
-__all__ = ["_reused_cluster", "_secured_clusters", "cluster", "pytest_runtest_makereport", "secured"]
+__all__ = ["_secured_clusters", "cluster", "pytest_runtest_makereport", "secured"]
+
+
+@pytest.fixture(scope="session")
+def _reused_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
+    """The docs cite these tests' figures for the default settings."""
+    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("programs") / "cluster", options=PRODUCT_TIMEOUTS))
+    yield reused
+    reused.close()

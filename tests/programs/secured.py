@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from kvnode.cli.user import user
 from tests.certificates import Authority
 from tests.cluster.conftest import ReusedCluster
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 
 CELERY_PATTERNS = ["&shop:/1.celeryev/worker.*", "&shop:/1.celery.pidbox"]
 """A pattern subscription needs a rule with exactly its pattern, as in Redis."""
@@ -36,7 +36,8 @@ class SecuredCluster(Cluster):
 
     def __init__(self, directory: Path, host: str, client_certificates: str) -> None:
         acl_file = directory / "users.acl"
-        super().__init__(directory, options={"acl_file": acl_file, "tls_client_certificates": client_certificates})
+        options = {"acl_file": acl_file, "tls_client_certificates": client_certificates}
+        super().__init__(directory, options=PRODUCT_TIMEOUTS | options)
         self.host = host
         authority = Authority(directory / "certificates")
         self._tls_settings = {id: authority.node_options(id, hosts=[host]) for id in self.ids}

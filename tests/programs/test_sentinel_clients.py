@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import HOST, ROOT, Cluster, eventually
+from tests.cluster.harness import HOST, PRODUCT_TIMEOUTS, ROOT, Cluster, eventually
 from tests.programs.test_programs import ENVIRONMENT, HERE, SERVER, interpreter
 from tests.torture.links import Links, isolate
 
@@ -130,7 +130,10 @@ def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
 @pytest.mark.long
 @pytest.mark.parametrize("program", ALL)
 def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str, tmp_path: Path) -> None:
-    with closing(Cluster(tmp_path / "cluster")) as cluster, closing(Links(cluster.peer_ports)) as links:
+    with (
+        closing(Cluster(tmp_path / "cluster", options=PRODUCT_TIMEOUTS)) as cluster,
+        closing(Links(cluster.peer_ports)) as links,
+    ):
         for id in cluster.ids:
             ports = {peer: links.ports.get((id, peer), cluster.peer_ports[id]) for peer in cluster.ids}
             members = [f"{peer}={HOST}:{cluster.client_ports[peer]}/{port}" for peer, port in ports.items()]

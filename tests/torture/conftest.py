@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.conftest import clusters, pytest_runtest_makereport, started
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.faults.conftest import library
 from tests.faults.disks import QUICK
 from tests.torture.cluster import TorturedCluster
@@ -23,7 +23,9 @@ def make_tortured(tmp_path: Path, library: Path, clusters: list[Cluster]) -> Mak
     """`make_tortured(ids, **options)`: a cluster that is not started, quick to elect. It ends with the test."""
 
     def make(ids: str = "ABC", **options: object) -> TorturedCluster:
-        cluster = TorturedCluster(tmp_path / f"cluster{len(clusters)}", ids, QUICK | options, library)
+        cluster = TorturedCluster(
+            tmp_path / f"cluster{len(clusters)}", ids, PRODUCT_TIMEOUTS | QUICK | options, library
+        )
         clusters.append(cluster)
         return cluster
 

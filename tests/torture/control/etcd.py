@@ -79,7 +79,7 @@ class EtcdCluster(Cluster):
         leads = status.get("leader", "0") == status["header"]["member_id"]
         return {"node": id, "role": "leader" if leads else "follower", "term": int(status.get("raftTerm", 0))}
 
-    def maybe_info(self, id: str) -> Info | None:
+    def maybe_info(self, id: str, section: str = "raft") -> Info | None:
         try:
             return self.info(id)
         except (OSError, http.client.HTTPException, NoAnswer):
