@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from tests.cluster.conftest import started
-from tests.cluster.harness import eventually
+from tests.cluster.harness import PRODUCT_TIMEOUTS, eventually
 from tests.cluster.load import code_of
 from tests.releases import release_environment
 
@@ -114,7 +114,7 @@ def settlements(cluster):
     ids=["a kill and a freeze", "100 kills"],
 )
 def test_clients_of_surviving_nodes_get_no_error_and_an_exact_counter(make_cluster, faults, count):
-    cluster = started(make_cluster(options=PATIENT if len(faults) < 100 else {}))
+    cluster = started(make_cluster(options=PATIENT if len(faults) < 100 else PRODUCT_TIMEOUTS))
     with counting(cluster, count) as clients:
         for fault in faults:
             fail_leader(cluster, clients, fault)

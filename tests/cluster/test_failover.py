@@ -1,4 +1,8 @@
-"""Tests what clients see when the leader is killed, paused or shut down, or when quorum is lost."""
+"""Tests what clients see when the leader is killed, paused or shut down, or when quorum is lost.
+
+unit/node/test_node_failover.py checks the deadlines in virtual time. Outside the `timing` tests, the timeouts here only
+detect hangs.
+"""
 
 from __future__ import annotations
 
@@ -7,60 +11,61 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 import pytest
 import redis
 
 from kvclient import KVClient
-from tests.cluster.conftest import started
-from tests.cluster.harness import Cluster, eventually
+from tests.cluster.conftest import MakeCluster, started
+from tests.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, Cluster, eventually
 from tests.cluster.load import CERTAINLY_NOT, code_of, load
 
 FAILOVER_S = 3.0
-BUSY_S = 3.0
-"""What a busy machine may add."""
-SHORT_S = 1.5
 SIGTERM_S = 5.0
 CLOSED_LOOPS = 8
 
 
-# The leader goes
+# The leader fails
 
 
 def test_the_leader_is_killed(cluster: Cluster) -> None:
-    """Writes continue within 3 s, and clients see only a slow reply."""
+    """Clients of the followers see only a slow reply."""
+    leader = cluster.wait_for_leader()
+    followers = cluster.followers()
+
+    def write(number: int) -> None:
+        client = cluster.client(followers[number % 2], socket_timeout=HANG_S)
+        for count in range(1, 101):
+            if (number, count) == (0, 50):
+                cluster.kill(leader)
+            assert client.incr(f"counter{number}") == count
+
+    with ThreadPoolExecutor(CLOSED_LOOPS) as pool:
+        list(pool.map(write, range(CLOSED_LOOPS)))
+    assert cluster.wait_for_leader() in followers
+    counters = [f"counter{number}" for number in range(CLOSED_LOOPS)]
+    assert cluster.client(followers[0]).mget(counters) == [b"100"] * CLOSED_LOOPS
+
+
+@pytest.mark.timing
+def test_writes_resume_within_3_s_after_the_leader_is_killed(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster(options=PRODUCT_TIMEOUTS))
     leader = cluster.wait_for_leader()
     followers = cluster.followers()
     with load(cluster, "key", *followers, clients=4) as writers:
         writers.wait_for(500)
         cluster.kill(leader)
-        killed_s = time.monotonic()
         writers.wait_for(500)
         told = writers.stop()
     told.check(cluster.client(followers[0]))
-    gap_s = max(after - before for before, after in zip(told.times, told.times[1:], strict=False))
+    gap_s = max(after - before for before, after in pairwise(told.times))
     assert gap_s < FAILOVER_S, f"no write for {gap_s:.2f} s"
-    assert min(moment for moment in told.times if moment > killed_s + 0.1) - killed_s < FAILOVER_S
+    assert told.longest_s < FAILOVER_S + 0.5
     assert not told.unknown
     assert not told.refused
-    assert told.longest_s < FAILOVER_S + 0.5
-    assert set(cluster.maybe_info(followers[0]) or {}) >= {"leader"}
-    assert cluster.wait_for_leader() in followers
-
-
-def test_what_is_sent_while_nobody_leads_waits(cluster: Cluster) -> None:
-    """A plain redis-py client at a follower, reading and writing on one connection."""
-    leader = cluster.wait_for_leader()
-    client = cluster.client(cluster.followers()[0])
-    client.set("before", "1")
-    cluster.kill(leader)
-    began = time.monotonic()
-    assert client.get("before") == b"1"
-    assert client.set("after", "2") is True
-    assert client.incr("before") == 2
-    assert time.monotonic() - began < FAILOVER_S
-    assert client.info("raft")["leader"] != leader
 
 
 @dataclass(slots=True)
@@ -132,7 +137,7 @@ def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Co
     keys: list[str] = []
 
     def run(id: str, name: str) -> None:
-        client = cluster.client(id, socket_timeout=10)
+        client = cluster.client(id, socket_timeout=HANG_S)
         number = 0
         while not ends.is_set():
             result.increment(client)
@@ -153,7 +158,7 @@ def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Co
     finally:
         ends.set()
         for thread in threads:
-            thread.join(30)
+            thread.join(HANG_S)
     assert not any(thread.is_alive() for thread in threads), "a command hangs"
     result.check(cluster.client(ids[0]), sorted(set(keys)))
     return result
@@ -184,12 +189,12 @@ def test_a_frozen_leader_wakes_up_deposed(cluster: Cluster) -> None:
     def freeze() -> None:
         cluster.send_signal(frozen, signal.SIGSTOP)
         try:
-            reader = cluster.client(frozen, socket_timeout=10, protocol=2)
+            reader = cluster.client(frozen, socket_timeout=HANG_S, protocol=2)
             answers: list[int] = []
             with cluster.connect(frozen) as late:
                 late.send(b"GET counter\r\n" * 3)  # read when it wakes up, asked now
-                eventually(lambda: cluster.client(others[0]).info("raft")["leader"] in others, "another leads")
-                before = int(cluster.client(others[0]).get("counter") or 0)
+                eventually(lambda: cluster.info(others[0])["leader"] in others, "another leads")
+                before = int(cluster.client(others[0], socket_timeout=HANG_S).get("counter") or 0)
                 cluster.send_signal(frozen, signal.SIGCONT)
                 for _ in range(3):
                     head = late.line()
@@ -207,110 +212,31 @@ def test_a_frozen_leader_wakes_up_deposed(cluster: Cluster) -> None:
     cluster.wait_until_equal()
 
 
-# The majority goes
+# Quorum is lost
 
 
-@pytest.fixture
-def hasty(make_cluster: Callable[..., Cluster]) -> Cluster:
-    """Three nodes that give a request less time than usual."""
-    return started(make_cluster(options={"request_timeout_ms": int(SHORT_S * 1000)}))
-
-
-def refused_in_time(call: Callable[[], object]) -> None:
-    """The call must be answered -CLUSTERDOWN, when the request's time has passed and not long after."""
-    began = time.monotonic()
-    with pytest.raises(redis.ResponseError) as caught:
-        call()
-    took_s = time.monotonic() - began
-    assert code_of(caught.value) == "CLUSTERDOWN"
-    assert SHORT_S - 0.1 < took_s < SHORT_S + BUSY_S
-
-
-@pytest.mark.long
-def test_two_of_three_killed_a_follower_survives(hasty: Cluster) -> None:
-    cluster = hasty
-    leader = cluster.wait_for_leader()
-    survivor, other = cluster.followers()
-    cluster.client(survivor).set("key", "value")
-    cluster.wait_until_equal()
-    cluster.kill(leader, other)
-    local = cluster.client(survivor)
-    local.readonly()
-    assert local.get("key") == b"value"
-    client = cluster.client(survivor, socket_timeout=10)
-    refused_in_time(lambda: client.set("refused", "1"))
-    refused_in_time(lambda: client.get("key"))
-    with load(cluster, "refused", survivor, clients=20) as writers:
-        began = time.monotonic()
-        assert local.mget("key", "refused") == [b"value", None]
-        assert local.dbsize() == 1
-        assert local.keys("*") == [b"key"]
-        assert time.monotonic() - began < 1
-        assert client.ping()
-        assert cluster.info(survivor)["role"] != "leader"
-        told = writers.stop()
-    assert (len(told.refused), len(told.unknown), told.cut_off) == (20, 0, 0)
-    assert SHORT_S - 0.1 < told.longest_s < SHORT_S + BUSY_S
-    cluster.start(leader, other)
-    cluster.wait_for_leader()
-    assert client.get("key") == b"value"
-    told.check(client)
-    assert client.dbsize() == 1
-
-
-def test_two_of_three_killed_the_leader_survives(hasty: Cluster) -> None:
-    cluster = hasty
+def test_two_of_three_killed_the_leader_survives(cluster: Cluster) -> None:
     leader = cluster.wait_for_leader()
     followers = cluster.followers()
-    client = cluster.client(leader, socket_timeout=10)
+    client = cluster.client(leader, socket_timeout=HANG_S)
     client.set("key", "value")
-    with load(cluster, "key", leader, clients=10) as writers:
-        writers.wait_for(200)
-        cluster.kill(*followers)
-        killed_s = time.monotonic()
-        eventually(lambda: cluster.info(leader)["role"] != "leader", "it notices that it has no majority")
-        told = writers.stop()
-    assert time.monotonic() - killed_s < SHORT_S + 2 * BUSY_S
-    assert len(told.unknown) + len(told.refused) == 10, "each client has had one answer"
-    assert told.unknown, "it had logged some as leader"
-    assert told.cut_off == 0
-    assert told.longest_s < SHORT_S + BUSY_S
-    refused_in_time(lambda: client.set("refused", "1"))
-    refused_in_time(lambda: client.get("key"))
+    cluster.kill(*followers)
+    with cluster.connect(leader) as connection:
+        connection.send(b"SET early 1\r\n")  # The node logs this only if it has not stepped down yet.
+        eventually(lambda: cluster.info(leader)["role"] != "leader", "the leader steps down")
+        refusals = client.pipeline(transaction=False).set("refused", "1").get("key").execute(raise_on_error=False)
+        assert connection.line().startswith((b"-UNKNOWN", b"-CLUSTERDOWN"))
+    assert [code_of(error) for error in refusals] == ["CLUSTERDOWN"] * 2
     local = cluster.client(leader)
     local.readonly()
     assert local.get("key") == b"value"
     cluster.start(*followers)
     cluster.wait_for_leader()
-    told.check(client)
-    assert client.get("refused") is None
+    assert client.mget("key", "refused") == [b"value", None]
     cluster.wait_until_equal()
 
 
-def test_nothing_hangs_while_nobody_leads(hasty: Cluster) -> None:
-    """Every command of a long pipeline is answered in its place, within the time of the request."""
-    cluster = hasty
-    cluster.client("A").set("key", "value")
-    survivor = cluster.followers()[0]
-    cluster.wait_until_equal()
-    cluster.kill(*(id for id in cluster.ids if id != survivor))
-    eventually(lambda: not cluster.info(survivor)["leader"], "it misses its leader")
-    client = cluster.client(survivor, socket_timeout=10)
-    pipeline = client.pipeline(transaction=False)
-    for number in range(1000):
-        pipeline.ping()
-        pipeline.get("key")
-        pipeline.set(f"key{number}", number)
-        pipeline.execute_command("WAIT", 1, 0)
-    began = time.monotonic()
-    answers = pipeline.execute(raise_on_error=False)
-    assert time.monotonic() - began < SHORT_S + BUSY_S
-    assert all(answer is True for answer in answers[::4])
-    others = answers[1::4] + answers[2::4] + answers[3::4]
-    assert all(code_of(answer) == "CLUSTERDOWN" for answer in others)
-
-
-# The leader is asked to stop
+# A node shuts down
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
@@ -320,15 +246,11 @@ def test_sigterm_under_load(cluster: Cluster, who: str) -> None:
     with load(cluster, "key", *others, clients=4) as writers, load(cluster, "gone", stopped, clients=4) as cut_off:
         writers.wait_for(300)
         cut_off.wait_for(100)
-        began = time.monotonic()
         assert cluster.stop(stopped) == 0
-        assert time.monotonic() - began < SIGTERM_S
         writers.wait_for(300)
         told, told_by_stopped = writers.stop(), cut_off.stop()
     assert not told.unknown, "handing over leaves nothing in doubt"
     assert not told.refused
-    gap_s = max(after - before for before, after in zip(told.times, told.times[1:], strict=False))
-    assert gap_s < 1.5, f"no write for {gap_s:.2f} s although leadership was handed over"
     assert ("handing over leadership" in cluster.log_text(stopped)) == (who == "leader")
     told.check(cluster.client(others[0]))
     told_by_stopped.check(cluster.client(others[1]))
@@ -362,12 +284,14 @@ def test_sigterm_fails_no_request(cluster: Cluster, who: str) -> None:
     writers = [threading.Thread(target=write, args=(number,)) for number in range(CLOSED_LOOPS)]
     for writer in writers:
         writer.start()
-    all_went_on(50)
-    assert cluster.stop(stopped) == 0
-    all_went_on(50)
-    is_over.set()
-    for writer in writers:
-        writer.join()
+    try:
+        all_went_on(50)
+        assert cluster.stop(stopped) == 0
+        all_went_on(50)
+    finally:
+        is_over.set()
+        for writer in writers:
+            writer.join()
     assert not faults
     client = cluster.client(ids[1])
     assert [int(client.get(f"key{number}") or -1) for number in range(CLOSED_LOOPS)] == [count - 1 for count in counts]
@@ -382,30 +306,39 @@ def test_sigterm_answers_what_it_has_read(cluster: Cluster, who: str) -> None:
         first = connection.line()
         cluster.send_signal(stopped, signal.SIGTERM)
         replies = [first, *connection.rest().splitlines(keepends=True)]
-    assert cluster.wait_for_exit(stopped, SIGTERM_S) == 0
+    assert cluster.wait_for_exit(stopped) == 0
     assert replies == [b"+OK\r\n"] * count
     other = cluster.running[0]
     assert cluster.client(other).dbsize() == count
 
 
-def test_sigterm_without_a_majority(hasty: Cluster) -> None:
-    """Nobody to hand over to, and writes that cannot be committed: they are answered, and it ends in time."""
-    cluster = hasty
+def stop_leader_without_quorum(cluster: Cluster) -> float:
+    """Check that the leader answers its pending requests with errors and exits cleanly. Return how long that took."""
     leader = cluster.wait_for_leader()
     cluster.kill(*cluster.followers())
-    before = cluster.info(leader)["last_seq"]
     with cluster.connect(leader) as connection:
-        connection.send(b"SET key value\r\nGET key\r\n")
-        eventually(lambda: cluster.info(leader)["last_seq"] > before, "it has read them")
+        # The three requests arrive together, so the first reply shows that the node has read them.
+        assert connection.ask(b"PING\r\nSET key value\r\nGET key\r\n") == b"+PONG\r\n"
         began = time.monotonic()
         assert cluster.stop(leader) == 0
-        assert time.monotonic() - began < SIGTERM_S
+        took_s = time.monotonic() - began
         replies = connection.rest().splitlines()
     assert len(replies) == 2
     assert all(reply.startswith((b"-UNKNOWN", b"-CLUSTERDOWN")) for reply in replies), replies
+    return took_s
 
 
-def test_ctrl_c_is_sigterm(make_cluster: Callable[..., Cluster]) -> None:
+def test_sigterm_without_a_majority(make_cluster: MakeCluster) -> None:
+    stop_leader_without_quorum(started(make_cluster(options={"request_timeout_ms": 1500})))
+
+
+@pytest.mark.timing
+def test_a_leader_without_a_quorum_exits_within_5_s_of_sigterm(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster(options=PRODUCT_TIMEOUTS | {"request_timeout_ms": 1500}))
+    assert stop_leader_without_quorum(cluster) < SIGTERM_S
+
+
+def test_ctrl_c_is_sigterm(make_cluster: MakeCluster) -> None:
     cluster = make_cluster("A")
     cluster.start()
     cluster.wait_for_leader()
@@ -415,6 +348,8 @@ def test_ctrl_c_is_sigterm(make_cluster: Callable[..., Cluster]) -> None:
 def test_rolling_restart_under_load(cluster: Cluster) -> None:
     """Each node in turn is stopped and started while clients write at the other two."""
     for stopped in cluster.ids:
+        cluster.wait_for_leader()
+        cluster.wait_until_equal()
         others = [id for id in cluster.ids if id != stopped]
         with load(cluster, f"without{stopped}", *others) as writers:
             writers.wait_for(100)

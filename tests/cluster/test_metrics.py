@@ -12,8 +12,8 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
 from tests.cluster.conftest import ReusedCluster, started
+from tests.cluster.forged_log import forge
 from tests.cluster.harness import Cluster, eventually
-from tests.cluster.test_diverged_log import forge
 from tests.cluster.web import fetch
 
 NAME = 'a "b" \\n é'

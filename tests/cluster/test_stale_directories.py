@@ -10,7 +10,8 @@ import shutil
 
 import redis
 
-from tests.cluster.harness import Cluster, eventually
+from tests.cluster.conftest import MakeCluster, started
+from tests.cluster.harness import HANG_S, Cluster, eventually
 
 SET_BACK = ("A", "B")
 
@@ -26,6 +27,7 @@ def set_back(cluster: Cluster) -> None:
     for id in SET_BACK:
         shutil.copytree(cluster.data(id), cluster.directory / f"{id} copy")
     cluster.start()
+    cluster.wait_until_all_vote()
     client = cluster.client(cluster.wait_for_leader())
     for number in range(100):
         client.set("key", f"forgotten {number}")
@@ -44,13 +46,14 @@ def ask(client: redis.Redis) -> bytes | None:
         return None
 
 
-def test_who_was_not_set_back_never_tells_what_the_cluster_does_not_have(cluster: Cluster) -> None:
+def test_a_node_never_returns_writes_that_the_quorum_has_lost(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster())
     set_back(cluster)
     cluster.start(*SET_BACK)
     writer = cluster.client(cluster.wait_for_leader())
     assert writer.get("key") == b"old 49"
     cluster.start("C")
-    client = cluster.client("C", socket_timeout=10)
+    client = cluster.client("C", socket_timeout=HANG_S)
     told: set[bytes | None] = set()
 
     def has_told() -> bool:
@@ -58,9 +61,9 @@ def test_who_was_not_set_back_never_tells_what_the_cluster_does_not_have(cluster
         return bool(told - {None})
 
     eventually(has_told, "C answers again", poll_s=0.001)
+    eventually(lambda: "set aside: this log is not the cluster's" in cluster.log_text("C"), "C logs the divergence")
     cluster.wait_until_all_vote()
     assert told - {None} == {b"old 49"}
-    assert "set aside: this log is not the cluster's" in cluster.log_text("C")
     assert any((cluster.data("C") / "discarded").iterdir())
     writer.set("key", "new")
     assert ask(client) == b"new"

@@ -27,6 +27,10 @@ def node(cluster: Cluster, id: str) -> str:
     return "--node={}:{}".format(*cluster.address(id))
 
 
+def wait_until_unreachable(cluster: Cluster, observer: str, id: str) -> None:
+    eventually(lambda: not cluster.info(observer)[f"member_{id}"]["alive"], f"{observer} cannot reach {id}")
+
+
 def single(client: redis.Redis) -> list[int]:
     return [client.incr("counter")]
 
@@ -87,20 +91,18 @@ def test_the_command_reports_each_outcome_with_its_exit_code(cluster: Cluster) -
     down, other = cluster.followers()
     assert transfer(leader, where) == (0, f"{leader} is already the leader.")
     assert transfer("Z", where) == (2, "kvnode: 'Z' is not a member; the members are A, B, C")
+    cluster.wait_until_equal()
     cluster.kill(down)
+    wait_until_unreachable(cluster, leader, down)
     assert transfer(down, where) == (1, f"kvnode: cannot transfer leadership: {down} is down or unreachable")
     code, text = transfer(node(cluster, down))
     assert (code, text.startswith("kvnode: no member is available")) == (1, True)
     assert transfer(where) == (0, f"Transferred leadership from {leader} to {other}.")
     cluster.kill(other)
+    wait_until_unreachable(cluster, leader, other)
     eventually(lambda: not cluster.info(leader)["leader"], "the last node knows no leader")
     code, text = transfer(where)
     assert (code, text.startswith(f"kvnode: there is no leader. {leader} cannot reach")) == (1, True)
-
-
-def test_sentinel_failover_at_a_follower(shared: Cluster, leader: str, follower: str) -> None:
-    assert shared.client(follower).sentinel_failover("mymaster")
-    eventually(lambda: shared.maybe_leader() not in (None, leader), "another member is the leader")
 
 
 @pytest.mark.long

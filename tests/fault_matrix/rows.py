@@ -127,7 +127,11 @@ ROWS = (
         "P1",
         "The leader gets SIGKILL under load",
         "Writes usually resume within 2 s, and always within 5 s",
-        (PROCESSES + "test_p01_leader_killed", "cluster/test_failover.py::test_the_leader_is_killed"),
+        (
+            PROCESSES + "test_p01_leader_killed",
+            "cluster/test_failover.py::test_the_leader_is_killed",
+            "cluster/test_failover.py::test_writes_resume_within_3_s_after_the_leader_is_killed",
+        ),
     ),
     Row(
         "P2",
@@ -206,6 +210,7 @@ ROWS = (
             PROCESSES + "test_p11_sigterm_under_load",
             "cluster/test_failover.py::test_sigterm_under_load",
             "cluster/test_failover.py::test_sigterm_without_a_majority",
+            "cluster/test_failover.py::test_a_leader_without_a_quorum_exits_within_5_s_of_sigterm",
         ),
     ),
     Row(
@@ -376,10 +381,10 @@ ROWS = (
         "One node's data directory is wiped",
         "It is a non-voter until it has caught up, and no acknowledged write is lost",
         (
-            "cluster/test_wiped_node.py::test_it_is_brought_up_to_date_and_votes",
+            "cluster/test_wiped_node.py::test_a_wiped_node_catches_up_under_load_and_becomes_a_voter",
             "unit/node/test_node_voter_admission.py::test_a_wiped_member_does_not_believe_a_leader_that_was_deposed",
             "unit/node/test_node_voter_admission.py::test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote",
-            "cluster/test_wiped_node.py::test_the_leader_is_wiped",
+            "unit/node/test_node_wiped_disks.py::test_a_leader_that_returns_with_an_empty_disk_catches_up_and_becomes_a_voter",
         ),
     ),
     Row(
