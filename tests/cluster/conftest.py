@@ -103,6 +103,12 @@ def follower(shared: Cluster) -> str:
     return shared.followers()[0]
 
 
+@pytest.fixture(params=[pytest.param(False, id="untimed"), pytest.param(True, id="timed", marks=pytest.mark.timing)])
+def is_timed(request: pytest.FixtureRequest) -> bool:
+    """Runs a test twice: in its own suite, and in `timing`. Only the second run may assert a time or a rate."""
+    return bool(request.param)
+
+
 def started(cluster: Cluster) -> Cluster:
     cluster.start()
     cluster.wait_until_all_vote()

@@ -40,6 +40,7 @@ SOURCE_SUFFIXES = (".py", ".lua", ".html", ".js", ".css")
 PORTS = range(12_000, 32_000)
 STABLE_TIMEOUTS = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000, "request_timeout_ms": 10_000}
 """The harness's defaults. A busy machine causes no election, and a request outlasts a failover with split votes."""
+STABLE_VARIABLES = {f"KVNODE_{name.upper()}": str(value) for name, value in STABLE_TIMEOUTS.items()}
 PRODUCT_TIMEOUTS = {"election_timeout_ms": 500, "election_timeout_max_ms": 1000, "request_timeout_ms": 4000}
 """kvnode's own defaults, for tests about elections and for figures that the docs cite."""
 POLL_S = 0.02
@@ -260,8 +261,7 @@ class Cluster:
     def environment(self, id: str) -> dict[str, str]:
         # A module of the tests changes what it finds: it must find the source.
         path = {"PYTHONPATH": str(ROOT)} if id in self.modules else {}
-        timeouts = {f"KVNODE_{name.upper()}": str(value) for name, value in STABLE_TIMEOUTS.items()}
-        return node_environment() | timeouts | path | self.environments.get(id, {})
+        return node_environment() | STABLE_VARIABLES | path | self.environments.get(id, {})
 
     def _accepts(self, id: str) -> bool:
         code = self._processes[id].poll()
@@ -284,6 +284,10 @@ class Cluster:
     def pid(self, id: str) -> int:
         return self._processes[id].pid
 
+    def pids(self, id: str) -> list[int]:
+        """Return the IDs of the node's live processes, including its checkpoint process."""
+        return processes.tagged(self._tag(id))
+
     def send_signal(self, id: str, number: int) -> None:
         """Signal a node. SIGSTOP and SIGCONT also reach its checkpoint process, and SIGSTOP waits for both to stop."""
         self._processes[id].send_signal(number)
@@ -295,7 +299,7 @@ class Cluster:
         if number in (signal.SIGSTOP, signal.SIGCONT):
             processes.signal_all(self._tag(id), number)
         if number == signal.SIGSTOP:
-            eventually(lambda: all(map(processes.is_stopped, processes.tagged(self._tag(id)))), f"{id} is stopped")
+            eventually(lambda: all(map(processes.is_stopped, self.pids(id))), f"{id} is stopped")
 
     def wait_for_exit(self, id: str, timeout_s: float = HANG_S) -> int:
         """Return the exit code, which is negative for a signal. No checkpoint process of the node remains."""
@@ -362,8 +366,9 @@ class Cluster:
     # Clients
 
     def client(self, id: str, **options: Any) -> redis.Redis:
-        """A redis-py client for one node, as it comes but for its retries, which are off. Closed with the cluster."""
+        """Return a redis-py client for one node, without retries. It is closed with the cluster."""
         host, port = self.address(id)
+        options = {"socket_timeout": HANG_S, "socket_connect_timeout": HANG_S, **options}
         client = redis.Redis(host=host, port=port, retry=Retry(NoBackoff(), 0), **options)
         self._clients.append(client)
         return client
@@ -380,7 +385,7 @@ class Cluster:
         if id not in self._probes:
             host, port = self.address(id)
             retry: Any = Retry(NoBackoff(), 0)
-            options = {"protocol": 2, "socket_timeout": HANG_S, **self.credentials}
+            options = {"protocol": 2, "socket_timeout": HANG_S, "socket_connect_timeout": HANG_S, **self.credentials}
             self._probes[id] = redis.Redis(host, port, retry=retry, **options)
             self._probes[id].response_callbacks.pop("INFO", None)
         return self._probes[id]
@@ -411,6 +416,14 @@ class Cluster:
         return answer.decode() if isinstance(answer, bytes) else str(answer)
 
     # Waiting
+
+    def wait_for_log(self, id: str, text: str, since: int = 0) -> str:
+        """Wait for `text` in the server log after the offset `since`, and return that part of the log.
+
+        A node writes its log in a thread, so a line can appear after a reply has already shown the same event.
+        """
+        eventually(lambda: text in self.log_text(id)[since:], f"{id} logs {text!r}")
+        return self.log_text(id)[since:]
 
     def wait_for_info(self, id: str, section: str = "raft", **expected: object) -> Info:
         """Wait until one INFO reply has all the expected values, and return that reply."""
