@@ -41,7 +41,6 @@ def test_writes_of_every_load_reach_a_quorum(cluster: Cluster, program: Path) ->
     assert proof.acknowledged == sum(answer.acknowledged for answer in answers) > 1000
 
 
-@pytest.mark.long
 def test_writes_survive_a_follower_restart(cluster: Cluster, program: Path) -> None:
     follower = cluster.followers()[0]
     load = begin(cluster, program, Load("set", clients=20, seconds=60))
@@ -63,7 +62,6 @@ def test_all_nodes_are_killed_under_load(cluster: Cluster, program: Path) -> Non
         load.wait()
 
 
-@pytest.mark.long
 def test_a_load_that_is_refused_fails(cluster: Cluster, program: Path) -> None:
     leader = cluster.wait_for_leader()
     cluster.kill(*cluster.followers())

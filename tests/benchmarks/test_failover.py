@@ -59,7 +59,6 @@ def test_a_proxy_delivers_nothing_until_the_partition_heals() -> None:
             assert end.recv(1) == b"x"
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
 def test_a_partitioned_redis_primary_loses_acknowledged_writes(tmp_path: Path) -> None:
     with RedisWithSentinels(tmp_path / "redis", tmp_path) as redis:
@@ -67,7 +66,6 @@ def test_a_partitioned_redis_primary_loses_acknowledged_writes(tmp_path: Path) -
     assert 0 < sample.figures["lost"] < sample.figures["writes"]
 
 
-@pytest.mark.long
 def test_a_partitioned_kvnode_leader_loses_no_acknowledged_write(tmp_path: Path) -> None:
     with ProxiedKvnode(tmp_path / "kvnode", tmp_path) as kvnode:
         (sample,) = trial(kvnode, "partition", {"kvnode": sentinel_writers(kvnode)}, 0)

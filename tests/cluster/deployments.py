@@ -20,8 +20,17 @@ from typing import Any
 
 import yaml
 
-from tests.cluster.harness import HANG_S, ROOT, Cluster, eventually, free_ports, node_environment, program
-from tests.cluster.test_dns import Names
+from tests.cluster.harness import (
+    HANG_S,
+    ROOT,
+    STABLE_VARIABLES,
+    Cluster,
+    eventually,
+    free_ports,
+    node_environment,
+    program,
+)
+from tests.cluster.names import Names
 
 DEPLOY = ROOT / "deploy"
 UNIT = DEPLOY / "systemd/kvnode.service"
@@ -118,7 +127,8 @@ class Deployment(Cluster):
         return {}
 
     def environment(self, id: str) -> dict[str, str]:
-        return self._environment | {name: self.local(value, id) for name, value in self.variables(id).items()}
+        variables = {name: self.local(value, id) for name, value in self.variables(id).items()}
+        return self._environment | STABLE_VARIABLES | variables
 
     def run(self, line: str, id: str = "") -> subprocess.CompletedProcess[str]:
         """Run a shell command as the operator, or in the container of `id`."""

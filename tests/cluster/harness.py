@@ -377,6 +377,14 @@ class Cluster:
         """A bare connection to the client port; the caller closes it."""
         return Wire(self.address(id), timeout_s)
 
+    def is_listening(self, id: str) -> bool:
+        """Return whether the client port is open, even if the node is still loading."""
+        try:
+            self.connect(id).close()
+        except ConnectionRefusedError:
+            return False
+        return True
+
     def connect_to_peer_port(self, id: str, timeout_s: float = HANG_S) -> Wire:
         """A bare connection to the port for members; the caller closes it."""
         return Wire(self.peer_address(id), timeout_s)

@@ -45,7 +45,7 @@ def http_without_a_time_share() -> None:
 
 def thread_that_goes_on() -> None:
     """As one that looks for a name, and is not told that nobody waits for it."""
-    threading.Thread(target=time.sleep, args=(60,)).start()
+    threading.Thread(target=time.sleep, args=(600,)).start()
 
 
 def checksums_in_python() -> None:

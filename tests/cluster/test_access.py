@@ -9,7 +9,6 @@ import redis
 from kvnode.access.users import hash_password
 from tests.cluster.conftest import started
 from tests.cluster.harness import eventually
-from tests.cluster.test_loading import connects
 from tests.every_command import USERS, as_array, as_inline, denials
 from tests.faults import damage
 
@@ -114,7 +113,7 @@ def test_a_bad_reload_keeps_the_old_users(make_cluster, tmp_path):
         assert first_reply(cluster, b"PING").startswith("-NOAUTH")
         assert first_reply(cluster, b"AUTH confined confined-pw") == "+OK"
         wait_for_failed_reload(cluster, "users")
-    assert cluster.log_text("A").count("reload failed") == 3
+    eventually(lambda: cluster.log_text("A").count("reload failed") == 3, "each failure is logged once")
 
     (tmp_path / "target").write_bytes(USERS.replace(b"confined-pw", b"new"))
     file.symlink_to(tmp_path / "target")
@@ -142,7 +141,7 @@ def test_the_config_file_can_add_users_to_a_running_node(make_cluster, tmp_path)
     (tmp_path / "users.acl").write_bytes(USERS)
     config.write_text('acl_file = "users.acl"\nheartbeat_ms = 50\n')
     eventually(lambda: first_reply(cluster, b"PING").startswith("-NOAUTH"), "the users are in effect")
-    assert "settings=heartbeat_ms" in cluster.log_text("A")
+    cluster.wait_for_log("A", "settings=heartbeat_ms")
     config.write_text("")
     eventually(lambda: "would open this node" in cluster.log_text("A"), "the reload is refused")
     assert first_reply(cluster, b"PING").startswith("-NOAUTH")
@@ -155,7 +154,7 @@ def test_a_password_may_come_from_a_pipe(make_cluster, tmp_path):
     cluster = make_cluster("A", {"password_file": tmp_path / "pipe", "acl_file": tmp_path / "users.acl"})
     cluster.launch("A")
     (tmp_path / "pipe").write_text("piped\n")
-    eventually(lambda: connects(cluster), "its port is open")
+    eventually(lambda: cluster.is_listening("A"), "its port is open")
     assert cluster.client("A", password="piped").acl_load()
     assert first_reply(cluster, b"AUTH piped") == "+OK"
 
@@ -166,7 +165,7 @@ def check_every_command_is_denied(cluster, reason):
             assert connection.ask(b"AUTH admin admin-pw\r\n") == b"+OK\r\n"
             return connection.ask(b"GET secret\r\n").startswith(b"-LOADING this node is " + reason)
 
-    eventually(lambda: connects(cluster) and says_why(), "the node has no data yet")
+    eventually(lambda: cluster.is_listening("A") and says_why(), "the node has no data yet")
     for user in (None, "nothing", "confined"):
         for request, error in denials(user):
             with cluster.connect("A") as connection:

@@ -19,31 +19,12 @@ from kvnode.cli import backing_up, main
 from kvnode.cli.connecting import Connector
 from kvnode.members import Address
 from tests.cluster.conftest import MakeCluster, started
-from tests.cluster.harness import Cluster, eventually, node_environment, program
-
-NAME = "second life"
-
-
-def kvnode(*words: object) -> subprocess.CompletedProcess[str]:
-    command = [*program("kvnode"), *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, env=node_environment(), timeout=60, check=False)
-
-
-def done(*words: object) -> str:
-    """What a command that succeeds has printed."""
-    run = kvnode(*words)
-    assert run.returncode == 0, f"{words}: {run.stderr}{run.stdout}"
-    assert run.stderr == ""
-    return run.stdout
+from tests.cluster.harness import Cluster, eventually
+from tests.cluster.restoring import NAME, done, kvnode, restore
 
 
 def address(cluster: Cluster, id: str) -> str:
     return f"{cluster.host}:{cluster.client_ports[id]}"
-
-
-def restore(cluster: Cluster, id: str, *sources: object) -> str:
-    about = ("--cluster", cluster.spec, "--cluster-name", NAME, "--id", id, "--data", cluster.data(id))
-    return done("restore", *sources, *about)
 
 
 @contextmanager
@@ -54,7 +35,7 @@ def writing(cluster: Cluster, id: str) -> Iterator[list[int]]:
     client = cluster.client(id)
 
     def write() -> None:
-        while not is_over.is_set():
+        while not is_over.wait(0.002):  # The pause bounds the data if the copy is slow.
             client.set(f"n{acknowledged[0] + 1}", acknowledged[0] + 1)
             acknowledged[0] += 1
 
@@ -132,9 +113,8 @@ def test_copies_that_are_started_as_they_are_say_what_to_do(make_cluster: MakeCl
     for id in "ABC":
         next(cluster.data(id).glob("*.log")).write_bytes(marks[id])
     cluster.start()
-    why = eventually(lambda: "kvnode restore" in cluster.info("B")["why_no_leader"], "it names the command")
-    assert why
-    assert "kvnode restore" in cluster.log_text("A")
+    eventually(lambda: "kvnode restore" in cluster.info("B")["why_no_leader"], "it names the command")
+    cluster.wait_for_log("A", "kvnode restore")
 
 
 def test_a_cluster_of_one_at_any_moment(make_cluster: MakeCluster, tmp_path: Path) -> None:
@@ -162,6 +142,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     cluster.client("A").set("key", "value")
     digest = cluster.wait_until_equal()
     cluster.kill("A", "B")
+    cluster.client("C").config_set("request_timeout_ms", 1000)  # The node must give up before the tool does.
     run = kvnode("backup", address(cluster, "C"), tmp_path / "last")
     assert run.returncode == 0, run.stderr
     assert "may lack some acknowledged writes (CLUSTERDOWN " in run.stderr
@@ -186,7 +167,7 @@ def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tm
     cluster.start("A", "B")
     cluster.client(cluster.wait_for_leader()).set("day", "wednesday")
     digest = cluster.wait_until_equal()
-    cluster.start("C")
+    cluster.start("C", request_timeout_ms=1000)  # The node must give up before the tool does.
 
     run = kvnode("backup", address(cluster, "C"), nightly)
     assert run.returncode == 0, run.stderr

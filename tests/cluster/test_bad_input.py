@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import redis
 
+from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import Cluster
 
 MIB = 1024 * 1024
@@ -80,7 +81,7 @@ REFUSED = [
 
 
 @pytest.fixture(params=["leader", "follower"])
-def node(request: pytest.FixtureRequest, shared: Cluster) -> Iterator[str]:
+def node(request: pytest.FixtureRequest, shared: Cluster, is_timed: bool) -> Iterator[str]:
     """A node that must be as well after the test as before it."""
     id = shared.wait_for_leader() if request.param == "leader" else shared.followers()[0]
     shared.client(id).set("well", "1")
@@ -90,7 +91,8 @@ def node(request: pytest.FixtureRequest, shared: Cluster) -> Iterator[str]:
         other.ask(PING)
         began = time.monotonic()
         assert other.ask(PING) == PONG
-        assert time.monotonic() - began < 0.5
+        if is_timed:
+            assert time.monotonic() - began < 0.5
     assert shared.client(id).get("well") == b"1"
     assert shared.resident_bytes(id) - before < MEMORY_MAX
 
@@ -224,18 +226,20 @@ def set_request(key: bytes, value: bytes) -> bytes:
     return b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(key), key, len(value), value)
 
 
-@pytest.mark.timing  # On a busy machine, a write of 31 MiB can cause an election and time out.
 @pytest.mark.parametrize("at", ["leader", "follower"])
-def test_sizes_up_to_the_caps(shared: Cluster, at: str) -> None:
-    id = shared.wait_for_leader() if at == "leader" else shared.followers()[0]
-    client: Any = shared.client(id, single_connection_client=True, socket_timeout=20)
+def test_sizes_up_to_the_caps(make_cluster: MakeCluster, at: str) -> None:
+    # On a busy machine, a write of 31 MiB can outlast the harness's timeouts.
+    timeouts = {"election_timeout_ms": 4000, "election_timeout_max_ms": 5000, "request_timeout_ms": 60_000}
+    cluster = started(make_cluster("ABC", timeouts))
+    id = cluster.wait_for_leader() if at == "leader" else cluster.followers()[0]
+    client: Any = cluster.client(id, single_connection_client=True)
     value = random.Random(5).randbytes(16 * MIB)
     key = b"k" * (64 * 1024)
     assert client.set("big", value)
     assert client.set(key, "long key")
-    for other in shared.ids:
-        assert shared.client(other, socket_timeout=20).get("big") == value
-        assert shared.client(other).get(key) == b"long key"
+    for other in cluster.ids:
+        assert cluster.client(other).get("big") == value
+        assert cluster.client(other).get(key) == b"long key"
     connection_id = client.client_id()
     with pytest.raises(redis.ResponseError, match=r"value is too long \(16777217 bytes, the limit is 16777216"):
         client.set("big", value + b"x")
@@ -250,13 +254,13 @@ def test_sizes_up_to_the_caps(shared: Cluster, at: str) -> None:
     assert client.strlen("big") == 16 * MIB
     assert client.client_id() == connection_id, "the connection has stayed"
     assert client.delete("big", "big1", "big2", "big3", key) == 4
-    shared.wait_until_equal()
+    cluster.wait_until_equal()
 
 
 def test_a_request_over_the_cap_is_read_to_its_end(shared: Cluster, node: str) -> None:
     """The commands before and after it are answered; its bytes are not kept."""
     before = shared.resident_bytes(node)
-    with shared.connect(node, timeout_s=30) as connection:
+    with shared.connect(node) as connection:
         connection.send(PING + b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % (100 * MIB))
         for _ in range(100):
             connection.send(b"x" * MIB)
@@ -269,19 +273,20 @@ def test_a_request_over_the_cap_is_read_to_its_end(shared: Cluster, node: str) -
 
 def test_many_arguments(shared: Cluster, node: str) -> None:
     count = 200_000
-    client = shared.client(node, socket_timeout=20)
+    client = shared.client(node)
     assert client.exists(*["well"] * count) == count
     assert client.mget(*["well"] * 1000) == [b"1"] * 1000
 
 
-def test_pattern_bombs(shared: Cluster, node: str) -> None:
+def test_pattern_bombs(shared: Cluster, node: str, is_timed: bool) -> None:
     """They take no longer than any pattern, and nobody waits for them."""
-    client = shared.client(node, socket_timeout=10)
+    client = shared.client(node)
     client.mset({f"{'a' * 200}{number}": "v" for number in range(200)})
     began = time.monotonic()
     assert client.keys("a*" * 50 + "b") == []
     assert client.keys("*a" * 500 + "b") == []
     assert client.scan(0, match="[a-" * 300, count=1000)[1] == []
-    assert time.monotonic() - began < 2
+    if is_timed:
+        assert time.monotonic() - began < 2
     with pytest.raises(redis.ResponseError, match="pattern is too long"):
         client.keys("*a" * 5000 + "b")

@@ -191,7 +191,7 @@ def test_another_cluster_in_earnest(pair: Cluster, tmp_path_factory: pytest.Temp
         other.start("A")
         eventually(lambda: "refused by member" in other.log_text("A"), "it is told why")
         assert other.log_text("A").count("refused by member") == 1
-        assert "another cluster" in other.log_text("A")
+        other.wait_for_log("A", "another cluster")
     finally:
         other.close()
-    assert "another cluster" in pair.log_text("B")
+    pair.wait_for_log("B", "another cluster")

@@ -7,7 +7,8 @@ import time
 
 import pytest
 
-from tests.cluster.harness import Cluster, eventually
+from tests.cluster.conftest import MakeCluster, started
+from tests.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, Cluster, eventually
 from tests.cluster.load import load
 from tests.cluster.recovery import check_everywhere
 
@@ -30,7 +31,7 @@ class Stopwatch:
 
     def __exit__(self, *_: object) -> None:
         self._ends.set()
-        self._thread.join(30)
+        self._thread.join(HANG_S)
 
     def _run(self) -> None:
         while not self._ends.is_set():
@@ -45,8 +46,9 @@ class Stopwatch:
 
 
 @pytest.mark.timing
-def test_it_ends_while_clients_write_at_full_rate(cluster: Cluster) -> None:
+def test_it_ends_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> None:
     """They are held up hardly longer than they hold each other up: measured, 99 of 100 writes within 15 ms, not 9."""
+    cluster = started(make_cluster(options=PRODUCT_TIMEOUTS))
     node = cluster.followers()[0]
     others = [id for id in cluster.ids if id != node]
     cluster.kill(node)

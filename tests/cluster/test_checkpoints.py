@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import subprocess
-from typing import Any
 
 import pytest
 
+from tests.cluster.checkpoints import SMALL, oldest, persistence
 from tests.cluster.conftest import MakeCluster
 from tests.cluster.harness import Cluster, eventually, node_environment, program
 from tests.cluster.load import load
 
-SMALL = {"checkpoint_min_bytes": "256KiB", "segment_bytes": "128KiB", "retain_bytes": "64KiB"}
+PACED = {"clients": 1, "pipeline": 32, "pause_ms": 30}
+"""Writers at full rate would starve the checkpoint process on a busy machine, while the data keeps growing."""
 
 
 @pytest.fixture
@@ -23,40 +24,26 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
     return cluster
 
 
-def of(cluster: Cluster, id: str) -> dict[str, Any]:
-    return cluster.client(id).info("persistence")  # type: ignore[return-value]
-
-
-def oldest(cluster: Cluster) -> int:
-    """The first entry that all have."""
-    return min(of(cluster, id)["oldest_seq"] for id in cluster.running)
-
-
 def checkpoints(cluster: Cluster) -> dict[str, tuple[int, str]]:
-    found = {id: of(cluster, id) for id in cluster.running}
+    found = {id: persistence(cluster, id) for id in cluster.running}
     return {id: (info["checkpoint_seq"], info["checkpoint_digest"]) for id, info in found.items()}
 
 
-def digests(cluster: Cluster) -> set[bytes]:
-    return {cluster.client(id).execute_command("DEBUG DIGEST") for id in cluster.running}  # type: ignore[no-untyped-call]
-
-
 def test_logs_get_shorter_and_members_agree(cluster: Cluster) -> None:
-    with load(cluster, "key", clients=2, pipeline=32, value_bytes=100) as writers:
+    with load(cluster, "key", value_bytes=100, **PACED) as writers:
         eventually(lambda: oldest(cluster) > 1, "the first entries go")
         told = writers.stop()
     client = cluster.client("A")
     assert client.bgsave()
     eventually(lambda: len(set(checkpoints(cluster).values())) == 1 and min(checkpoints(cluster).values())[0], "as one")
     told.check(client)
-    assert len(digests(cluster)) == 1
-    before = digests(cluster)
+    before = cluster.wait_until_equal()
     for id in cluster.ids:
         cluster.kill(id)
     cluster.start()
     cluster.wait_for_leader()
     told.check(cluster.client("B"))
-    assert digests(cluster) == before
+    assert cluster.wait_until_equal() == before
     logs = "".join(cluster.log_text(id) for id in cluster.ids)
     assert "damage" not in logs
     assert "corrupt" not in logs
@@ -70,7 +57,7 @@ def test_all_are_asked_for_one_and_compared(cluster: Cluster) -> None:
     assert (done.returncode, done.stderr) == (0, "")
     assert [id for id, *_ in rows] == list(cluster.ids)
     assert len({tuple(same) for _, *same in rows}) == 1
-    assert rows[0][2] == f"digest {of(cluster, 'C')['checkpoint_digest']}"
+    assert rows[0][2] == f"digest {persistence(cluster, 'C')['checkpoint_digest']}"
     cluster.kill("C")
     done = subprocess.run(command, capture_output=True, text=True, env=node_environment(), check=False)
     assert (done.returncode, len(done.stdout.splitlines())) == (1, 2)
@@ -81,7 +68,7 @@ def test_a_node_killed_while_it_fetches_a_checkpoint_catches_up(cluster: Cluster
     cluster.client("A").set("before", "1")
     away = next(id for id in cluster.ids if id != cluster.wait_for_leader())
     cluster.kill(away)
-    with load(cluster, "missed", *cluster.running, pipeline=32, value_bytes=1000) as writers:
+    with load(cluster, "missed", *cluster.running, value_bytes=1000, **PACED) as writers:
         writers.wait_for(4000)
         eventually(lambda: oldest(cluster) > 100, "the other nodes compact their logs")
         missed = writers.stop()
@@ -91,17 +78,16 @@ def test_a_node_killed_while_it_fetches_a_checkpoint_catches_up(cluster: Cluster
         eventually(lambda: "fetching a checkpoint" in cluster.log_text(away), "the node starts the transfer")
         cluster.kill(away)
         cluster.start(away)
-        eventually(lambda: "Installed a checkpoint" in cluster.log_text(away), "the node installs it", 30)
+        eventually(lambda: "Installed a checkpoint" in cluster.log_text(away), "the node installs it")
         told = writers.stop()
     cluster.wait_until_equal()
     missed.check(cluster.client(away))
     told.check(cluster.client(away))
-    assert cluster.info(away)["may_vote"] == 1
-    assert len(digests(cluster)) == 1
+    cluster.wait_for_info(away, may_vote=1)
 
 
 def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
-    with load(cluster, "key", clients=2, pipeline=32, value_bytes=100) as writers:
+    with load(cluster, "key", value_bytes=100, **PACED) as writers:
         eventually(lambda: oldest(cluster) > 1, "the first entries go")
         told = writers.stop()
     leader = cluster.wait_for_leader()
@@ -110,7 +96,7 @@ def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
     cluster.wipe(wiped)
     cluster.start(wiped)
     cluster.wait_until_all_vote()
-    assert len(digests(cluster)) == 1
+    cluster.wait_until_equal()
     cluster.stop(rotten)
     for path in cluster.data(rotten).glob("checkpoints/*"):
         data = bytearray(path.read_bytes())
@@ -120,4 +106,3 @@ def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
     eventually(lambda: "Installed a checkpoint" in cluster.log_text(rotten), "it has another one")
     cluster.wait_until_equal()
     told.check(cluster.client(rotten))
-    assert len(digests(cluster)) == 1

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from kvclient import AsyncKVClient, KVClient, NoSuchKey, NotApplied, Unknown
 from kvclient.cli import main
 from kvclient.command_table import hint, parse
-from tests.cluster.harness import program
+from tests.cluster.harness import HANG_S, program
 
 IDS = ("A", "B", "C")
 
@@ -76,7 +76,7 @@ def test_a_pipe_ends_with_the_status_of_its_last_command(cluster: Any) -> None:
     command = [*program("kvclient"), "shell", "--node", address(cluster, "B")]
 
     def run(text: str) -> tuple[str, int]:
-        done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=60, check=False)
+        done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=HANG_S, check=False)
         assert done.stderr == ""
         return done.stdout, done.returncode
 
@@ -107,7 +107,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_is_killed(cluster: Any) -
         for number in range(200):
             if number == 100:
                 half.set()
-                assert killed.wait(30)
+                assert killed.wait(HANG_S)
             try:
                 client.set(f"key{number}", number)
                 acknowledged.append(number)
@@ -119,7 +119,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_is_killed(cluster: Any) -
     with KVClient(addresses(cluster)) as client:
         writer = threading.Thread(target=write, args=(client,))
         writer.start()
-        assert half.wait(60)
+        assert half.wait(HANG_S)
         cluster.kill(leader)
         killed.set()
         writer.join(120)

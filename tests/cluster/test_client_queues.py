@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from kvclient import AsyncKVClient, KVClient, Message, SubscriptionLost, Unknown
 from kvclient.cli import main
-from tests.cluster.harness import eventually, node_environment, program
+from tests.cluster.harness import HANG_S, eventually, node_environment, program
 
 FIRST, SECOND = (b"1-1", {b"f": b"1"}), (b"2-1", {b"f": b"2", b"g": b"3"})
 STEPS = [
@@ -169,7 +169,7 @@ def test_subscribe_prints_messages_until_ctrl_c(addresses, client):
             client.publish("news.today", "hello")
             assert json.loads(process.stdout.readline()) == ["pmessage", "news.*", "news.today", "hello"]
             process.send_signal(signal.SIGINT)
-            assert (process.wait(10), process.stderr.read()) == (0, b"")
+            assert (process.wait(HANG_S), process.stderr.read()) == (0, b"")
         finally:
             process.kill()
 

@@ -34,8 +34,8 @@ from kvclient.output import Form, Output
 from kvclient.shell import Shell
 from kvclient.wire import in_background
 from tests.certificates import Authority
-from tests.cluster.harness import ROOT, Cluster, eventually, node_environment, program
-from tests.cluster.test_client_fork import run_in_child
+from tests.cluster.forking import run_in_child
+from tests.cluster.harness import HANG_S, ROOT, Cluster, eventually, node_environment, program
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 
@@ -133,7 +133,7 @@ def test_the_asyncio_client(site, run):
 
     async def use():
         async with site.client(kind=AsyncKVClient) as client, await client.subscribe("news") as messages:
-            popped = asyncio.create_task(client.blpop("jobs", timeout=10))
+            popped = asyncio.create_task(client.blpop("jobs", timeout=HANG_S))
             await client.rpush("jobs", large)
             assert await popped == (b"jobs", large)
             assert await client.pipeline().set("k", "v").get("k").execute() == [True, b"v"]
@@ -181,7 +181,7 @@ def test_an_expired_certificate_is_rejected(tmp_path):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.member("A", days=1, not_before=long_ago()))
     with context.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True) as server:
-        server.settimeout(10)
+        server.settimeout(HANG_S)
         accepted = in_background(server.accept)
         with pytest.raises(TLSError, match="has expired"):
             KVClient(f"127.0.0.1:{server.getsockname()[1]}", tls=TLS(authority.ca_file)).ping()
@@ -292,7 +292,7 @@ def test_one_shot_commands_and_status(site, tmp_path):
 def test_ask_password_reads_only_from_a_terminal(site):
     command = [*program("kvclient"), "--node", site.a, "--tls-insecure", "--ask-password", "ping"]
     options = {"env": node_environment(), "cwd": ROOT, "start_new_session": True, "stdout": subprocess.PIPE}
-    piped = subprocess.run(command, input=b"hunter2\n", stderr=subprocess.PIPE, timeout=60, check=False, **options)
+    piped = subprocess.run(command, input=b"hunter2\n", stderr=subprocess.PIPE, timeout=HANG_S, check=False, **options)
     assert piped.returncode == 2
     assert b"needs a terminal" in piped.stderr
 
@@ -300,10 +300,10 @@ def test_ask_password_reads_only_from_a_terminal(site):
     with subprocess.Popen(command, stdin=terminal, stderr=subprocess.PIPE, **options) as process:
         assert process.stderr.read(10) == b"Password: "
         os.write(keyboard, b"hunter2\n")
-        assert process.communicate(timeout=60)[0] == b"PONG\n"
+        assert process.communicate(timeout=HANG_S)[0] == b"PONG\n"
     with subprocess.Popen(command, stdin=terminal, stderr=subprocess.PIPE, **options) as process:
         assert process.stderr.read(10) == b"Password: "
         process.send_signal(signal.SIGINT)
-        assert process.wait(timeout=60) == 130
+        assert process.wait(timeout=HANG_S) == 130
     os.close(keyboard)
     os.close(terminal)

@@ -16,7 +16,7 @@ import pytest
 import redis
 
 from tests.cluster.conftest import started
-from tests.cluster.harness import Cluster, eventually, node_environment
+from tests.cluster.harness import HANG_S, Cluster, eventually, node_environment
 from tests.cluster.wire import Wire
 
 MIB = 1024 * 1024
@@ -51,18 +51,18 @@ def slowest_s(cluster: Cluster, node: str, count: int = 50) -> float:
     return slowest
 
 
-@pytest.mark.timing
-def test_a_thousand_idle_connections(shared: Cluster, follower: str) -> None:
+def test_a_thousand_idle_connections(shared: Cluster, follower: str, is_timed: bool) -> None:
     before = shared.resident_bytes(follower)
     began = time.monotonic()
     idle = [shared.connect(follower) for _ in range(1000)]
     try:
-        assert time.monotonic() - began < 1, "a full queue of connections costs a second each time"
+        if is_timed:
+            assert time.monotonic() - began < 1, "a full queue of connections costs a second each time"
         for connection in idle:
             connection.send(PING)
         assert all(connection.line() == PONG for connection in idle)
         assert shared.info(follower, "clients")["connected_clients"] >= 1000
-        assert slowest_s(shared, follower) < 1
+        assert slowest_s(shared, follower) < (1 if is_timed else HANG_S)
         assert shared.resident_bytes(follower) - before < 64 * MIB
         assert all(connection.ask(PING) == PONG for connection in idle[::100]), "they have stayed"
     finally:
@@ -107,7 +107,7 @@ def test_clients_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluste
             writer.set(f"key{number}", "x" * 100)
         assert len(list(cluster.data("A").glob("*.log"))) > 3
         assert cluster.running == ["A"]
-        assert "clients_max=50" in cluster.log_text("A")
+        cluster.wait_for_log("A", "clients_max=50")
     finally:
         for connection in crowd:
             connection.close()
@@ -125,7 +125,8 @@ def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster
         for number in range(200):
             assert writer.set(f"key{number}", "x" * 100)
         assert len(list(cluster.data(leader).glob("*.log"))) > 3
-        told = [line for line in cluster.log_text(leader).splitlines() if "do not say who they are" in line]
+        log = cluster.wait_for_log(leader, "do not say who they are")
+        told = [line for line in log.splitlines() if "do not say who they are" in line]
         assert len(told) == 1
         assert "handshakes_max" in told[0]
         cluster.restart(cluster.followers()[0])  # a member still gets in
@@ -175,7 +176,7 @@ def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., C
             assert reader.ping()
         assert reader.get("large") == value
         assert cluster.resident_bytes("A") - before < 100 * MIB
-        assert "limit=unread_replies_bytes_max" in cluster.log_text("A")
+        cluster.wait_for_log("A", "limit=unread_replies_bytes_max")
     finally:
         for connection in crowd:
             connection.close()
@@ -186,14 +187,13 @@ def slow_wire(cluster: Cluster, node: str) -> Wire:
     connection = Wire.__new__(Wire)
     connection.socket = socket.socket()
     connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
-    connection.socket.settimeout(20)
+    connection.socket.settimeout(HANG_S)
     connection.socket.connect(cluster.address(node))
     connection._stream = connection.socket.makefile("rb")
     return connection
 
 
-@pytest.mark.timing
-def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str) -> None:
+def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str, is_timed: bool) -> None:
     """1000 times a value of 1 MiB is asked for and not taken: the follower keeps a few of them, not all."""
     value = random.Random(6).randbytes(MIB)
     shared.client(follower).set("large", value)
@@ -202,7 +202,7 @@ def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str
         connection.send(b"GET large\r\n" * 1000)
         worst = 0
         for _ in range(20):
-            assert slowest_s(shared, follower, 10) < 1
+            assert slowest_s(shared, follower, 10) < (1 if is_timed else HANG_S)
             worst = max(worst, shared.resident_bytes(follower) - before)
         assert worst < 64 * MIB, f"{worst / MIB:.0f} MiB for one client that does not read"
         # Now it reads: what it gets is right, up to where its time was up or it was cut off.
@@ -219,7 +219,7 @@ def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str
     shared.client(follower).delete("large")
 
 
-def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str) -> None:
+def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str, is_timed: bool) -> None:
     """At once: its connection does not wait until it has read."""
     other = shared.client(node)
     other.set("large", "x" * 10 * MIB)
@@ -228,7 +228,8 @@ def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str) ->
         connection.send(b"GET large\r\n")
         assert connection.line() == b"$%d\r\n" % (10 * MIB)
         assert other.client_kill_filter(_id=str(client_id)) == 1
-        eventually(lambda: f"id={client_id} " not in str(other.execute_command("CLIENT LIST")), "it is gone", 5)
+        timeout_s = 5 if is_timed else HANG_S
+        eventually(lambda: f"id={client_id} " not in str(other.execute_command("CLIENT LIST")), "it is gone", timeout_s)
         assert len(connection.rest()) < 10 * MIB
     other.delete("large")
 
@@ -238,7 +239,7 @@ def test_large_replies_in_a_pipeline(shared: Cluster, node: str) -> None:
     value = random.Random(8).randbytes(MIB)
     shared.client(node).set("large", value)
     count = 200
-    with shared.connect(node, timeout_s=20) as connection:
+    with shared.connect(node) as connection:
         connection.send(b"GET large\r\n" * count + b"QUIT\r\n")
         for number in range(count):
             assert connection.line() == b"$%d\r\n" % MIB, number
@@ -270,8 +271,7 @@ def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[...
     cluster.wait_until_equal()
 
 
-@pytest.mark.timing
-def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: str) -> None:
+def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: str, is_timed: bool) -> None:
     """It sends pings for as long as anybody takes them, and reads none of the answers."""
     before = shared.resident_bytes(follower)
     with slow_wire(shared, follower) as connection:
@@ -284,7 +284,7 @@ def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: st
         except (TimeoutError, ConnectionResetError, BrokenPipeError):
             pass
         assert sent < 64 * MIB, "somebody has taken it all"
-        assert slowest_s(shared, follower) < 1
+        assert slowest_s(shared, follower) < (1 if is_timed else HANG_S)
         assert shared.resident_bytes(follower) - before < 96 * MIB
 
 
@@ -305,7 +305,7 @@ def test_a_client_that_reads_slowly_gets_everything(shared: Cluster, node: str) 
         for _ in range(count):
             assert connection.take(len(reply)) == reply
             assert connection.line() == PONG
-        thread.join(20)
+        thread.join(HANG_S)
         assert not thread.is_alive()
 
 
@@ -316,14 +316,14 @@ def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
         cluster.command("A"), stderr=subprocess.PIPE, cwd=cluster.directory, env=node_environment()
     )
     try:
-        eventually(lambda: (cluster.maybe_info("A") or {}).get("role") == "leader", "it leads", 20)
+        eventually(lambda: (cluster.maybe_info("A") or {}).get("role") == "leader", "it leads")
         for _ in range(1000):  # a line for each: more than a pipe holds
             with cluster.connect("A") as connection:
                 connection.send(b"*x\r\n")
                 assert connection.rest().startswith(b"-ERR Protocol error")
         assert cluster.client("A").set("key", "value")
         process.terminate()
-        assert process.wait(10) == 0
+        assert process.wait(HANG_S) == 0
     finally:
         process.kill()
         process.wait()
@@ -331,8 +331,7 @@ def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
             process.stderr.close()
 
 
-@pytest.mark.timing
-def test_writes_that_nobody_waits_for(shared: Cluster, follower: str) -> None:
+def test_writes_that_nobody_waits_for(shared: Cluster, follower: str, is_timed: bool) -> None:
     """A client that sends 20 MiB of writes, then closes without reading: the follower and its neighbours are well."""
     value = b"x" * 10_000
     with shared.connect(follower) as connection:
@@ -340,14 +339,14 @@ def test_writes_that_nobody_waits_for(shared: Cluster, follower: str) -> None:
             connection.send(
                 b"*3\r\n$3\r\nSET\r\n$%d\r\nk%d\r\n$10000\r\n%b\r\n" % (len(str(number)) + 1, number, value)
             )
-    assert slowest_s(shared, follower) < 1.5
+    assert slowest_s(shared, follower) < (1.5 if is_timed else HANG_S)
     shared.wait_until_equal()
 
 
 @pytest.mark.timing
 def test_long_reads_hold_up_nobody(shared: Cluster, follower: str) -> None:
     """Reads of the whole key space are done in slices: none takes 50 ms, four times that is for a busy machine."""
-    loader = shared.client(shared.wait_for_leader(), socket_timeout=20)
+    loader = shared.client(shared.wait_for_leader())
     count = 200_000
     for start in range(0, count, 4000):
         loader.mset({f"key{number:07}": "value" for number in range(start, start + 4000)})
@@ -375,13 +374,13 @@ def test_long_reads_hold_up_nobody(shared: Cluster, follower: str) -> None:
             "FLUSHALL",
         ):
             doing[0] = command
-            with shared.connect(follower, timeout_s=20) as connection:
+            with shared.connect(follower) as connection:
                 connection.send(command.encode() + b"\r\nQUIT\r\n")
                 received = connection.rest()
             assert received[:1] in b"*:+$"
             doing[0] = "nothing"
     finally:
         ends.set()
-        thread.join(20)
+        thread.join(HANG_S)
     long = {name: f"{wait_s * 1000:.0f} ms" for name, wait_s in waits.items() if wait_s > 0.2}
     assert not long

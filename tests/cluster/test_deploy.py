@@ -18,7 +18,7 @@ import redis
 from kvnode.config import load
 from tests.cluster import deployments as files
 from tests.cluster.deployments import Compose, Deployment, Kubernetes, Systemd, unit_values
-from tests.cluster.harness import ROOT, Cluster, eventually
+from tests.cluster.harness import HANG_S, ROOT, Cluster, eventually
 
 GIB = 1024**3
 
@@ -30,7 +30,7 @@ def assert_is_secured(deployment: Deployment) -> None:
         anonymous = deployment.credentials | {"username": None, "password": None}
         with pytest.raises(redis.AuthenticationError):
             deployment.client(id, **anonymous).get("greeting")
-        with socket.create_connection(deployment.address(id), timeout=20) as plain, suppress(ConnectionResetError):
+        with socket.create_connection(deployment.address(id), timeout=HANG_S) as plain, suppress(ConnectionResetError):
             plain.sendall(f"AUTH admin {deployment.credentials['password']}\r\n".encode())
             assert not plain.recv(100).startswith(b"+")
         assert (deployment.directory / "data" / id / "identity").exists(), "the data is not on the volume"
@@ -38,7 +38,7 @@ def assert_is_secured(deployment: Deployment) -> None:
 
 
 def served_certificate(deployment: Deployment, id: str) -> str:
-    return ssl.get_server_certificate(deployment.address(id), timeout=20)
+    return ssl.get_server_certificate(deployment.address(id), timeout=HANG_S)
 
 
 def test_kubernetes(tmp_path: Path, clusters: list[Cluster]) -> None:
@@ -71,7 +71,6 @@ def test_kubernetes(tmp_path: Path, clusters: list[Cluster]) -> None:
     assert pods.stop("kvnode-0") == 0
 
 
-@pytest.mark.long
 def test_compose(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(compose := Compose(tmp_path))
     compose.follow()
@@ -110,7 +109,6 @@ def system_calls(names: list[str]) -> set[str]:
     return found
 
 
-@pytest.mark.long
 def test_systemd(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     machines.follow()
@@ -120,14 +118,11 @@ def test_systemd(tmp_path: Path, clusters: list[Cluster]) -> None:
     assert [machines.stop(id) for id in machines.ids] == [0, 0, 0]
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not (shutil.which("strace") and shutil.which("systemd-analyze")), reason="needs strace and systemd")
 def test_the_unit_allows_every_system_call_of_a_node(tmp_path: Path, clusters: list[Cluster]) -> None:
     clusters.append(machines := Systemd(tmp_path))
     # With -D, the node is the process that the harness signals.
     machines.prefixes = {id: ["strace", "-D", "-f", "-A", "-o", f"{tmp_path}/{id}.trace"] for id in machines.ids}
-    patient = {"KVNODE_ELECTION_TIMEOUT_MS": "2000", "KVNODE_ELECTION_TIMEOUT_MAX_MS": "3000"}
-    machines.variables = lambda id: patient  # type: ignore[method-assign]
     machines.follow()
     leader, follower = machines.wait_for_leader(), machines.followers()[0]
     client = machines.client(leader, **machines.credentials)

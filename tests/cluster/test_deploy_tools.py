@@ -105,7 +105,6 @@ def api_server(checkout: Path) -> Iterator[None]:
         yield
 
 
-@pytest.mark.long
 @needs("kubectl", "kube-apiserver", "etcd")
 @pytest.mark.usefixtures("api_server")
 def test_kubernetes_accepts_the_manifests(checkout: Path) -> None:

@@ -2,45 +2,19 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.cluster.conftest import MakeCluster
-from tests.cluster.harness import Cluster, eventually, node_environment, program
+from tests.cluster.harness import HANG_S, Cluster, node_environment, program
+from tests.cluster.names import Names
 
 SLOW_MS = 2200
 """Longer than a node waits for a look-up before it dials by what it knows."""
-SILENT_MS = 60_000
-
-
-class Names:
-    """What names.c answers, for all who run in `environment`."""
-
-    def __init__(self, directory: Path) -> None:
-        compiler = shutil.which("cc")
-        if compiler is None:
-            pytest.skip("there is no C compiler (cc) to build tests/cluster/names.c with")
-        library = directory / "names.so"
-        flags = ["-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror"]
-        subprocess.run([compiler, *flags, "-o", library, Path(__file__).with_name("names.c"), "-ldl"], check=True)
-        self._file = directory / "names"
-        self._rules: dict[str, str] = {}
-        self.environment = {"LD_PRELOAD": str(library), "NAMES": str(self._file)}
-
-    def set(self, delay_ms: int, answer: str, *names: str) -> None:
-        self._rules |= {name: f"{name} {delay_ms} {answer}\n" for name in names}
-        written = self._file.with_suffix(".new")
-        written.write_text("".join(self._rules.values()))
-        written.replace(self._file)
-
-    def wait_for(self, what: str, times: int) -> None:
-        """Until that has been noted so many times more."""
-        log = self._file.with_suffix(".log")
-        before = log.read_text().count(what)
-        eventually(lambda: log.read_text().count(what) >= before + times, f"{what}, {times} times")
+SILENT_MS = 600_000
+"""Longer than any wait of a test."""
 
 
 @pytest.fixture
@@ -82,9 +56,9 @@ def test_members_with_names_that_are_found_late_or_never(named: Cluster, names: 
 @pytest.mark.parametrize(
     ("command", "answer"),
     [
-        ("kvnode status --node silent.test:1 --node {node}", "A is the leader; 1 of 2 members up."),
-        ("kvclient --timeout 1 --node silent.test:1 --node {node} ping", "PONG"),
-        ("kvclient --timeout 1 --node silent.test:1 --node {node} status", "leader"),
+        ("kvnode status --timeout 5 --node silent.test:1 --node {node}", "A is the leader; 1 of 2 members up."),
+        ("kvclient --timeout 5 --node silent.test:1 --node {node} ping", "PONG"),
+        ("kvclient --timeout 5 --node silent.test:1 --node {node} status", "leader"),
     ],
 )
 def test_a_silent_name_does_not_keep_a_healthy_node_from_being_asked(
@@ -99,7 +73,7 @@ def test_a_silent_name_does_not_keep_a_healthy_node_from_being_asked(
         [*program(name), *words],
         capture_output=True,
         text=True,
-        timeout=SILENT_MS / 1000 / 2,
+        timeout=HANG_S,
         env=node_environment() | names.environment,
         check=False,
     )

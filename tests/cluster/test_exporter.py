@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
-import subprocess
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Cluster, eventually, free_ports
+from tests.cluster.exporter import EXPORTER, METRICS_MIN, Exporter
+from tests.cluster.harness import Cluster, eventually
 
-EXPORTER = shutil.which("prometheus-redis-exporter")
 pytestmark = pytest.mark.skipif(EXPORTER is None, reason="prometheus-redis-exporter is not installed")
 
 DRAWN = """
@@ -22,37 +18,6 @@ blocked_clients commands_duration_seconds_total commands_total connected_clients
 evicted_keys_total expired_keys_total keyspace_hits_total keyspace_misses_total memory_max_bytes memory_used_bytes
 net_input_bytes_total net_output_bytes_total up uptime_in_seconds
 """
-METRICS_MIN = 45
-
-
-class Exporter:
-    """`series()`: name, with its labels, and value of all that it tells of the node now."""
-
-    def __init__(self, node: tuple[str, int], output: Path, scheme: str = "redis", **variables: str) -> None:
-        self.output = output
-        (port,) = free_ports(1)
-        self._url = f"http://127.0.0.1:{port}/metrics"
-        addresses = [f"-redis.addr={scheme}://{node[0]}:{node[1]}", f"-web.listen-address=127.0.0.1:{port}"]
-        with output.open("wb") as file:
-            command = [str(EXPORTER), "-redis-only-metrics", *addresses]
-            self.process = subprocess.Popen(command, stdout=file, stderr=file, env=os.environ | variables)
-
-    def close(self) -> None:
-        self.process.terminate()
-        self.process.wait(10)
-
-    def series(self) -> dict[str, float]:
-        with urllib.request.urlopen(self._url, timeout=10) as reply:
-            lines = reply.read().decode().splitlines()
-        pairs = (line.rsplit(" ", 1) for line in lines if line.startswith("redis_"))
-        return {name.removeprefix("redis_"): float(value) for name, value in pairs}
-
-    def maybe_series(self) -> dict[str, float] | None:
-        try:
-            return self.series()
-        except OSError:
-            assert self.process.poll() is None, self.output.read_text()
-            return None
 
 
 @pytest.fixture(params=["leader", "follower"])

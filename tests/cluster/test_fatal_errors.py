@@ -19,20 +19,21 @@ def test_a_turn_that_never_ends_ends_the_node(make_cluster: MakeCluster) -> None
     cluster.modules["A"] = ["tests.cluster.planted", "endless_turn"]
     started(cluster)
     cluster.send_signal("A", signal.SIGUSR1)
-    assert cluster.wait_for_exit("A", 30) == 1
+    assert cluster.wait_for_exit("A") == 1
     said = cluster.log_text("A")
     assert "One event-loop iteration used more than 1 s of CPU time" in said
     assert "in defective" in said
 
 
-def test_it_ends_when_it_says_so(make_cluster: MakeCluster) -> None:
+def test_it_ends_when_it_says_so(make_cluster: MakeCluster, is_timed: bool) -> None:
     """Whatever goes on in its threads."""
     cluster = make_cluster("A")
     cluster.modules["A"] = ["tests.cluster.planted", "thread_that_goes_on"]
     started(cluster)
     began_s = time.monotonic()
     assert cluster.stop("A") == 0
-    assert time.monotonic() - began_s < 8
+    if is_timed:
+        assert time.monotonic() - began_s < 8
     assert cluster.log_text("A").rstrip().endswith("event=stopped")
 
 
@@ -41,7 +42,7 @@ def test_checksums_in_python_are_told_of_in_one_line(make_cluster: MakeCluster) 
     cluster.modules["A"] = ["tests.cluster.planted", "checksums_in_python"]
     started(cluster)
     assert cluster.client("A").set("key", "value")
-    told = [line for line in cluster.log_text("A").splitlines() if "crc32c" in line]
+    told = [line for line in cluster.wait_for_log("A", "crc32c").splitlines() if "crc32c" in line]
     assert len(told) == 1
     assert "level=warning" in told[0]
     assert "pip install" in told[0]

@@ -9,7 +9,7 @@ import shutil
 import signal
 import socket
 import subprocess
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -17,6 +17,7 @@ from kvnode.runtime.http.connection import HEAD_BYTES_MAX, RESP_REFUSAL
 from kvnode.runtime.serve import HTTP_CONNECTIONS_MAX
 from tests.cluster.conftest import started
 from tests.cluster.harness import HOST, Cluster, eventually, free_ports, node_environment, program
+from tests.cluster.probes import reason, wait_for_reason
 from tests.cluster.web import ask, connect, fetch, url
 from tests.cluster.wire import Wire
 
@@ -46,20 +47,6 @@ def raw(cluster):
 
 def statuses(data):
     return [int(code) for code in re.findall(rb"^HTTP/1.1 (\d+) ", data, re.MULTILINE)]
-
-
-def reason(cluster, id):
-    """Return why the node is not ready, "" if it is, and None if its port is not open. It is alive in any case."""
-    with suppress(ConnectionError):
-        assert fetch(cluster, id, "/healthz").json() == {"alive": True}
-        answer = fetch(cluster, id, "/readyz")
-        assert (answer.status, answer.json()["ready"]) in [(200, True), (503, False)]
-        return answer.json().get("reason", "")
-    return None
-
-
-def wait_for_reason(cluster, id, wanted):
-    eventually(lambda: reason(cluster, id) == wanted, f"/readyz of {id} gives {wanted!r}")
 
 
 def fill(wire, request):

@@ -104,7 +104,7 @@ def test_guessing_is_throttled(node):
                 ask(connection, "/status", basic("guessed", f"guess{next(guesses)}"))
             return ask(connection, "/status", basic("guessed", password)).status == 429
 
-        eventually(lambda: is_throttled("guessed-pw"), "even the right password is not checked", 5)
+        eventually(lambda: is_throttled("guessed-pw"), "even the right password is not checked")
         assert ask(connection, "/status", SCRAPER).status == 200
         eventually(lambda: ask(connection, "/status", basic("guessed", "guessed-pw")).status == 200, "it recovers")
 

@@ -13,7 +13,16 @@ from typing import Any
 import pytest
 
 from tests.cluster.conftest import MakeCluster, started
-from tests.cluster.harness import ROOT, Cluster, eventually, free_ports, links_dropped, node_environment, program
+from tests.cluster.harness import (
+    HANG_S,
+    ROOT,
+    Cluster,
+    eventually,
+    free_ports,
+    links_dropped,
+    node_environment,
+    program,
+)
 from tests.cluster.load import load
 from tests.cluster.wire import Wire
 from tests.releases import release_environment
@@ -33,7 +42,7 @@ class Viewer:
 
     def get(self) -> Document:
         """Return the document, with its members also listed under their ids."""
-        connection = HTTPConnection(*self.address, timeout=10)
+        connection = HTTPConnection(*self.address, timeout=HANG_S)
         try:
             connection.request("GET", "/status")
             response = connection.getresponse()
@@ -44,11 +53,11 @@ class Viewer:
         return document | {member["id"]: member for member in document["members"]}
 
     def until(self, condition: Callable[[Document], object], what: str) -> Document:
-        return eventually(lambda: document if condition(document := self.get()) else {}, what, 30)
+        return eventually(lambda: document if condition(document := self.get()) else {}, what)
 
     def event(self, pattern: str) -> Document:
         """Wait for an event whose text matches, and return the newest one."""
-        return eventually(lambda: events(self.get(), pattern), f"the timeline has {pattern}", 30)[-1]
+        return eventually(lambda: events(self.get(), pattern), f"the timeline has {pattern}")[-1]
 
     def until_settled(self) -> Document:
         def is_settled(document: Document) -> bool:
@@ -177,7 +186,7 @@ def test_five_members_and_a_fetched_checkpoint(make_cluster: MakeCluster) -> Non
     cluster.kill("E")
     cluster.wipe("E")
     with load(cluster, "key", "A", value_bytes=5000) as writers:
-        eventually(lambda: all(cluster.info(id)["oldest_seq"] > 1 for id in "ABCD"), "the logs are compacted", 60)
+        eventually(lambda: all(cluster.info(id)["oldest_seq"] > 1 for id in "ABCD"), "the logs are compacted")
         writers.stop()
     cluster.start("E")
     fetched = viewer.event(r"E fetched the checkpoint at seq \d+ from [A-D]")

@@ -36,7 +36,7 @@ def clients(cluster, id=None, **options):
     return lambda db=0: raw(*address, db=db, **options)
 
 
-@pytest.mark.parametrize("name", ["redis-server", pytest.param("valkey-server", marks=pytest.mark.long)])
+@pytest.mark.parametrize("name", ["redis-server", "valkey-server"])
 def test_a_round_trip_through_a_follower_changes_nothing(cluster, tmp_path, name):
     follower = nodes(cluster, cluster.followers()[0])
     with redis_server(tmp_path, name=name) as old, redis_server(tmp_path, name=name) as new:
@@ -129,7 +129,6 @@ def test_what_cannot_be_copied_is_named_and_the_rest_is_copied(make_cluster, sou
     assert copied == [b"good", b"good list", b"good place", b"good zset", b"hll"]
 
 
-@pytest.mark.long
 def test_hash_field_expiry_is_not_dropped_silently(cluster, tmp_path):
     with redis_server(tmp_path, name="valkey-server") as valkey:
         do = valkey.client().execute_command
@@ -155,7 +154,6 @@ def test_the_cluster_itself_is_refused_at_another_address(cluster):
     assert (code, "is the cluster itself" in errors) == (1, True)
 
 
-@pytest.mark.long
 def test_one_cluster_is_copied_to_another(cluster, make_cluster, source):
     fill(source)
     other = started(make_cluster("A"))
@@ -164,7 +162,6 @@ def test_one_cluster_is_copied_to_another(cluster, make_cluster, source):
     assert snapshot(clients(other)) == snapshot(source.client)
 
 
-@pytest.mark.long
 def test_unsuitable_servers_are_refused(cluster, make_cluster, source, tmp_path):
     bus, closed = map(str, free_ports(2))
     for arguments, text in (
@@ -220,7 +217,7 @@ def test_a_malformed_url_is_a_usage_error_without_its_password(url):
     assert (code, "hunter2" in errors) == (2, False), errors
 
 
-@pytest.mark.parametrize("flags", [(), pytest.param(("--replace",), marks=pytest.mark.long)])
+@pytest.mark.parametrize("flags", [(), ("--replace",)])
 def test_a_lost_reply_duplicates_nothing(cluster, source, flags):
     do = source.client().execute_command
     do("RPUSH", "small", 1, 2)
@@ -256,10 +253,9 @@ def await_half_a_value(process, client):
         assert process.poll() is None, "the copy ended too early"
         return client.execute_command("KEYS", "queue:*")
 
-    eventually(is_building, "the large list is being built", 60, 0.005)
+    eventually(is_building, "the large list is being built", poll_s=0.005)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGKILL, -9), (signal.SIGINT, 130), (signal.SIGHUP, 129)])
 def test_an_interrupted_run_can_be_repeated(cluster, source, number, code):
     fill_with_lists(source)
@@ -276,7 +272,6 @@ def test_an_interrupted_run_can_be_repeated(cluster, source, number, code):
     assert client.execute_command("DBSIZE") == source.client().execute_command("DBSIZE")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("command", "names_all"), [("import", True), ("export", True), ("import", False)])
 def test_a_run_continues_when_the_leader_is_killed(cluster, source, command, names_all):
     fill_with_lists(source)
@@ -294,7 +289,6 @@ def test_a_run_continues_when_the_leader_is_killed(cluster, source, command, nam
     assert target.execute_command("LRANGE", "queue", 0, -1) == [b"%d" % number for number in range(300_000)]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("rule", ["+memory", "-memory"])
 def test_memory_is_bounded_by_bytes(source, tmp_path, rule):
     """The target is a Redis too, because 600 MB would take long to replicate."""

@@ -17,7 +17,7 @@ def piped(cluster, data, *arguments):
     return subprocess.run(command, input=data, capture_output=True, env=node_environment(), timeout=180, check=False)
 
 
-@pytest.mark.parametrize("name", ["redis-server", pytest.param("valkey-server", marks=pytest.mark.long)])
+@pytest.mark.parametrize("name", ["redis-server", "valkey-server"])
 def test_a_dump_and_then_an_export_keep_every_key(cluster, tmp_path, name):
     def client(db=0):
         return raw(*cluster.address(cluster.wait_for_leader()), db=db)

@@ -131,7 +131,6 @@ def test_a_source_that_is_loading_is_refused(cluster, tmp_path):
     assert (code, "still loading" in errors) == (1, True), errors
 
 
-@pytest.mark.long
 def test_a_source_that_reloads_its_data_is_awaited(tmp_path):
     slowly = ("--key-load-delay", "500", "--loading-process-events-interval-bytes", "1024")
     with redis_server(tmp_path, *slowly) as old, server_at(old.port) as server:
@@ -146,7 +145,6 @@ def test_a_source_that_reloads_its_data_is_awaited(tmp_path):
     assert len({row[0] for batch in batches for row in batch.keys}) == 2000
 
 
-@pytest.mark.long
 def test_the_documented_permissions_suffice(cluster, tmp_path):
     with redis_server(tmp_path) as old:
         fill(old)
@@ -174,7 +172,6 @@ def test_a_run_does_not_continue_in_another_cluster(make_cluster):
     assert leader(second).execute_command("DBSIZE") == 0
 
 
-@pytest.mark.long
 def test_the_member_list_is_not_used_behind_a_proxy(cluster):
     with losing_replies(cluster.address("A")[1], [False]) as (port, _):
         server = server_at(port, is_remote=False, call_s=1)
@@ -183,7 +180,6 @@ def test_the_member_list_is_not_used_behind_a_proxy(cluster):
         server.ask(0, b"PING")
 
 
-@pytest.mark.long
 @pytest.mark.skipif(shutil.which("cc") is None, reason="no C compiler is installed")
 def test_a_module_type_is_named_and_the_rest_is_copied(cluster, tmp_path):
     module = tmp_path / "sample.so"

@@ -149,7 +149,6 @@ def test_a_running_writer_is_reported_and_no_torn_list_appears(single, old):
     assert raw(*single.address("A")).execute_command("KEYS", "*") == []
 
 
-@pytest.mark.long
 def test_a_cluster_that_is_out_of_memory_can_be_exported(make_cluster, old, tmp_path):
     full = started(make_cluster("A", {"maxmemory": "1MiB"}))
     raw(*full.address("A")).execute_command("SET", "big", bytes(3_000_000))

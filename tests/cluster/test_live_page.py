@@ -15,7 +15,7 @@ import pytest
 
 from tests.cluster.browser import CHROMEDRIVER, CHROMIUM, Browser, HttpCluster, member
 from tests.cluster.conftest import started
-from tests.cluster.harness import HOST, eventually, free_ports
+from tests.cluster.harness import HANG_S, HOST, eventually, free_ports
 from tests.cluster.load import load
 
 pytestmark = pytest.mark.skipif(not (CHROMIUM and CHROMEDRIVER), reason="chromium or chromedriver is not installed")
@@ -66,7 +66,7 @@ class Forwarder(BaseHTTPRequestHandler):
             self.send_error(502 if self.server.is_failing else 404)
             return
         path = "/" + self.path.removeprefix(PREFIX)
-        with closing(HTTPConnection(HOST, self.server.node_port, timeout=10)) as node:
+        with closing(HTTPConnection(HOST, self.server.node_port, timeout=HANG_S)) as node:
             node.request("GET", path)
             response = node.getresponse()
             body = response.read()
@@ -165,7 +165,6 @@ def test_a_killed_member_falls_behind_and_then_fetches_exactly_what_it_missed(pa
     assert [url for url in requests if not url.startswith((cluster.url(viewer), "data:"))] == []
 
 
-@pytest.mark.long
 def test_the_page_follows_a_failover_and_the_loss_of_the_quorum(page, make):
     cluster = started(make())
     first = cluster.wait_for_leader()
@@ -187,7 +186,6 @@ def test_the_page_follows_a_failover_and_the_loss_of_the_quorum(page, make):
     assert page.console() == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "suspended"])
 def test_the_data_is_marked_as_stale_until_the_node_is_back(page, make, number):
     cluster = started(make("A"))
@@ -202,7 +200,6 @@ def test_the_data_is_marked_as_stale_until_the_node_is_back(page, make, number):
     assert page.texts(".stale") == []
 
 
-@pytest.mark.long
 def test_a_loading_node_says_so(page, make, tmp_path):
     cluster = make("AB")
     cluster.modules["A"] = ["tests.cluster.slow_opening", str(tmp_path / "loaded")]
@@ -217,7 +214,6 @@ def test_a_loading_node_says_so(page, make, tmp_path):
     assert page.console() == []
 
 
-@pytest.mark.long
 def test_a_secured_node_shows_the_page_while_the_user_is_permitted(page, make, tmp_path):
     users = tmp_path / "users.acl"
 
@@ -244,7 +240,6 @@ def test_a_secured_node_shows_the_page_while_the_user_is_permitted(page, make, t
     page.wait_for("#headline", "Sign-in required")
 
 
-@pytest.mark.long
 def test_text_from_the_node_is_never_markup(page, proxy):
     page.open(proxy.url)
     page.wait_for("#headline", "Healthy")
@@ -262,7 +257,6 @@ def test_text_from_the_node_is_never_markup(page, proxy):
     assert page.console() == []
 
 
-@pytest.mark.long
 def test_the_page_works_under_a_path_prefix_and_outlasts_errors_of_the_proxy(page, proxy):
     page.open(proxy.url)
     page.wait_for("#headline", "Healthy")
@@ -275,7 +269,6 @@ def test_the_page_works_under_a_path_prefix_and_outlasts_errors_of_the_proxy(pag
     page.wait_for("#headline", "Healthy")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("lag", [5, 1_000_000])
 def test_small_and_large_gaps_are_visible_on_a_long_log(page, proxy, lag):
     def edit(status):
@@ -291,7 +284,6 @@ def test_small_and_large_gaps_are_visible_on_a_long_log(page, proxy, lag):
     assert "10,000,000" in page.texts("#ticks span")
 
 
-@pytest.mark.long
 def test_the_figures_ignore_the_jump_of_the_counters_at_a_restart(page, proxy):
     polls = count()
 
@@ -309,7 +301,6 @@ def test_the_figures_ignore_the_jump_of_the_counters_at_a_restart(page, proxy):
     assert [figure(page, chart) for chart in ("rate", "commit", "fsync")] == [120, 2.5, 0.4]
 
 
-@pytest.mark.long
 def test_only_recently_fetched_entries_are_highlighted(page, proxy):
     def edit(status):
         status["members"][0].update(at(100))
@@ -325,7 +316,6 @@ def test_only_recently_fetched_entries_are_highlighted(page, proxy):
     assert page.texts(".note") == ["Fetched 1 entry: seq 9", "", ""]
 
 
-@pytest.mark.long
 def test_the_axis_rarely_moves_while_a_gap_grows(page, proxy):
     page.open(proxy.url)
     windows = page.run("""
@@ -340,7 +330,6 @@ def test_the_axis_rarely_moves_while_a_gap_grows(page, proxy):
     assert len({tuple(window) for window in windows}) <= 20, "these are ten minutes of polls"
 
 
-@pytest.mark.long
 def test_seven_members_with_long_ids_and_unknown_fields_fit_a_phone(page, proxy):
     ids = [f"{number}".rjust(64, "m") for number in range(6)]
 

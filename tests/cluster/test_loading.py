@@ -24,20 +24,12 @@ def loading(make_cluster: Callable[..., Cluster], tmp_path: Path) -> Cluster:
     cluster.stop("A")
     cluster.modules["A"] = ["tests.cluster.slow_opening", str(file(cluster))]
     cluster.launch("A")
-    eventually(lambda: connects(cluster), "its port is open")
+    eventually(lambda: cluster.is_listening("A"), "its port is open")
     return cluster
 
 
 def file(cluster: Cluster) -> Path:
     return cluster.directory / "loaded"
-
-
-def connects(cluster: Cluster) -> bool:
-    try:
-        cluster.connect("A").close()
-    except ConnectionRefusedError:
-        return False
-    return True
 
 
 def bulk(connection: Wire, request: bytes) -> bytes:

@@ -12,14 +12,11 @@ import pytest
 
 from kvnode.cli.timestamps import parse_moment
 from tests.cluster.conftest import started
-from tests.cluster.harness import ROOT, Cluster, node_environment, program
+from tests.cluster.harness import ROOT, Cluster, program
+from tests.cluster.manual import blocks
 
 SHELL_PROMPT = "127.0.0.1:3000> "
 WAIT_FOR_ALL = "until [ $(kvnode status | grep -c ' 0  ok$') = 3 ]; do sleep 0.5; done"
-
-
-def blocks(page, language):
-    return re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(encoding="utf-8"), re.DOTALL)
 
 
 def with_ports_of(cluster, text):
@@ -35,7 +32,10 @@ def run_script(tmp_path, script):
     for name in ("kvnode", "kvclient"):
         (tmp_path / name).write_text(f'#!/bin/sh\nexec {shlex.join(program(name))} "$@"\n')
         (tmp_path / name).chmod(0o755)
-    environment = node_environment() | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "KVNODE_CLUSTER": cluster.spec}
+    environment = cluster.environment("A") | {
+        "PATH": f"{tmp_path}:{os.environ['PATH']}",
+        "KVNODE_CLUSTER": cluster.spec,
+    }
     environment.pop("KVCLIENT_NODES", None)
 
     with (tmp_path / "output").open("w") as file:

@@ -9,43 +9,15 @@ import pytest
 import redis
 from prometheus_client import ProcessCollector
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
-from prometheus_client.parser import text_string_to_metric_families as parse_text
 
 from tests.cluster.conftest import ReusedCluster, started
 from tests.cluster.forged_log import forge
 from tests.cluster.harness import Cluster, eventually
+from tests.cluster.probes import scrape, wait_for
 from tests.cluster.web import fetch
 
 NAME = 'a "b" \\n é'
 MARKER = b"corrupt this value"
-
-
-def scrape(cluster, id):
-    """Return the samples as {"keys:0": 1.0}: the name without its prefix, and the label values."""
-    response = fetch(cluster, id, "/metrics")
-    assert response.status == 200, response.text
-    return {
-        ":".join([sample.name.removeprefix("kvnode_"), *sample.labels.values()]): sample.value
-        for family in parse_text(response.text)
-        for sample in family.samples
-    }
-
-
-def wait_for(cluster, id, expected):
-    """Wait until one scrape has all the expected values, and return it."""
-    found = {}
-
-    def matches():
-        found.clear()
-        found.update(scrape(cluster, id))
-        return expected.items() <= found.items()
-
-    try:
-        eventually(matches, f"the metrics of {id}", 30, 0.1)
-    except AssertionError:
-        assert {name: found.get(name) for name in expected} == expected
-        raise
-    return found
 
 
 def corrupt(path, marker=None):
@@ -78,7 +50,7 @@ def test_a_node_reports_from_loading_to_serving(make_cluster, tmp_path):
     cluster = make_cluster("A", {"cluster_name": NAME, "maxmemory": "1MiB"}).with_http()
     cluster.modules["A"] = ["tests.cluster.slow_opening", str(tmp_path / "go")]
     cluster.launch("A")
-    eventually(lambda: cluster.data("A").exists(), "A opens its log", 30)
+    eventually(lambda: cluster.data("A").exists(), "A opens its log")
     loading = wait_for(cluster, "A", {"state:loading": 1, "has_leader": 0, "accepts_writes": 0, "members": 1})
     assert "applied_seq" not in loading, "an unknown position is not reported as 0"
     (tmp_path / "go").touch()
@@ -206,7 +178,7 @@ def test_a_node_in_repair_mode_reports_what_it_lacks(make_cluster):
     cluster.kill("A", "B", "C")
     corrupt(segment_with_marker(cluster, "A"), MARKER)
     cluster.launch("A")
-    eventually(lambda: "set aside until" in cluster.log_text("A"), "A enters repair mode", 30)
+    eventually(lambda: "set aside until" in cluster.log_text("A"), "A enters repair mode")
     expected = {"state:repairing": 1, "corrupt_entries": 1, "corruptions_found_total:log": 1}
     wait_for(cluster, "A", expected | {"corruptions_repaired_total:log": 0, "state:loading": 0})
     cluster.start("B", "C")

@@ -9,7 +9,7 @@ import hiredis
 import pytest
 
 from tests.cluster.conftest import started
-from tests.cluster.harness import HOST, eventually, node_environment, program
+from tests.cluster.harness import HANG_S, HOST, eventually, node_environment, program
 from tests.cluster.wire import Wire
 from tests.differential.servers import redis_server
 from tests.every_command import as_array
@@ -79,7 +79,7 @@ def test_command_line_tools(shared, follower, tool):
             shared.client(follower).echo("\x1b[2J")
             assert any(line.endswith(b'] "ECHO" "\\x1b[2J"\n') for line in process.stdout)
             process.send_signal(signal.SIGINT)
-            assert b"Traceback" not in process.communicate(timeout=15)[1]
+            assert b"Traceback" not in process.communicate(timeout=HANG_S)[1]
         finally:
             process.kill()
 

@@ -18,7 +18,7 @@ COMMANDS = (
     "kvclient --node {node} set k v",
     "kvclient --help",
     "kvnode --help",
-    "kvnode status --cluster {members}",
+    "kvnode status --timeout 10 --cluster {members}",
     "kvnode verify {data}",
     "kvnode inspect-log {data}",
     "kvnode inspect-log {data} --segments --json",
@@ -76,7 +76,7 @@ def test_json_is_ascii(cluster: Cluster, encoding: str) -> None:
     assert (code, output.isascii(), "ключ 7" in json.loads(output)) == (0, True, True)
 
 
-@pytest.mark.parametrize("command", ["status --node {node}", "verify {data}", "inspect-log {data}"])
+@pytest.mark.parametrize("command", ["status --timeout 10 --node {node}", "verify {data}", "inspect-log {data}"])
 def test_no_colour_means_none(cluster: Cluster, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
     for name, value in node_environment().items():
@@ -95,7 +95,7 @@ def test_what_is_odd_about_a_configuration_is_told_once(tmp_path: Path) -> None:
     try:
         odd.start()
         assert odd.log_text("A").count(warning) == 1
-        code, _, errors = run(odd, "kvnode status --cluster {members}", KVNODE_VERSION="7")
+        code, _, errors = run(odd, "kvnode status --timeout 10 --cluster {members}", KVNODE_VERSION="7")
         assert (code, errors) == (0, warning)
         odd.stop("A")
         words = f"kvnode cluster --shell --cluster {odd.spec} --data {tmp_path / 'data'}"

@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 
 from tests.certificates import Authority
 from tests.cluster.conftest import started
-from tests.cluster.harness import HOST, ROOT, Cluster, eventually, free_ports
+from tests.cluster.harness import HANG_S, HOST, ROOT, Cluster, eventually, free_ports
 from tests.cluster.web import ask, basic, fetch
 
 SHIPPED = ROOT / "deploy" / "prometheus"
@@ -63,7 +63,7 @@ def node(tmp_path_factory):
         eventually(lambda: cluster.info("A")["cluster_version"], "the cluster version allows checkpoints")
         cluster.client("A", **cluster.credentials).bgsave()
         last = "kvnode_checkpoint_timestamp_seconds", "kvnode_disk_free_bytes"
-        eventually(lambda: all(name in metrics(cluster) for name in last), "all metrics appear", 30, 0.1)
+        eventually(lambda: all(name in metrics(cluster) for name in last), "all metrics appear", poll_s=0.1)
         yield cluster
 
 
@@ -107,14 +107,13 @@ def test_promtool_accepts_the_metrics_the_config_and_the_rules(node):
 
 def ask_prometheus(port, path):
     """Return the data of an API response, or None while Prometheus is starting."""
-    with suppress(ConnectionError), closing(HTTPConnection(HOST, port, timeout=20)) as connection:
+    with suppress(ConnectionError), closing(HTTPConnection(HOST, port, timeout=HANG_S)) as connection:
         response = ask(connection, "/api/v1/" + path)
         assert response.status in (200, 503), response.text
         return response.json()["data"] if response.status == 200 else None
     return None
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("prometheus"), reason="prometheus is not installed")
 def test_prometheus_scrapes_a_secured_cluster_and_alerts_after_a_kill(tmp_path, clusters):
     cluster = secured(tmp_path, "ABC")
@@ -140,12 +139,12 @@ def test_prometheus_scrapes_a_secured_cluster_and_alerts_after_a_kill(tmp_path, 
     flags = f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"
     with subprocess.Popen(["prometheus", *flags, f"--web.listen-address={HOST}:{port}"]) as prometheus:
         try:
-            eventually(lambda: len(query("kvnode_has_leader == 1")) == 3, "all members are scraped", 60, 0.2)
+            eventually(lambda: len(query("kvnode_has_leader == 1")) == 3, "all members are scraped", poll_s=0.2)
             availability = {"KvnodeDown", "KvnodePeerUnreachable", "KvnodeQuorumAtRisk", "KvnodeNoLeader"}
-            eventually(lambda: not {name for name, *_ in pending()} & availability, "no alert is pending", 30, 0.2)
+            eventually(lambda: not {name for name, *_ in pending()} & availability, "no alert is pending", poll_s=0.2)
             for expression in re.findall(r"`(.+)` \|$", MANUAL.partition("\n## Queries\n")[2], re.MULTILINE):
                 if "checkpoint" not in expression:
-                    eventually(lambda expression=expression: query(expression), expression, 30, 0.2)
+                    eventually(lambda expression=expression: query(expression), expression, poll_s=0.2)
             killed = cluster.wait_for_leader()
             cluster.kill(killed)
             expected = {
@@ -153,7 +152,7 @@ def test_prometheus_scrapes_a_secured_cluster_and_alerts_after_a_kill(tmp_path, 
                 ("KvnodePeerUnreachable", "main", killed),
                 ("KvnodeQuorumAtRisk", "main", None),
             }
-            eventually(lambda: expected <= pending(), "the alerts are pending", 30, 0.2)
+            eventually(lambda: expected <= pending(), "the alerts are pending", poll_s=0.2)
             rules = [rule for group in ask_prometheus(port, "rules")["groups"] for rule in group["rules"]]
             assert [rule["health"] for rule in rules] == ["ok"] * len(RULES)
         finally:

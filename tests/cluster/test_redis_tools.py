@@ -17,7 +17,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.cluster.harness import Cluster, eventually
+from tests.cluster.harness import HANG_S, Cluster, eventually
 
 pytestmark = pytest.mark.skipif(
     shutil.which("redis-cli") is None or shutil.which("redis-benchmark") is None,
@@ -37,7 +37,7 @@ def run(cluster: Cluster, node: str, *arguments: str, stdin: str | None = None, 
         input=stdin,
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=HANG_S,
         check=False,
     )
     assert done.returncode == 0, done
@@ -133,7 +133,7 @@ def test_interactive(shared: Cluster, node: str) -> None:
     assert shared.client(node).get("greeting") == b"hello world"
 
 
-def read_until(terminal: int, *texts: str, timeout_s: float = 10.0) -> str:
+def read_until(terminal: int, *texts: str, timeout_s: float = HANG_S) -> str:
     """What the terminal shows, up to texts that must come one after the other; colours and cursor moves apart."""
     pattern = re.compile(".*".join(map(re.escape, texts)), re.DOTALL)
     shown, deadline = "", time.monotonic() + timeout_s

@@ -16,13 +16,12 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.conftest import CLUSTERS, MakeCluster, started
-from tests.cluster.harness import HOST, ROOT, Cluster, eventually, node_environment, program
+from tests.cluster.harness import HANG_S, HOST, ROOT, Cluster, eventually, node_environment, program
 from tests.cluster.load import load
 
 KIB, MIB = 1024, 1024 * 1024
 VALUE = b"v" * 20 * KIB
 HOLE_BYTES = 1_900_000
-RUN_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +58,7 @@ def run(*arguments: object) -> subprocess.CompletedProcess[str]:
         command(*arguments),
         capture_output=True,
         text=True,
-        timeout=RUN_S,
+        timeout=HANG_S,
         cwd=ROOT,
         env=node_environment(),
         check=False,
@@ -112,7 +111,7 @@ def test_a_stopped_node_is_repaired_while_the_others_serve(cluster: Cluster) -> 
     stopped, leader = stop_and_damage(cluster)
     data = cluster.data(stopped)
     assert run("verify", data).returncode == 1
-    with load(cluster, "meanwhile", *cluster.running) as writers:
+    with load(cluster, "meanwhile", *cluster.running, pause_ms=5) as writers:
         writers.wait_for(50)
         done = run("repair", data, "--from", peer(cluster, leader))
         writers.wait_for(50)
@@ -239,7 +238,7 @@ def interrupt(cluster: Cluster, stopped: str, leader: str, bytes_max: int, numbe
     ):
         wait_until_dry(process, before)
         process.send_signal(number)
-        _, error = process.communicate(timeout=RUN_S)
+        _, error = process.communicate(timeout=HANG_S)
         return process.returncode, error
 
 
@@ -308,7 +307,7 @@ def test_the_member_dies_in_between_and_comes_back(cluster: Cluster) -> None:
         cluster.kill(leader)
         before.open()
         cluster.start(leader)
-        output, error = process.communicate(timeout=RUN_S)
+        output, error = process.communicate(timeout=HANG_S)
     assert (process.returncode, error) == (0, "")
     assert "repaired 3 of 3 ranges" in output
     check_whole(cluster, stopped)
@@ -326,7 +325,7 @@ def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> Non
         wait_until_dry(process, before)
         cluster.kill(leader)
         before.open()
-        output, error = process.communicate(timeout=RUN_S)
+        output, error = process.communicate(timeout=HANG_S)
     assert (process.returncode, error) == (0, "")
     healed = next(line for line in output.splitlines() if line.startswith("repaired"))
     assert before.address in healed
@@ -340,7 +339,7 @@ def test_the_member_dies_in_between_and_another_goes_on(cluster: Cluster) -> Non
 
 @pytest.mark.long
 def test_directories_in_use_are_in_order(cluster: Cluster) -> None:
-    with load(cluster, "key", pipeline=8, value_bytes=500) as writers:
+    with load(cluster, "key", pipeline=8, value_bytes=500, pause_ms=20) as writers:
         for _ in range(3):
             for id in cluster.ids:
                 writers.wait_for(20)

@@ -15,7 +15,7 @@ from kvnode.node.links import DUPLICATE_ID
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import ROOT, Cluster, eventually, node_environment, program
 from tests.cluster.load import load
-from tests.cluster.test_dns import Names
+from tests.cluster.names import Names
 
 PROCEDURE = (ROOT / "docs/TROUBLESHOOTING.md").read_text().partition("## Replace a machine\n")[2].partition("\n## ")[0]
 CONFIG_FILE = "/etc/kvnode/kvnode.toml"
@@ -136,7 +136,7 @@ def test_the_old_machine_and_a_survivor_with_the_old_list_form_no_quorum(
     cluster.kill("A", "C")
     cluster.start("B", cluster=old.spec)
     assert cluster.info("B")["members"] == cluster.spec
-    assert "lists a replaced machine" in cluster.log_text("B")
+    cluster.wait_for_log("B", "lists a replaced machine")
     for machine, id in ((cluster, "B"), (old, "C")):
         with pytest.raises(redis.exceptions.ClusterDownError):
             machine.client(id).set("split", "brain")

@@ -11,20 +11,9 @@ import pytest
 from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure
 from kvnode.node.disk_ops import MakeCheckpoint
 from kvnode.runtime import checkpoint_process
-from tests.cluster.harness import ROOT, eventually, node_environment, program
+from tests.cluster.checkpoints import make_checkpoint, persistence
+from tests.cluster.harness import HANG_S, ROOT, eventually, node_environment, program
 from tests.releases import release_environment, release_source
-
-
-def persistence(cluster, id="A"):
-    return cluster.info(id, "persistence")
-
-
-def make_checkpoint(cluster):
-    leader = cluster.wait_for_leader()
-    seq = cluster.info(leader)["last_seq"]
-    cluster.client(leader).bgsave()
-    for id in cluster.running:
-        eventually(lambda id=id: persistence(cluster, id)["checkpoint_seq"] >= seq, f"{id} makes a checkpoint", 30)
 
 
 def start(cluster):
@@ -120,8 +109,8 @@ def test_node_does_not_run_a_replaced_package(make_cluster, tmp_path, change):
         (packages / "kvnode.py").touch()  # Hide the identical copy that a build without a compiler installs.
     client.bgsave()
     eventually(lambda: "restart the node" in cluster.log_text("A"), "the node asks for a restart")
-    assert persistence(cluster)["rdb_last_bgsave_status"] == "err"
-    assert cluster.info("A")["state"] == "no checkpoints"
+    cluster.wait_for_info("A", "persistence", rdb_last_bgsave_status="err")
+    cluster.wait_for_info("A", state="no checkpoints")
     assert "Traceback" not in cluster.log_text("A")
     assert client.get("key") == b"value"
 
@@ -144,7 +133,7 @@ def test_the_checkpoint_process_exits_silently_if_the_node_cannot_read_its_answe
         ours.sendall(json.dumps([checkpoint_process.LOADED_FINGERPRINT, str(tmp_path), 1, 1]).encode() + b"\n")
         ours.shutdown(socket.SHUT_RD)
         command = [sys.executable, "-c", checkpoint_process.BOOTSTRAP, str(theirs.fileno()), *sys.path]
-        run = subprocess.run(command, pass_fds=[theirs.fileno()], capture_output=True, text=True, timeout=60)
+        run = subprocess.run(command, pass_fds=[theirs.fileno()], capture_output=True, text=True, timeout=HANG_S)
     assert (run.returncode, run.stderr) == (0, "")
 
 

@@ -38,7 +38,7 @@ def check_checkpoints_match(cluster):
     def infos():
         return [cluster.info(member, "persistence") for member in cluster.ids]
 
-    eventually(lambda: all(info["checkpoint_seq"] > before for info in infos()), "every member has a checkpoint", 60)
+    eventually(lambda: all(info["checkpoint_seq"] > before for info in infos()), "every member has a checkpoint")
     assert len({info["checkpoint_digest"] for info in infos()}) == 1
 
 
@@ -66,7 +66,7 @@ def test_rolling_upgrade_from_0_2_0_under_load(make_cluster):
     cluster.wait_until_equal()
     assert cluster.client("C").ttl("expiring") > 0
     assert "Cluster version: 2;" in status(cluster)
-    assert "previous=1 version=2" in cluster.log_text("A")
+    cluster.wait_for_log("A", "previous=1 version=2")
 
 
 @pytest.mark.parametrize(("release", "version"), [("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)])

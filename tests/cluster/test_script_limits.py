@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from tests.cluster.conftest import MakeCluster, ReusedCluster, started
-from tests.cluster.harness import Cluster, eventually
+from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster, eventually
 
 TIME = "script_time_max_ms"
 MEMORY = "script_memory_bytes_max"
@@ -62,7 +62,7 @@ def reused(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
 @pytest.fixture
 def client(reused: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[redis.Redis]:
     with reused.borrow(request) as cluster:
-        yield cluster.client("A", protocol=2, socket_timeout=40)
+        yield cluster.client("A", protocol=2)
 
 
 @pytest.mark.parametrize("name", FAILING)
@@ -101,7 +101,7 @@ def test_a_collection_during_a_command_on_a_nearly_full_stack(client: redis.Redi
 def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, version):
     patient = {"election_timeout_ms": 3000, "election_timeout_max_ms": 4000, "request_timeout_ms": 30_000}
     cluster = started(make_cluster("AB", {"cluster_version_max": version, **patient}))
-    client = cluster.client(cluster.followers()[0], socket_timeout=60)
+    client = cluster.client(cluster.followers()[0])
     pipeline = client.pipeline().set("k", "v")
     for number in range(100):
         pipeline.script_load(f"local a = {number} return a" + " or a" * 16_000)
@@ -116,7 +116,8 @@ def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, v
 LOOP = "while true do end"
 WRITING_LOOP = f"for i = 1, 1500000 do redis.call('SET', 'loop' .. i % 1000, i) end {LOOP}"
 """It stays just below the limit on a script's writes, which a fast machine would reach before the time limit."""
-LIMITS_MS = [800, pytest.param(3_000, marks=pytest.mark.long), pytest.param(10_000, marks=pytest.mark.long)]
+LIMITS = [(2_500, False), *(pytest.param(ms, True, marks=pytest.mark.timing) for ms in (800, 3_000, 10_000))]
+"""The time limit in ms, and whether the nodes have kvnode's default timeouts, which need an idle machine."""
 ALARMS = (
     "leadership lost",
     "handing over",
@@ -132,8 +133,9 @@ ALARMS = (
 class Undisturbed:
     """A cluster with a time limit for scripts. `check` fails if any node has noticed a fault since it started."""
 
-    def __init__(self, make_cluster: MakeCluster, limit_ms: int) -> None:
-        self.cluster = cluster = started(make_cluster("ABC", {TIME: limit_ms}))
+    def __init__(self, make_cluster: MakeCluster, limit_ms: int, is_timed: bool = False) -> None:
+        timeouts = PRODUCT_TIMEOUTS if is_timed else {}
+        self.cluster = cluster = started(make_cluster("ABC", {TIME: limit_ms, **timeouts}))
         self.nodes = {"leader": cluster.wait_for_leader(), "follower": cluster.followers()[0]}
         self._term = cluster.info("A")["term"]
         self._logged = {id: len(cluster.log_text(id)) for id in cluster.ids}
@@ -163,9 +165,11 @@ def wait_until_blocked(cluster: Cluster, id: str) -> None:
     eventually(is_blocked, f"{id} is running the script")
 
 
-@pytest.mark.parametrize("limit_ms", LIMITS_MS)
-def test_an_endless_script_is_aborted_without_an_election(make_cluster: MakeCluster, limit_ms: int) -> None:
-    calm = Undisturbed(make_cluster, limit_ms)
+@pytest.mark.parametrize(("limit_ms", "is_timed"), LIMITS)
+def test_an_endless_script_is_aborted_without_an_election(
+    make_cluster: MakeCluster, limit_ms: int, is_timed: bool
+) -> None:
+    calm = Undisturbed(make_cluster, limit_ms, is_timed)
     for role in calm.nodes:
         for source in (LOOP, WRITING_LOOP):
             with pytest.raises(redis.ResponseError, match=f"ran for more than {limit_ms} ms"):
@@ -175,20 +179,22 @@ def test_an_endless_script_is_aborted_without_an_election(make_cluster: MakeClus
     calm.check()
 
 
-def test_slow_instructions_between_two_clock_checks_cause_no_election(make_cluster: MakeCluster) -> None:
+def test_slow_instructions_between_two_clock_checks_cause_no_election(
+    make_cluster: MakeCluster, is_timed: bool
+) -> None:
     """Lua compares strings with a C call per NUL byte. These comparisons reach the hook about once a second."""
-    calm = Undisturbed(make_cluster, 3_000)
+    calm = Undisturbed(make_cluster, 3_000, is_timed)
     source = "local s = ARGV[1] while true do " + "if s < s then end " * 1_000 + "end"
     with pytest.raises(redis.ResponseError, match=TIME):
         calm.client("leader").eval(source, 0, bytes(1_000_000))
     calm.check()
 
 
-@pytest.mark.parametrize("limit_ms", LIMITS_MS)
+@pytest.mark.parametrize(("limit_ms", "is_timed"), LIMITS)
 def test_other_clients_wait_for_endless_scripts_or_get_accurate_errors(
-    make_cluster: MakeCluster, limit_ms: int
+    make_cluster: MakeCluster, limit_ms: int, is_timed: bool
 ) -> None:
-    calm = Undisturbed(make_cluster, limit_ms)
+    calm = Undisturbed(make_cluster, limit_ms, is_timed)
 
     def loop(role: str, source: str) -> list[object]:
         pipeline = calm.client(role).pipeline(False).eval(source, 0).eval(source, 0).eval(source, 0)
@@ -240,7 +246,7 @@ def test_a_leader_that_freezes_in_a_script_is_replaced(make_cluster: MakeCluster
 
 
 def test_a_leader_survives_a_follower_that_dies_during_a_script(make_cluster: MakeCluster) -> None:
-    calm = Undisturbed(make_cluster, 2_000)
+    calm = Undisturbed(make_cluster, 4_000)
     with ThreadPoolExecutor(1) as pool:
         script = pool.submit(calm.client("leader").eval, LOOP, 0)
         wait_until_blocked(calm.cluster, calm.nodes["leader"])

@@ -20,7 +20,7 @@ from kvnode.cli.cluster_access import choose_access
 from kvnode.cli.common import warn
 from tests.certificates import Authority
 from tests.cluster.conftest import started
-from tests.cluster.harness import Cluster, eventually, free_ports, node_environment, program
+from tests.cluster.harness import HANG_S, Cluster, eventually, free_ports, node_environment, program
 
 PASSWORD = "correct-horse"
 MINIMAL_RULES = {
@@ -323,7 +323,7 @@ def local_cluster(*words, stdin="", **environment):
         text=True,
         env=node_environment() | environment,
         check=False,
-        timeout=60,
+        timeout=HANG_S,
     )
     assert PASSWORD not in done.stdout + done.stderr
     return done.returncode, done.stdout, done.stderr

@@ -90,7 +90,7 @@ def redis_sentinel(tmp_path: Path) -> Iterator[Wire]:
             command = ["redis-server", str(file), *(["--sentinel"] if port in sentinels else [])]
             processes.append(subprocess.Popen(command, stdout=subprocess.DEVNULL))
         with eventually(connect, "Redis Sentinel accepts connections") as wire:
-            eventually(lambda: is_ready(wire), "Redis Sentinel has found the other servers", 60)
+            eventually(lambda: is_ready(wire), "Redis Sentinel has found the other servers")
             yield wire
     finally:
         for process in processes:

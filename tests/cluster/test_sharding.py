@@ -213,14 +213,14 @@ class Writer(threading.Thread):
 
     def wait_for(self, more):
         total = len(self.acknowledged) + more
-        eventually(lambda: len(self.acknowledged) >= total, f"{more} more writes are acknowledged", 30)
+        eventually(lambda: len(self.acknowledged) >= total, f"{more} more writes are acknowledged")
 
     def stop(self):
         self.is_stopped = True
         self.join()
 
 
-@pytest.mark.parametrize("is_proxy_node", [True, pytest.param(False, marks=pytest.mark.long)])
+@pytest.mark.parametrize("is_proxy_node", [True, False])
 def test_a_leader_kill_loses_no_acknowledged_write(sharded, client, is_proxy_node):
     shard, other = sharded.shards
     held = shard.proxy_node()
@@ -244,7 +244,6 @@ def test_a_leader_kill_loses_no_acknowledged_write(sharded, client, is_proxy_nod
     assert not {key for key, _ in errors} & other.keys(), "no key goes to the wrong shard"
 
 
-@pytest.mark.long
 def test_a_shard_that_is_down_keeps_its_keys(sharded, client):
     shard, other = sharded.shards
     keys = [f"down:{number}" for number in range(20)]

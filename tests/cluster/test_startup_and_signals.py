@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Cluster, eventually
+from tests.cluster.harness import HANG_S, Cluster, eventually
 
 
 @pytest.fixture
@@ -36,13 +36,13 @@ def test_it_listens_at_each_address_of_a_name(name: str, one: Cluster) -> None:
     one.start("A", listen=name)
     for address in {info[4][0] for info in socket.getaddrinfo("localhost", 1)} | {"127.0.0.1"}:
         for port in (one.client_ports["A"], one.peer_ports["A"]):
-            socket.create_connection((address, port), timeout=10).close()
+            socket.create_connection((address, port), timeout=HANG_S).close()
 
 
 def test_a_loopback_address_among_others_is_told(one: Cluster) -> None:
     port, peer_port = one.client_ports["A"], one.peer_ports["A"]
     one.start("A", cluster=f"A=127.0.0.1:{port}/{peer_port},B=node-b.invalid:{port}")
-    assert "listens on a loopback address" in one.log_text("A")
+    one.wait_for_log("A", "listens on a loopback address")
     one.stop("A")
     one.output("A").write_text("")
     one.start("A", cluster=f"A=127.0.0.1:{port}/{peer_port},B=localhost:{port + 1}")

@@ -15,9 +15,8 @@ from tests.cluster.harness import Cluster, eventually, node_environment, program
 
 
 def run(name: str, *words: str) -> tuple[int, str]:
-    done = subprocess.run(
-        [*program(name), "status", *words], capture_output=True, text=True, env=node_environment(), check=False
-    )
+    command = [*program(name), "status", "--timeout", "10", *words]
+    done = subprocess.run(command, capture_output=True, text=True, env=node_environment(), check=False)
     assert done.stderr == ""
     return done.returncode, done.stdout
 
@@ -40,7 +39,7 @@ def test_one_node_names_the_others(cluster: Cluster) -> None:
 
 
 def test_full_disks_are_told_and_only_writes_makes_them_a_failure(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster("ABC")
+    cluster = make_cluster("ABC", {"request_timeout_ms": 4000})
     for id in cluster.ids:
         cluster.prefixes[id] = ["prlimit", "--fsize=1500000"]
     started(cluster)

@@ -10,7 +10,6 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
-import redis
 
 from kvnode import certificates
 from kvnode.log.identity import cluster_id
@@ -21,7 +20,7 @@ from kvnode.node.links import TLS_REQUIRED
 from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, TlsRefused
 from kvnode.runtime.tls import peer_client_context
 from tests.certificates import Authority
-from tests.cluster.harness import Cluster, eventually
+from tests.cluster.harness import HANG_S, Cluster, eventually
 
 CLUSTER_ID = cluster_id("ABC")
 NOW = datetime.now(UTC)
@@ -136,7 +135,7 @@ def test_a_node_in_repair_mode_uses_tls_and_checks_certificates(secured, authori
     secured.kill(*secured.ids)
     sorted(secured.data("C").glob("*.log"))[1].unlink()
     secured.launch("C", **authority.node_options("C"))
-    eventually(lambda: is_set_aside(secured, "C"), "C is in repair mode")
+    secured.wait_for_info("C", "persistence", state="set aside")
     with pytest.raises(HandshakeRefused, match="the certificate names no member"):
         records(secured, "C", authority, authority.client("app"))
     for id in "AB":
@@ -145,20 +144,14 @@ def test_a_node_in_repair_mode_uses_tls_and_checks_certificates(secured, authori
     assert secured.wait_until_equal() == digest
 
 
-def is_set_aside(cluster, id):
-    with suppress(redis.ConnectionError):
-        return cluster.info(id, "persistence").get("state") == "set aside"
-    return False
-
-
 def serve_once(listener, files):
     """Accept one TLS connection, and return what arrives on it."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*files)
     context.num_tickets = 0
-    listener.settimeout(20)
+    listener.settimeout(HANG_S)
     raw, _ = listener.accept()
-    raw.settimeout(20)
+    raw.settimeout(HANG_S)
     with context.wrap_socket(raw, server_side=True) as connection:
         return connection.recv(1000)
 

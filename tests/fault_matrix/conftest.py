@@ -11,13 +11,18 @@ from tests.cluster.conftest import clusters, pytest_runtest_makereport, started
 from tests.cluster.harness import Cluster
 from tests.fault_matrix.rounds import options_for
 from tests.faults.conftest import MakeFaulty, library, make_faulty
-from tests.faults.disks import FaultyCluster
+from tests.faults.disks import QUICK, FaultyCluster
 from tests.torture.cluster import TorturedCluster
 
 __all__ = ["clusters", "library", "make_faulty", "pytest_runtest_makereport"]
 
 MakeCluster = Callable[..., FaultyCluster]
 MakeNetwork = Callable[..., TorturedCluster]
+
+
+@pytest.fixture
+def small_disk_timeouts() -> dict[str, int]:
+    return QUICK | {"request_timeout_ms": 2000}
 
 
 @pytest.fixture

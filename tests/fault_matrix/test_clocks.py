@@ -86,6 +86,7 @@ UNCERTAIN_S = 0.1
 """What members may know of each other's clocks."""
 
 
+@pytest.mark.timing
 def test_c01_keys_go_when_they_are_to(make_cluster: MakeCluster) -> None:
     """While the clock of one node jumps, that of a follower and then that of the leader."""
     cluster, rng = make_cluster("c01-keys", **PATIENT), Random("c01-keys")
@@ -132,6 +133,7 @@ def test_c01_wall_clock_jumps(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.root
+@pytest.mark.timing
 def test_c02_monotonic_clocks_begin_elsewhere(make_cluster: MakeCluster) -> None:
     """As after a boot of each machine; also of a node that is started again, and of whoever leads."""
     cluster = make_cluster("c02", is_started=False, **USUAL)
@@ -184,6 +186,7 @@ def time_namespaces(offsets_s: dict[str, int]) -> Iterator[dict[str, list[str]]]
             holder.communicate(timeout=HANG_S)  # with its input it ends
 
 
+@pytest.mark.timing
 def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:
     """Or forward, by an hour: log time goes on at the pace of time, there and at the next leader."""
     cluster = make_cluster("c03", **USUAL)
@@ -210,6 +213,7 @@ def test_c03_leaders_wall_clock_is_set_back(make_cluster: MakeCluster) -> None:
     check_pace(found, "back again, last", "another leader")
 
 
+@pytest.mark.timing
 def test_c04_wall_clock_of_another_rate(make_cluster: MakeCluster) -> None:
     """At two of three members: no election. Cluster time follows the quorum, whether it is slow or fast."""
     cluster = make_cluster("c04", **PATIENT)
@@ -228,6 +232,7 @@ def test_c04_wall_clock_of_another_rate(make_cluster: MakeCluster) -> None:
     check_pace(found, "fast, first", "fast, last", 2.0)
 
 
+@pytest.mark.timing
 def test_c05_stopped_leader(make_cluster: MakeCluster) -> None:
     """For longer than an election takes: log time has gone on without it, and does not go back when it leads again."""
     cluster = make_cluster("c05", **USUAL)

@@ -15,8 +15,8 @@ from kvnode.log.record import SegmentHeader, decode_header, encode, encode_heade
 from kvnode.log.segment import segment_name
 from tests.cluster.conftest import started
 from tests.cluster.harness import Cluster, eventually
-from tests.cluster.test_backup import NAME
-from tests.cluster.test_backup import restore as restore_member
+from tests.cluster.restoring import NAME
+from tests.cluster.restoring import restore as restore_member
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import scaled, under_traffic
 from tests.faults import damage
@@ -155,7 +155,7 @@ def test_d20_two_of_three_wiped(make_cluster: MakeCluster) -> None:
     entries = judge.read_logs(cluster)
     cluster.kill(*cluster.ids)
     for id in wiped:
-        shutil.rmtree(cluster.data(id))
+        cluster.wipe(id)
     cluster.start()
     for id in cluster.ids:
         assert cluster.ask(id, "GET", "d20.healed.A.1") == cluster.ask(id, "SET", "key", "value") == "CLUSTERDOWN"

@@ -167,6 +167,7 @@ def test_n06_no_majority(make_network: MakeNetwork) -> None:
     assert not served, [*map(str, served[:5])]
 
 
+@pytest.mark.timing
 def test_n07_flapping_links(make_network: MakeNetwork) -> None:
     """All links of the leader, 100 ms on and off: there is progress, and the leader changes seldom."""
     cluster = make_network("n07", **USUAL)
@@ -184,6 +185,7 @@ def test_n07_flapping_links(make_network: MakeNetwork) -> None:
         assert max(terms(cluster)) <= 1 + seconds / 5
 
 
+@pytest.mark.timing
 def test_n11_black_hole(make_network: MakeNetwork) -> None:
     """No byte and no reset gets to the leader or from it: the others do without long before any connection ends. Then
     there are new connections, and the old ones are gone."""

@@ -189,6 +189,7 @@ def test_p09_killed_while_it_recovers_and_catches_up(make_cluster: MakeCluster) 
         eventually(lambda: "caught up" in cluster.log_text(killed), "it catches up")
 
 
+@pytest.mark.timing
 def test_p11_sigterm_under_load(make_cluster: MakeCluster) -> None:
     """To the leader and to followers: what they have read from clients is answered, their log is durable to its end,
     and they exit with 0."""

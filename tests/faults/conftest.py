@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import CLUSTERS, ReusedCluster, clusters, pytest_runtest_makereport, started
+from tests.cluster.conftest import CLUSTERS, ReusedCluster, clusters, is_timed, pytest_runtest_makereport, started
 from tests.cluster.harness import Cluster
-from tests.faults.disks import QUICK, FaultyCluster, build_shim
+from tests.faults.disks import FaultyCluster, build_shim
 from tests.faults.small_disks import CanNotMount, SmallDisks
 
-__all__ = ["clusters", "pytest_runtest_makereport"]
+__all__ = ["clusters", "is_timed", "pytest_runtest_makereport"]
 
 MakeFaulty = Callable[..., FaultyCluster]
 
@@ -28,10 +28,10 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def make_faulty(tmp_path: Path, library: Path, clusters: list[Cluster]) -> MakeFaulty:
-    """`make_faulty(ids, **options)`: a cluster that is not started, quick to elect. It ends with the test."""
+    """`make_faulty(ids, **options)`: a cluster that is not started. It ends with the test."""
 
     def make(ids: str = "ABC", **options: object) -> FaultyCluster:
-        cluster = FaultyCluster(tmp_path / f"cluster{len(clusters)}", ids, QUICK | options, library)
+        cluster = FaultyCluster(tmp_path / f"cluster{len(clusters)}", ids, options, library)
         clusters.append(cluster)
         return cluster
 
@@ -39,10 +39,18 @@ def make_faulty(tmp_path: Path, library: Path, clusters: list[Cluster]) -> MakeF
 
 
 @pytest.fixture
-def small_disks(tmp_path: Path, library: Path, request: pytest.FixtureRequest) -> Iterator[SmallDisks]:
+def small_disk_timeouts() -> dict[str, int]:
+    """Requests to full nodes often wait until they time out."""
+    return {"request_timeout_ms": 4000}
+
+
+@pytest.fixture
+def small_disks(
+    tmp_path: Path, library: Path, small_disk_timeouts: dict[str, int], request: pytest.FixtureRequest
+) -> Iterator[SmallDisks]:
     """Three new nodes with a leader, each on a small disk of its own: a tmpfs, or what the test's parameter says."""
     kind = getattr(request, "param", "tmpfs")
-    options = QUICK | {"segment_bytes": 65536, "request_timeout_ms": 2000}
+    options = small_disk_timeouts | {"segment_bytes": 65536}
     try:
         cluster = SmallDisks(tmp_path / "cluster", "ABC", options, library, kind)
     except CanNotMount as error:
@@ -60,7 +68,7 @@ def small_disks(tmp_path: Path, library: Path, request: pytest.FixtureRequest) -
 def _reused_cluster(tmp_path_factory: pytest.TempPathFactory, library: Path) -> Iterator[ReusedCluster]:
     def make() -> FaultyCluster:
         directory = tmp_path_factory.mktemp("reused") / "cluster"
-        return FaultyCluster(directory, "ABC", QUICK | {"segment_bytes": 16384}, library)
+        return FaultyCluster(directory, "ABC", {"segment_bytes": 16384}, library)
 
     reused = ReusedCluster(make, log_bytes_max=2 * 1024 * 1024)
     yield reused

@@ -22,7 +22,7 @@ EXIT_LOST = 4
 EXIT_REFUSED = 2
 KILLED = -9
 QUICK = {"heartbeat_ms": 50, "election_timeout_ms": 250, "election_timeout_max_ms": 500}
-"""Options of clusters that lose their leader often: a test is not to spend its time with waiting for elections."""
+"""Short timeouts for tests that tolerate an election at any moment. On a busy machine, they cause elections."""
 WRITERS = {"clients": 1, "pause_ms": 5}
 """Options of a load that leaves the processors to nodes that start."""
 

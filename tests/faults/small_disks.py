@@ -12,7 +12,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from tests.cluster.harness import eventually
 from tests.faults.disks import FaultyCluster
 
 DISK_BYTES = 16 * 1024 * 1024
@@ -21,11 +20,6 @@ PIECE_BYTES = 8192
 
 class CanNotMount(Exception):
     """Mounting needs the right to."""
-
-
-def _unmount(disk: Path) -> None:
-    """Retry while the disk is busy, because a checkpoint process can briefly outlive a killed node."""
-    eventually(lambda: subprocess.run(["umount", disk], check=False).returncode == 0, f"{disk} is unmounted")
 
 
 def _run(*command: str) -> None:
@@ -81,12 +75,12 @@ class SmallDisks(FaultyCluster):
 
     def exchange(self, id: str) -> None:
         """The same disk, which can be written again; nobody uses it now."""
-        _unmount(self._disk(id))
+        _run("umount", str(self._disk(id)))
         _run("mount", "-o", "loop", str(self._disk(id).with_suffix(".img")), str(self._disk(id)))
 
     def unmount(self) -> None:
         while self._mounted:
-            _unmount(self._mounted.pop())
+            subprocess.run(["umount", str(self._mounted.pop())], check=True)
 
     def _ballast(self, id: str) -> Path:
         return self._disk(id) / "ballast"

@@ -6,7 +6,6 @@ Afterward, `kvnode verify` must pass, all nodes must have the same data, and no 
 from __future__ import annotations
 
 import random
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -23,6 +22,7 @@ from tests.faults.conftest import MakeFaulty
 from tests.faults.disks import (
     EXIT_LOST,
     KILLED,
+    QUICK,
     WRITERS,
     FaultyCluster,
     leader_and_follower,
@@ -156,8 +156,9 @@ def test_holes_are_filled_while_clients_write(cluster: FaultyCluster, spoils: Sp
             id = leader if number % 3 == 0 else follower
             cluster.kill(id)
             spoil(cluster.data(id))
-            before = len(healed_entries(cluster, id))
+            before, said_before = len(healed_entries(cluster, id)), len(cluster.log_text(id))
             cluster.start(id)
+            cluster.wait_for_log(id, "healed: the log is whole again", said_before)
             healed = healed_entries(cluster, id)[before:]
             assert len(healed) == 1, f"{spoil.__name__}: {cluster.log_text(id)[-2000:]}"
             assert healed[0] <= KEYS / 2, spoil.__name__
@@ -232,9 +233,8 @@ def test_what_a_leader_has_to_mend(cluster: FaultyCluster, spoils: Spoils) -> No
             before = len(cluster.log_text(id))
             cluster.start(id)
             cluster.wait_until_all_vote()
-            said = cluster.log_text(id)[before:]
+            said = cluster.wait_for_log(id, "may vote from now on", before)
             assert "set aside: no vote until a leader" in said, f"{spoil.__name__}: {said}"
-            assert "may vote from now on" in said, f"{spoil.__name__}: {said}"
             writers.wait_for(20)
         together(told, writers.stop())
     check_healed(cluster, told)
@@ -312,9 +312,8 @@ def test_killed_while_it_mends(cluster: FaultyCluster) -> None:
         said_before = len(cluster.log_text(id))
         cluster.start(id)
         cluster.wait_until_all_vote()
-        said = cluster.log_text(id)[said_before:]
+        said = cluster.wait_for_log(id, "may vote from now on", said_before)
         assert "set aside: no vote until a leader" in said, call
-        assert "may vote from now on" in said, call
     check_healed(cluster, told)
 
 
@@ -348,7 +347,7 @@ def test_one_other_is_enough_to_heal(cluster: FaultyCluster) -> None:
 
 def test_lost_at_every_member(make_faulty: MakeFaulty) -> None:
     """Every node stops and names the entries. A copy of one file of one of them is enough to go on."""
-    cluster = make_faulty(segment_bytes=16384, election_timeout_ms=100, election_timeout_max_ms=200, heartbeat_ms=25)
+    cluster = make_faulty(segment_bytes=16384)
     cluster.start()
     cluster.wait_until_all_vote()
     told = fill(cluster)
@@ -358,7 +357,7 @@ def test_lost_at_every_member(make_faulty: MakeFaulty) -> None:
     for id in cluster.ids:
         (spoilt,) = damage.flip_records(cluster.data(id), [seq])
     names = {id: {path.name: path.read_bytes() for path in damage.segments(cluster.data(id))} for id in cluster.ids}
-    cluster.launch(*cluster.ids)
+    cluster.launch(*cluster.ids, **QUICK)  # A node gives up after ten election timeouts.
     for id in cluster.ids:
         assert cluster.wait_for_exit(id) == EXIT_LOST
         errors = [line for line in cluster.log_text(id).splitlines() if "level=error" in line]
@@ -468,7 +467,7 @@ def test_read_errors_at_start(cluster: FaultyCluster) -> None:
     cluster.break_disk("A", f"pread {name} from=2 EIO")
     cluster.launch("A")
     eventually(lambda: "set aside until the log is healed" in cluster.log_text("A"), "A is set aside")
-    assert "Input/output error" in cluster.log_text("A")
+    cluster.wait_for_log("A", "Input/output error")
     cluster.mend_disk("A")
     cluster.start("B", "C")
     eventually(lambda: healed_entries(cluster, "A"), "A heals")
@@ -484,7 +483,7 @@ def test_read_errors_while_another_catches_up(cluster: FaultyCluster) -> None:
     with load(cluster, "key", leader, pipeline=16, value_bytes=2000) as writers:
         writers.wait_for(1500)
         together(told, writers.stop())
-    shutil.rmtree(cluster.data(away))
+    cluster.wipe(away)
     cluster.restart(*cluster.running)  # what it has written itself it would have in memory
     leader = wait_for_a_leader(cluster)
     cluster.break_disk(leader, "pread .log n=2 EIO")

@@ -15,8 +15,11 @@ import signal
 
 import pytest
 
+from tests.cluster.conftest import started
+from tests.cluster.harness import eventually
 from tests.cluster.load import load
 from tests.cluster.recovery import check_everywhere
+from tests.faults.conftest import MakeFaulty
 from tests.faults.disks import KILLED, WRITERS, FaultyCluster, end_and_return, wait_for_a_leader
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_CRASH_ROUNDS", "1"))
@@ -92,3 +95,16 @@ def test_acknowledged_writes_survive_power_loss_on_all_nodes(cluster: FaultyClus
             told = writers.stop()
         cluster.start()
         check_everywhere(cluster, told)
+
+
+def test_the_checkpoint_process_exits_when_its_node_is_killed(make_faulty: MakeFaulty) -> None:
+    """Its disk call stalls for longer than the test waits, so it cannot exit by finishing the checkpoint."""
+    cluster = make_faulty("A")
+    client = started(cluster).client("A")
+    client.set("key", "value")
+    cluster.break_disk("A", "sync checkpoints/ delay_ms=600000")
+    client.bgsave()
+    eventually(lambda: cluster.faults("A"), "the checkpoint process stalls")
+    assert len(cluster.pids("A")) == 2
+    cluster.send_signal("A", signal.SIGKILL)  # Unlike `kill`, this reaches only the node.
+    eventually(lambda: not cluster.pids("A"), "the checkpoint process exits")

@@ -5,8 +5,8 @@ import os
 import pytest
 import redis
 
+from tests.cluster.checkpoints import make_checkpoint, persistence
 from tests.cluster.harness import eventually
-from tests.cluster.test_retention import make_checkpoint, persistence
 from tests.faults.disks import wait_for_a_leader
 
 MIB = 1024 * 1024
@@ -28,7 +28,7 @@ def test_corrupt_newest_checkpoint_and_low_disk_space_lose_nothing(small_disks):
         cluster.ask("A", "SET", "probe", "x")
         return persistence(cluster, "B")["oldest_seq"] > int(newest.stem)
 
-    eventually(history_is_deleted, "B deletes its history", 30)
+    eventually(history_is_deleted, "B deletes its history")
     assert newest.read_bytes() == intact
     assert "fetching a checkpoint" not in cluster.log_text("B")
 
@@ -45,7 +45,7 @@ def test_overwrites_continue_on_small_disks_with_a_member_down(small_disks):
     keys = 360
     for number in range(5 * keys):
         key = f"key{number % keys}"
-        eventually(lambda key=key: cluster.ask(leader, "SET", key, value) is True, f"write {number} is accepted", 30)
+        eventually(lambda key=key: cluster.ask(leader, "SET", key, value) is True, f"write {number} is accepted")
     assert cluster.client(leader).dbsize() == keys
 
 
@@ -68,6 +68,6 @@ def test_nodes_report_the_space_that_a_checkpoint_needs(small_disks):
         needed = persistence(cluster, id)["disk_bytes_needed"]
         assert MIB // 2 < needed < 4 * MIB
         cluster.resize(id, 16 * MIB + needed)
-    eventually(lambda: cluster.ask("A", "SET", "probe", "x") is True, "writes are accepted", 30)
+    eventually(lambda: cluster.ask("A", "SET", "probe", "x") is True, "writes are accepted")
     for id in cluster.ids:
         eventually(lambda id=id: persistence(cluster, id)["disk_bytes_needed"] == 0, f"{id} needs no more")

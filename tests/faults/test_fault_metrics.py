@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from tests.cluster.checkpoints import SMALL, oldest
 from tests.cluster.conftest import started
 from tests.cluster.harness import eventually
 from tests.cluster.load import load
-from tests.cluster.test_checkpoints import SMALL, oldest
-from tests.cluster.test_http import wait_for_reason
-from tests.cluster.test_metrics import scrape, wait_for
+from tests.cluster.probes import scrape, wait_for, wait_for_reason
 from tests.cluster.web import fetch
 from tests.faults import damage
 from tests.faults.disks import leader_and_follower, who_leads
@@ -23,7 +22,7 @@ def cluster(make_faulty):
 
 
 def wait_until_above(cluster, id, name, value=0):
-    eventually(lambda: scrape(cluster, id).get(name, value) > value, f"{name} of {id} exceeds {value}", 30, 0.1)
+    eventually(lambda: scrape(cluster, id).get(name, value) > value, f"{name} of {id} exceeds {value}", poll_s=0.1)
 
 
 def test_a_follower_with_a_full_disk_lags_and_is_not_ready(cluster):
@@ -68,7 +67,7 @@ def test_a_received_checkpoint_is_counted_and_settings_outlast_its_installation(
     leader, behind = leader_and_follower(cluster, 0)
     cluster.kill(behind)
     with load(cluster, "key", leader, clients=2, pipeline=32, value_bytes=1000) as writers:
-        eventually(lambda: oldest(cluster) > 100, "the others compact their logs", 60)
+        eventually(lambda: oldest(cluster) > 100, "the others compact their logs")
         writers.stop()
     cluster.kill(*cluster.running)
     cluster.start(behind)
@@ -122,9 +121,9 @@ def test_a_node_that_truncates_its_diverged_log_is_loading_at_every_endpoint(clu
     cluster.wait_until_equal()
     cluster.kill(wrong)
     damage.forge(cluster.data(wrong), damage.last_seq(cluster.data(wrong)) // 2)
-    cluster.break_disk(wrong, "ftruncate .log delay_ms=60000")
+    cluster.break_disk(wrong, "ftruncate .log delay_ms=600000")
     cluster.launch(wrong)
-    eventually(lambda: "set aside: this log is not" in cluster.log_text(wrong), "it begins to resync", 30)
+    eventually(lambda: "set aside: this log is not" in cluster.log_text(wrong), "it begins to resync")
     wait_for(cluster, wrong, {"state:loading": 1, "divergences_total:log": 1})
     wait_for_reason(cluster, wrong, "loading")
     members = {member["id"]: member for member in fetch(cluster, wrong, "/status").json()["members"]}

@@ -44,13 +44,8 @@ def check_no_half_record(cluster: Cluster, id: str) -> None:
 def wait_for_room(cluster: SmallDisks, *ids: str) -> None:
     """A node that lags may install a checkpoint meanwhile. It then closes its connections and reports no disk state."""
 
-    def has_room(id: str) -> bool:
-        with suppress(redis.ConnectionError):
-            return cluster.info(id, "persistence").get("disk_full") == 0
-        return False
-
     for id in ids:
-        eventually(lambda id=id: has_room(id), f"{id} has room again")  # type: ignore[misc]
+        cluster.wait_for_info(id, "persistence", disk_full=0)
 
 
 def test_one_is_full(small_disks: SmallDisks) -> None:
@@ -58,7 +53,8 @@ def test_one_is_full(small_disks: SmallDisks) -> None:
     cluster = small_disks
     pids = {id: cluster.pid(id) for id in cluster.ids}
     leader, follower = leader_and_follower(cluster, 0)
-    with load(cluster, "key", clients=1, pipeline=4, value_bytes=500) as writers:
+    # The pause keeps the writers from filling the other disks while the test waits.
+    with load(cluster, "key", clients=1, pipeline=4, value_bytes=500, pause_ms=20) as writers:
         for full in (follower, leader):
             writers.wait_for(50)
             cluster.fill(full, ROOM_BYTES)
@@ -70,11 +66,10 @@ def test_one_is_full(small_disks: SmallDisks) -> None:
             cluster.make_room(full)
             wait_for_room(cluster, full)
             writers.wait_for(50)
-            said = cluster.log_text(full)
+            said = cluster.wait_for_log(full, "the disk has room again")
             errors = [line for line in said.splitlines() if "level=error" in line]
             assert len(errors) == 1, errors
             assert "the disk is full" in errors[0]
-            assert "the disk has room again" in said
             assert "writes are refused" not in said
         told = writers.stop()
     check_everywhere(cluster, told)
@@ -258,12 +253,12 @@ def test_what_is_deleted_makes_room(small_disks: SmallDisks) -> None:
     cluster = small_disks
     with load(cluster, "key", clients=1, pipeline=4, value_bytes=50_000) as writers:
         for id in cluster.ids:
-            eventually(lambda: cluster.ask(id, "SET", "probe", "x") == "MISCONF", f"{id} refuses writes", 60)  # noqa: B023
+            eventually(lambda: cluster.ask(id, "SET", "probe", "x") == "MISCONF", f"{id} refuses writes")  # noqa: B023
         writers.stop()
     client = cluster.client(wait_for_a_leader(cluster))
     assert client.delete("key 1") in (0, 1)
     assert client.flushall()
     for id in cluster.ids:
-        eventually(lambda: cluster.ask(id, "SET", f"after {id}", "x") is True, f"{id} takes writes again", 30)  # noqa: B023
+        eventually(lambda: cluster.ask(id, "SET", f"after {id}", "x") is True, f"{id} takes writes again")  # noqa: B023
     assert client.dbsize() == len(cluster.ids)
     wait_for_room(cluster, *cluster.ids)

@@ -13,7 +13,7 @@ from tests.faults.disks import KILLED, FaultyCluster, leader_and_follower
 
 PARTS = 50
 PART_BYTES = 20_000
-SLOW_MS = 100
+SLOW_MS = 500
 """An fsync of the member that catches up: so it needs some seconds for all, and less than an election for one."""
 
 
@@ -36,7 +36,7 @@ def test_the_leader_is_killed_while_it_sends(make_faulty: MakeFaulty) -> None:
     said_before = len(cluster.log_text(member))
     cluster.break_disk(member, f"fdatasync .log delay_ms={SLOW_MS}")
     cluster.start(member)
-    begun = recovered_seq(cluster.log_text(member)[said_before:])
+    begun = recovered_seq(cluster.wait_for_log(member, "log read", said_before))
     eventually(lambda: cluster.info(member)["durable_seq"] > begun, "the member has something", poll_s=0.005)
     cluster.kill(leader)
     assert cluster.info(member)["last_seq"] < end, "it was not in the middle"

@@ -13,11 +13,13 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.cluster.conftest import started
 from tests.cluster.harness import eventually
 from tests.cluster.load import Told, load
 from tests.cluster.recovery import check_everywhere
 from tests.faults import damage
-from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, WRITERS, FaultyCluster
+from tests.faults.conftest import MakeFaulty
+from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, QUICK, WRITERS, FaultyCluster
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_FAULT_ROUNDS", "3"))
 SEED = os.environ.get("KVNODE_TEST_SEED", "faults")
@@ -73,7 +75,9 @@ def within(seconds: float, condition: Callable[[], object]) -> bool:
         return False
 
 
-def test_any_fault_anywhere(cluster: FaultyCluster) -> None:
+def test_any_fault_anywhere(make_faulty: MakeFaulty) -> None:
+    cluster = make_faulty(segment_bytes=16384, **QUICK)  # The longest delay must outlast an election timeout.
+    started(cluster)
     rng = random.Random(SEED)
     told = Told()
     for number in range(ROUNDS):

@@ -9,6 +9,8 @@ import sys
 import time
 from pathlib import Path
 
+from tests.cluster.harness import HANG_S
+
 SIGNALS = 2000
 CHILD = """
 import signal, socket, time
@@ -40,7 +42,7 @@ def test_a_signal_at_any_moment(library: Path, tmp_path: Path) -> None:
             child.send_signal(signal.SIGUSR1)
             time.sleep(0)
         child.send_signal(signal.SIGTERM)
-        assert child.wait(10) == 0
+        assert child.wait(HANG_S) == 0
     finally:
         child.kill()
         child.communicate()

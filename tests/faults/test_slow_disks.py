@@ -10,12 +10,12 @@ import re
 
 import pytest
 
-from tests.cluster.harness import eventually
+from tests.cluster.harness import HANG_S, eventually
 from tests.cluster.load import load
 from tests.cluster.recovery import check_everywhere
 from tests.faults.disks import FaultyCluster, leader_and_follower, wait_for_a_leader, who_leads
 
-SLOW_MS = 2000
+SLOW_MS = 3000
 SERVED_S = 1.5
 """A write that the slow disk does not hold up is answered within this; far below SLOW_MS."""
 
@@ -40,22 +40,24 @@ def test_an_fsync_takes_a_while(cluster: FaultyCluster, role: str) -> None:
     assert (wait_for_a_leader(cluster), cluster.info(leader)["term"]) == (leader, term)
 
 
-def test_the_leaders_fsync_takes_longer_than_an_election(cluster: FaultyCluster) -> None:
-    slow = wait_for_a_leader(cluster)
+def test_the_leaders_fsync_takes_longer_than_an_election(cluster: FaultyCluster, is_timed: bool) -> None:
+    slow, timeout_s = wait_for_a_leader(cluster), 6 if is_timed else HANG_S
     with load(cluster, "key", clients=1) as writers:
         writers.wait_for(20)
         cluster.break_disk(slow, f"fdatasync .log delay_ms={SLOW_MS}")
-        eventually(lambda: who_leads(cluster) not in (None, slow), "another one leads", 3 * SLOW_MS / 1000)
+        eventually(lambda: who_leads(cluster) not in (None, slow), "another one leads", timeout_s)
         writers.wait_for(300)
         assert who_leads(cluster) != slow
         eventually(lambda: slow_lines(cluster, slow), "it says how slow its disk is")
-        assert SLOW_MS <= slow_lines(cluster, slow)[0] < 2 * SLOW_MS
+        assert slow_lines(cluster, slow)[0] >= SLOW_MS
+        if is_timed:
+            assert slow_lines(cluster, slow)[0] < SLOW_MS + 2000
         cluster.mend_disk(slow)
         told = writers.stop()
     check_everywhere(cluster, told)
 
 
-def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster) -> None:
+def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster, is_timed: bool) -> None:
     leader, slow = leader_and_follower(cluster, 0)
     term = cluster.info(leader)["term"]
     others = [id for id in cluster.ids if id != slow]
@@ -65,7 +67,8 @@ def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster)
         eventually(lambda: slow_lines(cluster, slow), "it says how slow its disk is")
         writers.wait_for(300)
         told = writers.stop()
-    assert told.longest_s < SERVED_S
+    if is_timed:
+        assert told.longest_s < SERVED_S
     cluster.mend_disk(slow)
     check_everywhere(cluster, told)
     assert (wait_for_a_leader(cluster), cluster.info(leader)["term"]) == (leader, term)
@@ -73,11 +76,11 @@ def test_a_followers_fsync_takes_longer_than_an_election(cluster: FaultyCluster)
 
 def test_a_stalled_disk_does_not_keep_a_node_that_is_told_to_stop(cluster: FaultyCluster) -> None:
     leader, slow = leader_and_follower(cluster, 0)
-    cluster.break_disk(slow, "fdatasync .log delay_ms=60000")
+    cluster.break_disk(slow, "fdatasync .log delay_ms=600000")
     assert cluster.client(leader).set("key", "value")
     eventually(lambda: cluster.faults(slow), "its disk stalls")
     assert cluster.stop(slow) == 0
-    assert "stopping without it" in cluster.log_text(slow)
+    cluster.wait_for_log(slow, "stopping without it")
     cluster.mend_disk(slow)
     cluster.start(slow)
     cluster.wait_until_equal()

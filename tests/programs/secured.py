@@ -80,7 +80,7 @@ def _add_user(acl_file: Path, name: str, rules: list[str]) -> str:
     scope="session",
     params=[
         pytest.param(("localhost", "required"), id="hostname-mutual"),
-        pytest.param(("127.0.0.1", "optional"), id="ip", marks=pytest.mark.long),
+        pytest.param(("127.0.0.1", "optional"), id="ip"),
     ],
 )
 def _secured_clusters(

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import ROOT
-from tests.programs.test_programs import ENVIRONMENT, SERVER
+from tests.programs.launching import ENVIRONMENT, SERVER
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(SERVER), reason="the examples start their own cluster")]
+pytestmark = pytest.mark.skipif(bool(SERVER), reason="the examples start their own cluster")
 
 
 def without_nodes_and_ports(text: str) -> str:

@@ -23,9 +23,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster, eventually
-from tests.programs.test_programs import ENVIRONMENT, HERE, SERVER, interpreter, kill_group, leader_other_than
+from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group, leader_other_than
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
+pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
 JOBS = int(os.environ.get("KVNODE_PROGRAMS_JOBS", "10000"))
 KILLS = int(os.environ.get("KVNODE_PROGRAMS_KILLS", "20"))

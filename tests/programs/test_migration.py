@@ -16,11 +16,10 @@ import redis
 
 from tests.cluster.harness import HOST, ROOT, eventually, node_environment, program
 from tests.differential.servers import redis_server
+from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
 from tests.programs.secured import SecuredCluster
-from tests.programs.test_programs import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.skipif(bool(SERVER), reason="this test needs a kvnode cluster"),
     pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed"),
 ]

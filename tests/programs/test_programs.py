@@ -8,34 +8,25 @@ Set `KVNODE_PROGRAMS_SERVER=127.0.0.1:6379` to use that server instead. The test
 from __future__ import annotations
 
 import json
-import os
-import shutil
-import signal
 import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import HOST, ROOT, Cluster, eventually
-
-SERVER = os.environ.get("KVNODE_PROGRAMS_SERVER", "")
-HERE = Path(__file__).parent
-INSTALLED = ROOT / ".venv" / "programs"
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("KVNODE_", "PYTHON"))}
+from tests.cluster.harness import HOST, Cluster
+from tests.programs.launching import (
+    ENVIRONMENT,
+    HERE,
+    QUEUES,
+    SERVER,
+    interpreter,
+    kill_group,
+    leader_other_than,
+)
 
 QUICK = ["redis_lock.py", "redis_transaction.py", "django_cache.py"]
-QUEUES = [
-    "apscheduler_jobs.py",
-    "celery_tasks.py",
-    "channels_layers.py",
-    "dramatiq_actors.py",
-    "huey_tasks.py",
-    "rq_jobs.py",
-]
-"""These use the libraries in requirements-queues.txt."""
 ALL = [
     *QUICK,
     *QUEUES,
@@ -63,39 +54,6 @@ ALL = [
 
 ENDS_S = 90
 """A program ends with a whole round, and may have waited for locks that nobody releases any more."""
-
-
-def interpreter(program: str) -> str:
-    if program.endswith(".mjs"):
-        path = shutil.which("node") if (INSTALLED / "node_modules").exists() else None
-    elif program.startswith("redis_"):
-        path = sys.executable  # redis-py is here
-    elif program.startswith("arq_"):
-        path = shutil.which(f"{INSTALLED}-arq/bin/python")
-    elif program in QUEUES or program.startswith("celery_"):
-        path = shutil.which(f"{INSTALLED}-queues/bin/python")
-    else:
-        path = shutil.which(INSTALLED / "bin" / "python")
-    return path or pytest.skip("the library is not installed (`make libraries` installs it; Node.js ones need npm)")
-
-
-def kill_group(process: subprocess.Popen) -> None:
-    """Kill a process that was started with `process_group=0`, and the workers that it has started."""
-    with suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
-
-
-def leader_other_than(node: str, cluster: Cluster) -> str:
-    """Return the leader. If that is `node`, first pause it until another node leads."""
-    others = [id for id in cluster.ids if id != node]
-    while (leader := cluster.wait_for_leader()) == node:
-        cluster.send_signal(node, signal.SIGSTOP)
-        try:
-            eventually(lambda: cluster.info(others[0])["leader"] in others, "another node leads")
-        finally:
-            cluster.send_signal(node, signal.SIGCONT)
-    return leader
 
 
 def drive(
@@ -140,7 +98,6 @@ def test_one_kill(program: str, request: pytest.FixtureRequest, tmp_path: Path) 
     use(program, request, tmp_path, 3, [1])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("program", ALL)
 def test_a_kill_every_ten_seconds(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
     use(program, request, tmp_path, 30, [5, 10, 10])

@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import eventually
+from tests.programs.counter_program import RECOVERY_S, Program
+from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
 from tests.programs.secured import SecuredCluster
-from tests.programs.test_programs import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
-from tests.programs.test_sentinel_clients import RECOVERY_S, Program
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
+pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
 RESTRICTED_USERS = {
     "secured-ioredis.mjs": "shop-ioredis",

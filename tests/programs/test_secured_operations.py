@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.cluster.exporter import EXPORTER, METRICS_MIN, Exporter
+from tests.cluster.haproxy import CONFIGURATION, Proxy, needs_haproxy, node_of
 from tests.cluster.harness import ROOT, eventually
-from tests.cluster.test_exporter import EXPORTER, METRICS_MIN, Exporter
-from tests.cluster.test_haproxy import CONFIGURATION, Proxy, needs_haproxy, node_of
-from tests.cluster.test_manual import blocks
+from tests.cluster.manual import blocks
+from tests.programs.launching import SERVER
 from tests.programs.secured import SecuredCluster
-from tests.programs.test_programs import SERVER
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")]
+pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
 (CHANGES,) = blocks(ROOT / "docs/SECURITY.md", "haproxy")
 DEFAULT_SERVER, HEALTH_LOGIN = map(str.strip, CHANGES.split("…"))

@@ -15,49 +15,19 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import HOST, PRODUCT_TIMEOUTS, ROOT, Cluster, eventually
-from tests.programs.test_programs import ENVIRONMENT, HERE, SERVER, interpreter
+from tests.cluster.harness import HOST, PRODUCT_TIMEOUTS, ROOT, Cluster
+from tests.programs.counter_program import Program
+from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter
 from tests.torture.links import Links, isolate
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
 LONG = ["sentinel_redis_py.py asyncio", "sentinel_django_redis.py", "sentinel-ioredis.mjs", "sentinel-node-redis.mjs"]
 ALL = ["sentinel_redis_py.py", *LONG]
-RECOVERY_S = 60
-ROUNDS = 20
-
-
-class Program:
-    def __init__(self, process: subprocess.Popen[bytes], output: Path) -> None:
-        self._process = process
-        self._output = output
-
-    def counts(self) -> list[int]:
-        """Return the replies to INCR so far. No read may have missed an acknowledged write."""
-        text = self._output.read_text()
-        assert self._process.poll() is None, text[-4000:]
-        rounds = [(int(count), int(read)) for count, read in re.findall(r"^count (\d+) (\d+)\n", text, re.MULTILINE)]
-        assert [(count, read) for count, read in rounds if read < count] == []
-        return [count for count, _ in rounds]
-
-    def error_codes(self) -> set[str]:
-        """Return the first word of each error, except ioredis's for a reconnect that its failover detector canceled."""
-        return set(re.findall(r"^error (?!Connection is closed)(\S+)", self._output.read_text(), re.MULTILINE))
-
-    def wait_for_progress(self) -> None:
-        wanted = len(self.counts()) + ROUNDS
-        eventually(lambda: len(self.counts()) >= wanted, f"the program continues ({self._output})", RECOVERY_S, 0.1)
-
-    def repeated_writes(self) -> int:
-        """Return how many increments were applied again by a retry. None may have been lost."""
-        steps = [after - before for before, after in pairwise(self.counts())]
-        assert min(steps) == 1
-        return sum(steps) - len(steps)
 
 
 @contextmanager
@@ -85,8 +55,8 @@ def running(
     [
         # The project's environment has another major version of redis-py than that of the other libraries.
         pytest.param("sentinel_redis_py.py", sys.executable, id="locked redis-py"),
-        pytest.param("sentinel_redis_py.py asyncio", sys.executable, id="locked asyncio", marks=pytest.mark.long),
-        *(pytest.param(program, "", id=program, marks=pytest.mark.long) for program in ALL),
+        pytest.param("sentinel_redis_py.py asyncio", sys.executable, id="locked asyncio"),
+        *(pytest.param(program, "", id=program) for program in ALL),
     ],
 )
 def test_client_survives_a_graceful_stop_and_a_kill(
@@ -104,7 +74,6 @@ def test_client_survives_a_graceful_stop_and_a_kill(
         assert client.error_codes() == set()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("program", ALL)
 def test_client_leaves_a_frozen_leader(program: str, cluster: Cluster, tmp_path: Path) -> None:
     with running(program, cluster, tmp_path) as client:
@@ -114,7 +83,6 @@ def test_client_leaves_a_frozen_leader(program: str, cluster: Cluster, tmp_path:
         assert client.error_codes() == set()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("program", ["sentinel-ioredis.mjs", "sentinel-node-redis.mjs"])
 def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
     program: str, cluster: Cluster, tmp_path: Path
@@ -127,7 +95,6 @@ def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
         assert client.error_codes() == set()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("program", ALL)
 def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str, tmp_path: Path) -> None:
     with (

@@ -71,24 +71,6 @@ def plan(random: Random, kinds: Sequence[str], seconds: float, faults_max: int =
     return sorted(faults)
 
 
-def _stands_still(pid: int) -> bool:
-    """Each of its threads."""
-    states = [path.read_text().rpartition(")")[2].split()[0] for path in Path(f"/proc/{pid}/task").glob("*/stat")]
-    return all(state == "T" for state in states)
-
-
-def _copy_paused_node(data: Path, copy: Path) -> None:
-    """Copy a data directory. The node's checkpoint process is not paused, so start over if it removes a file."""
-    while True:
-        try:
-            shutil.copytree(data, copy)
-            return
-        except shutil.Error as error:
-            if any(Path(source).exists() for source, _, _ in error.args[0]):
-                raise
-            shutil.rmtree(copy)
-
-
 class Nemesis:
     """See the module. `told` is what has happened, for people; `counts` how often, by kind."""
 
@@ -298,9 +280,8 @@ class Nemesis:
         copies = {}
         for id in ids:
             self.pause(id, 0.0)
-            eventually(lambda id=id: _stands_still(self.cluster.pid(id)), f"{id} stands still")  # type: ignore[misc]
             copies[id] = self.cluster.directory / f"{id} copy"
-            _copy_paused_node(self.cluster.data(id), copies[id])
+            shutil.copytree(self.cluster.data(id), copies[id])
             self._wake(id)
         return copies
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from collections.abc import Iterator
@@ -12,10 +11,12 @@ from random import Random
 import pytest
 
 from tests.checker.history import FAIL, OK, UNKNOWN, Operation
-from tests.cluster.harness import eventually
+from tests.cluster.conftest import started
+from tests.cluster.harness import STABLE_TIMEOUTS, eventually
 from tests.torture import judge
 from tests.torture.clients import Clients, Overdue, Shared, Spec, all_workloads
 from tests.torture.cluster import TorturedCluster
+from tests.torture.conftest import MakeTortured
 from tests.torture.fleet import Fleet
 from tests.torture.judge import Spell, Violation
 from tests.torture.links import isolate
@@ -47,7 +48,9 @@ def judged(cluster: TorturedCluster, fleet: Fleet) -> judge.Entries:
     return entries
 
 
-def test_all_is_written_down_and_holds_on_a_network_without_faults(cluster: TorturedCluster) -> None:
+def test_all_is_written_down_and_holds_on_a_network_without_faults(make_tortured: MakeTortured) -> None:
+    cluster = make_tortured(**STABLE_TIMEOUTS)
+    started(cluster)
     with fleet_of(cluster) as fleet:
         answered(fleet, 1000)
         entries = judged(cluster, fleet)
@@ -66,7 +69,6 @@ def test_all_is_written_down_and_holds_on_a_network_without_faults(cluster: Tort
     assert len(entries) > 300
 
 
-@pytest.mark.long
 def test_all_holds_when_a_node_is_killed_and_the_leader_is_cut_off(cluster: TorturedCluster) -> None:
     with fleet_of(cluster) as fleet:
         answered(fleet, 200)
@@ -83,7 +85,6 @@ def test_all_holds_when_a_node_is_killed_and_the_leader_is_cut_off(cluster: Tort
     judge.check_overdue(fleet.shared.overdue, [])
 
 
-@pytest.mark.long
 def test_a_process_asks_nothing_after_an_unknown_outcome_but_what_had_left_with_it(cluster: TorturedCluster) -> None:
     with fleet_of(cluster) as fleet:
         for _ in range(3):
@@ -104,17 +105,16 @@ def test_a_process_asks_nothing_after_an_unknown_outcome_but_what_had_left_with_
     assert unknown
 
 
-@pytest.mark.long
 def test_calls_at_a_node_that_stands_still_end_in_time_and_are_noted(cluster: TorturedCluster) -> None:
     with fleet_of(cluster, answer_s_max=1.0) as fleet:
         answered(fleet, 100)
         stopped = cluster.followers()[0]
         began_s = time.monotonic()
-        os.kill(cluster.pid(stopped), signal.SIGSTOP)
+        cluster.send_signal(stopped, signal.SIGSTOP)
         try:
             eventually(lambda: fleet.shared.overdue, "calls at the stopped node are given up")
         finally:
-            os.kill(cluster.pid(stopped), signal.SIGCONT)
+            cluster.send_signal(stopped, signal.SIGCONT)
         ended_s = time.monotonic()
         judged(cluster, fleet)
     assert {call.node for call in fleet.shared.overdue} == {stopped}

@@ -40,15 +40,17 @@ SEED = int(os.environ.get("KVNODE_TEST_SEED", "1"))
 AT_ONCE = 4
 
 
-def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path) -> None:
+def test_a_tortured_cluster_keeps_its_promises(tmp_path: Path, library: Path, is_timed: bool) -> None:
     totals = Run(tmp_path, library, SEED, rounds=ROUNDS, say=print).run()
     print(totals)
     assert totals.violations == []
     assert totals.rounds == ROUNDS
-    assert totals.operations > 100 * ROUNDS
-    assert totals.said > 100 * ROUNDS
-    assert totals.collection_operations["ok"] > 20 * ROUNDS
-    assert totals.messages > 5 * ROUNDS
+    assert min(totals.operations, totals.said, totals.collection_operations["ok"], totals.messages) > 0
+    if is_timed:  # A round lasts for a fixed time, so these are rates.
+        assert totals.operations > 100 * ROUNDS
+        assert totals.said > 100 * ROUNDS
+        assert totals.collection_operations["ok"] > 20 * ROUNDS
+        assert totals.messages > 5 * ROUNDS
     assert totals.faults["set back"] == totals.clusters
     assert not [each for each in tmp_path.iterdir() if each.name.startswith("cluster")]
 
@@ -80,6 +82,7 @@ def test_every_fault_happens_and_heals(tmp_path: Path, library: Path) -> None:
         cluster.close()
 
 
+@pytest.mark.tools
 def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: TorturedCluster, tmp_path: Path) -> None:
     client = cluster.client("A")
     for number in range(200):
@@ -111,15 +114,17 @@ def test_rot_hits_what_is_known_durable_and_nothing_above_it(cluster: TorturedCl
 # Canaries
 
 
+@pytest.mark.tools
 def test_a_node_that_ends_without_a_reason_is_found(cluster: TorturedCluster) -> None:
     nemesis = Nemesis(cluster, 1)
     nemesis.kill("A", restart_s=None)
     nemesis.note_ended()
-    os.kill(cluster.pid("B"), signal.SIGKILL)
+    cluster.kill("B")
     with pytest.raises(Violation, match="B exited unexpectedly with -9"):
         nemesis.carry_out([], 1.0)
 
 
+@pytest.mark.tools
 def test_a_node_that_prints_a_traceback_is_found(cluster: TorturedCluster) -> None:
     judge.check_processes(cluster)
     with (cluster.directory / "B.out").open("a") as out:
@@ -128,6 +133,7 @@ def test_a_node_that_prints_a_traceback_is_found(cluster: TorturedCluster) -> No
         judge.check_processes(cluster)
 
 
+@pytest.mark.tools
 def test_a_node_that_opens_its_log_anew_may_end_connections_and_no_other_one(cluster: TorturedCluster) -> None:
     nemesis = Nemesis(cluster, 1)
     nemesis.listen()
@@ -142,6 +148,7 @@ def test_a_node_that_opens_its_log_anew_may_end_connections_and_no_other_one(clu
     assert len(nemesis.spells) == 1
 
 
+@pytest.mark.tools
 def test_two_leaders_of_one_term_are_found_in_the_files(cluster: TorturedCluster) -> None:
     cluster.client("A").set("key", "value")
     cluster.wait_until_equal()
@@ -162,7 +169,7 @@ def wire_clients(cluster: TorturedCluster, shared: Shared, liar: Liar | None = N
     return Clients(shared, addresses, [Spec((id,), 4, 5.0) for id in cluster.ids] * 2, answer_s_max=6.0, seed=1)
 
 
-@pytest.mark.long
+@pytest.mark.tools
 def test_a_node_that_answers_from_a_stale_cache_is_found_with_and_without_the_seqs(cluster: TorturedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with Liar(cluster.address("A")) as liar, wire_clients(cluster, shared, liar):
@@ -176,6 +183,7 @@ def test_a_node_that_answers_from_a_stale_cache_is_found_with_and_without_the_se
     judge.check_written(history, entries)  # of the writes it has told the truth
 
 
+@pytest.mark.tools
 def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_found(cluster: TorturedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
@@ -202,7 +210,6 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
             judge.check_history(history, 0, [*entries[:lost], (lost + 1, ("NOOP",)), *entries[lost + 1 :]], [])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("garbled", "found"),
     [
@@ -213,6 +220,7 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
     ],
     ids=["another reply", "one too many", "none", "an end"],
 )
+@pytest.mark.tools
 def test_what_a_fuzzer_should_not_hear_is_found(
     cluster: TorturedCluster, garbled: Callable[[bytes], bytes | None], found: str
 ) -> None:
@@ -226,6 +234,7 @@ def test_what_a_fuzzer_should_not_hear_is_found(
         judge.check_replies(shared, [])
 
 
+@pytest.mark.tools
 def test_what_was_told_before_a_loss_may_be_lost_and_nothing_that_was_told_later(cluster: TorturedCluster) -> None:
     shared = Shared(all_workloads("test"))
     with wire_clients(cluster, shared):
@@ -239,7 +248,7 @@ def test_what_was_told_before_a_loss_may_be_lost_and_nothing_that_was_told_later
         judge.check_against_log(judge.after_a_loss(history, history[len(history) // 2].invoked), half)
 
 
-@pytest.mark.long
+@pytest.mark.tools
 def test_a_failure_is_kept_with_all_that_is_needed_to_look_at_it(
     tmp_path: Path, library: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,7 +265,7 @@ def test_a_failure_is_kept_with_all_that_is_needed_to_look_at_it(
     assert "SIGKILL to" in (tmp_path / "cluster1" / "what.txt").read_text()
 
 
-@pytest.mark.long
+@pytest.mark.tools
 def test_ctrl_c_ends_a_run_with_its_summary(tmp_path: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.torture", "--minutes", "5", "--seed", "3", "--directory", str(tmp_path / "run")],

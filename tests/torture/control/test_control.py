@@ -69,7 +69,6 @@ def test_the_collection_models_accept_redis(tmp_path: Path) -> None:
     assert str(collection_models.check(history)) == "linearizable"
 
 
-@pytest.mark.long
 @needs_etcd
 def test_a_leader_of_etcd_that_is_cut_off_by_the_proxies_is_replaced_and_answers_nothing(tmp_path: Path) -> None:
     cluster = EtcdCluster(tmp_path / "etcd", SEED)
@@ -102,7 +101,6 @@ def ask(cluster: EtcdCluster, id: str, request: Request) -> object:
         client.close()
 
 
-@pytest.mark.long
 @needs_etcd
 def test_nothing_is_found_in_etcd(tmp_path: Path) -> None:
     findings = control_etcd(tmp_path / "etcd", SEED, ROUNDS)
