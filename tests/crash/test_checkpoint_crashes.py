@@ -24,6 +24,7 @@ from kvnode.log.record import Record
 from tests.crash.damage_maker import identity_of
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, open_memory, raws, segment_paths
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
+from tests.support.forms import size
 
 RECORDS = chain(30)
 STATE = [("SET", b"key %02d" % number, b"value") for number in range(20)]
@@ -86,7 +87,7 @@ LOCAL_LOGS: dict[str, tuple[list[Record], bool, bool]] = {
 """The receiving node's records, whether it keeps them after the installation, and whether it remains a voter."""
 
 
-@pytest.mark.parametrize("local_log", LOCAL_LOGS)
+@pytest.mark.parametrize("local_log", size([*LOCAL_LOGS][::2], LOCAL_LOGS))
 def test_checkpoint_transfer_completes_or_resumes_after_a_crash(local_log: str) -> None:
     records, keeps_log, keeps_vote = LOCAL_LOGS[local_log]
     peer = make_log(RECORDS)

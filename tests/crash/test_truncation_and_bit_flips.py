@@ -39,6 +39,7 @@ from tests.crash.damage_maker import (
 )
 from tests.crash.log_maker import DIRECTORY, chain, make_log, open_memory, raws, segment_paths
 from tests.crash.memory_disk import MemoryDisk
+from tests.support.forms import size
 
 
 @dataclass
@@ -188,7 +189,7 @@ def check_corrupt_byte(disk: MemoryDisk, layout: Layout, offset: int, synced: in
         check_corrupt_tail(disk, good, what)
 
 
-@pytest.mark.parametrize("synced", [0, 6, len(RECORDS)])
+@pytest.mark.parametrize("synced", size([len(RECORDS)], [0, 6, len(RECORDS)]))
 def test_corruption_of_any_byte_is_detected(synced: int) -> None:
     """The position of the durable marker matters only in the last segment."""
     for layout in LAYOUTS[-1:] if synced else LAYOUTS:
@@ -208,7 +209,7 @@ TAILS = {"nothing": b"", "zeros": bytes(4096), "garbage": b"\xffjunk\x92\xce" * 
 @pytest.mark.parametrize("tail", TAILS)
 def test_last_segment_truncated_at_any_length_keeps_complete_records(synced: int, tail: str) -> None:
     layout = LAYOUTS[-1]
-    for length in range(len(layout.data)):
+    for length in range(0, len(layout.data), size(5, 1)):
         what = f"truncated at {length}, then {tail}, marker after {synced}"
         disk = damaged_log(synced)
         disk.put(layout.path, layout.data[:length] + TAILS[tail])
@@ -227,7 +228,7 @@ def test_last_segment_truncated_at_any_length_keeps_complete_records(synced: int
 @pytest.mark.parametrize(("layout", "synced"), [(LAYOUTS[0], 0), (LAYOUTS[1], len(RECORDS))], ids=["first", "middle"])
 @pytest.mark.parametrize("tail", TAILS)
 def test_earlier_segment_truncated_at_any_length_is_a_gap(layout: Layout, synced: int, tail: str) -> None:
-    for length in range(len(layout.data)):
+    for length in range(0, len(layout.data), size(5, 1)):
         what = f"{layout.path.name} truncated at {length}, then {tail}, marker after {synced}"
         disk = damaged_log(synced)
         disk.put(layout.path, layout.data[:length] + TAILS[tail])

@@ -25,6 +25,7 @@ from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, raws
 from tests.crash.memory_disk import MODELS, MemoryDisk, crashes
+from tests.support.forms import size
 
 OPTIONS = LogOptions(segment_bytes=400, reserve_bytes=5000)
 SYNCS = ("fsync", "fdatasync", "fsync_dir")
@@ -263,12 +264,12 @@ def test_acknowledged_writes_survive_power_loss_at_any_point(model: str) -> None
 
 @pytest.mark.parametrize("model", ["kept", "torn_512"])
 def test_acknowledged_writes_survive_a_second_crash_during_recovery(model: str) -> None:
-    for stop_at, (found, expect) in [*enumerate(workload_crashes(model))][::5]:
+    for stop_at, (found, expect) in [*enumerate(workload_crashes(model))][:: size(25, 5)]:
         for again, what in crashes(found.copy(), open_on):
             check_recovery(again, expect, f"crash before call {stop_at}, model {model}; in recovery: {what}")
 
 
-@pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
+@pytest.mark.parametrize("number", size([errno.EIO], [errno.EIO, errno.ENOSPC]))
 def test_failed_fsync_is_fatal_and_the_next_start_recovers(number: int) -> None:
     """Fail each fsync of the workload in turn, whether it is of a file or a directory."""
     tried = stayed_failed = 0
@@ -315,7 +316,7 @@ def check_stays_failed(disk: MemoryDisk, log: WriteAheadLog, where: str) -> None
     assert disk.calls == calls, where
 
 
-@pytest.mark.parametrize("part", [0.0, 0.6])
+@pytest.mark.parametrize("part", size([0.6], [0.0, 0.6]))
 def test_operation_that_fails_with_enospc_can_be_retried(part: float) -> None:
     tried = 0
     for n, (name, what) in enumerate(CALLS):

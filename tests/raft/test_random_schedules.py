@@ -16,8 +16,9 @@ from kvnode.raft import Options, Raft
 from kvnode.raft.follower import Follower
 from tests.raft.cluster import Cluster, FixedRandom, Member
 from tests.raft.promises import BrokenPromise
+from tests.support.forms import size
 
-SEEDS = int(os.environ.get("KVNODE_SCHEDULES", "60"))
+SEEDS = int(os.environ.get("KVNODE_SCHEDULES", size(20, 60)))
 STEPS = 400
 LETTERS_MAX = 60
 

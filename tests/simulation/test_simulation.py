@@ -1,4 +1,4 @@
-"""Runs the simulator with 200 seeds.
+"""Runs the simulator with 40 fixed seeds, or 200 in the full form, and with the seeds that have found bugs.
 
 `make sim SEED=1 RUNS=50000` runs more. A failure prints its seed, which reproduces the run exactly.
 """
@@ -6,16 +6,12 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from kvnode.node import applying, tail
 from kvnode.node.service import batches
-from tests.cluster.harness import ROOT, is_installed_as_it_stands
 from tests.simulation.faults import Fault, plan
 from tests.simulation.model import Model
 from tests.simulation.options import draw
@@ -23,25 +19,25 @@ from tests.simulation.queue_verdict import judge_calls
 from tests.simulation.run import Simulation, run
 from tests.simulation.subscribers import judge_subscribers
 from tests.simulation.world import Violation
+from tests.support.forms import size
 
-SEEDS = int(os.environ.get("KVNODE_TEST_SEEDS", "200"))
+SEEDS = int(os.environ.get("KVNODE_TEST_SEEDS", size(40, 200)))
 FIRST_SEED = 1_000_000
-SEEDS_WITH_A_PAST = (16, 40, 67, 4231, 12_031, 17_140, 17_664, 211_263, 1_902_197, 4_004_024, 5_000_312)
-"""Each found a defect once."""
+REGRESSION_SEEDS = (16, 40, 67, 4231, 12_031, 17_140, 17_664, 211_263, 1_902_197, 4_004_024, 5_000_312)
 
 
-def test_new_seeds(tmp_path: Path) -> None:
-    """With compiled nodes, where they are built from this source: three times as fast."""
-    (tmp_path / "tests").symlink_to(ROOT / "tests")  # and nothing else that python could take for kvnode
-    command = [sys.executable, "-m", "tests.simulation", "--seed", str(FIRST_SEED), "--runs", str(SEEDS)]
-    where = tmp_path if is_installed_as_it_stands() else ROOT
-    done = subprocess.run(command, cwd=where, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+def check_seed(seed: int) -> None:
+    assert run(seed).violation is None, f"to reproduce: python -m tests.simulation --seed {seed} --trace"
 
 
-@pytest.mark.parametrize("seed", SEEDS_WITH_A_PAST)
-def test_a_seed_with_a_past(seed: int) -> None:
-    assert run(seed).violation is None
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
+def test_seed(seed: int) -> None:
+    check_seed(seed)
+
+
+@pytest.mark.parametrize("seed", REGRESSION_SEEDS)
+def test_regression_seed(seed: int) -> None:
+    check_seed(seed)
 
 
 def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:

@@ -1,4 +1,4 @@
-"""Fails a deterministic test as soon as it does something whose result can depend on the machine's speed."""
+"""Fails a deterministic test if it does something whose result can depend on the machine's speed."""
 
 import asyncio
 import os
@@ -25,31 +25,32 @@ FORBIDDEN = (
     (uvloop, "new_event_loop"),
 )
 
-_guarded_thread = None
+_called = set()
 
 
 def install():
     """Wrap the functions once, before the test modules import them by name."""
     for owner, name in FORBIDDEN:
-        setattr(owner, name, _checked(getattr(owner, name), f"{owner.__name__}.{name}"))
+        setattr(owner, name, _recorded(getattr(owner, name), f"{owner.__name__}.{name}"))
 
 
-def _checked(function, name):
+def _recorded(function, name):
     @wraps(function)
-    def checked(*args, **kwargs):
-        __tracebackhide__ = True
-        if _guarded_thread == threading.get_ident():
-            pytest.fail(f"A deterministic test must not call {name}. Use virtual time, or add @pytest.mark.system.")
+    def recorded(*args, **kwargs):
+        # A thread that an earlier test has left behind is not the fault of this test.
+        if threading.current_thread() is threading.main_thread():
+            _called.add(name)
         return function(*args, **kwargs)
 
-    return checked
+    return recorded
 
 
 @contextmanager
 def guarded():
-    global _guarded_thread
-    _guarded_thread = threading.get_ident()
-    try:
-        yield
-    finally:
-        _guarded_thread = None
+    """Fail at the end of the block. Failing inside the call would leak a socket, and fail a later test too."""
+    _called.clear()
+    yield
+    if _called:
+        names = ", ".join(sorted(_called))
+        message = f"A deterministic test must not call {names}. Use virtual time, or add @pytest.mark.system."
+        pytest.fail(message, pytrace=False)

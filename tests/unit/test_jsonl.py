@@ -46,6 +46,7 @@ from kvclient.migration.pieces import (
 )
 from kvnode.cli import main as kvnode
 from kvnode.log.backup_format import HEAD
+from tests.support.forms import size
 
 LATER = 4_000_000_000_000
 HEADER = '{"format":"kvclient-export","version":1}'
@@ -141,7 +142,7 @@ def test_the_lines_are_as_documented(path: Path) -> None:
     ]
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=size(20, 50))
 @given(st.dictionaries(st.binary(max_size=3), st.floats(allow_nan=False), max_size=4))
 def test_scores_are_exact(scores: dict[bytes, float]) -> None:
     flat = [word for member, score in scores.items() for word in (member, repr(score).encode())]
@@ -168,12 +169,12 @@ def test_a_long_line_is_cut_into_pieces(path: Path) -> None:
 def test_every_truncation_is_reported(path: Path) -> None:
     export(path, [Batch(0, SMALL[:1]), large_list()])
     data, whole = path.read_bytes(), Read(path).keys
-    for size in range(len(data) - 1):
-        path.write_bytes(data[:size])
+    for length in range(len(data) - 1):
+        path.write_bytes(data[:length])
         try:
             read = Read(path)
         except MigrationError:
-            assert size < len(HEADER)
+            assert length < len(HEADER)
         else:
             assert "is truncated" in read.problems[-1]
             assert read.keys == whole[: len(read.keys)]
@@ -206,6 +207,7 @@ def test_the_counts_of_a_closing_line_can_be_text(path: Path) -> None:
     assert "2 failures" in read_lines(path, GOOD, '{"end":"kvclient-export","failed":"2"}').problems[0]
 
 
+@pytest.mark.system
 @pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
 def test_the_filter_in_the_manual_keeps_binary_keys_and_detects_truncation(path: Path) -> None:
     (program,) = re.findall(r"jq -c '(.*)'", (Path(__file__).parents[2] / "docs" / "MIGRATION.md").read_text())
@@ -316,6 +318,7 @@ def test_a_failed_write_keeps_the_old_file(path: Path) -> None:
     assert [file.read_text() for file in path.parent.iterdir()] == ["old"]
 
 
+@pytest.mark.system
 def test_a_fifo_is_written_in_place(path: Path) -> None:
     os.mkfifo(path)
     with ThreadPoolExecutor() as pool:

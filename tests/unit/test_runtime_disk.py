@@ -45,6 +45,7 @@ from kvnode.runtime.log_writer import (
 from kvnode.runtime.loop import Runtime
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, raws, segment_paths
 from tests.crash.memory_disk import MemoryDisk
+from tests.support.forms import size
 
 RESERVE_BYTES = 200_000
 FULL = ("on_disk_full", None)
@@ -207,8 +208,8 @@ def test_small_appends_have_a_part_of_the_reserve() -> None:
         if appended(record) not in events:
             break
         done.append(record)
-    size = sum(record.size for record in done)
-    assert size <= RESERVE_APPEND_BYTES_MAX < size + records[len(done)].size
+    length = sum(record.size for record in done)
+    assert length <= RESERVE_APPEND_BYTES_MAX < length + records[len(done)].size
     assert not rig.has_reserve()
     assert rig.disk.room is not None
     assert rig.disk.room - rig.disk.bytes_used > RESERVE_BYTES - RESERVE_APPEND_BYTES_MAX - 1000, "the rest is kept"
@@ -403,7 +404,7 @@ def test_a_mark_without_room_is_tried_again() -> None:
     assert decode_mark(rig.disk.file(DIRECTORY / "mark").synced).seq == records[1].last_seq
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(size(5, 40)))
 def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
     """In the end the log is what it would be had there always been room, and nothing was told before it was so."""
     random = Random(seed)
@@ -415,8 +416,8 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
     for step in range(80):
         kind = random.choice(("append", "append", "append", "cut", "ballot", "fill", "room", "pause", "pause"))
         if kind == "append":
-            count, size = random.randint(1, 3), random.choice((1, 100, 20_000, 70_000))
-            more = chain(count, term=term, after=model[-1] if model else None, value=random.randbytes(size))
+            count, length = random.randint(1, 3), random.choice((1, 100, 20_000, 70_000))
+            more = chain(count, term=term, after=model[-1] if model else None, value=random.randbytes(length))
             model += more
             rig.writing.perform(appends(more))
         elif kind == "cut":
@@ -501,6 +502,7 @@ class Posted:
             assert self._changed.wait_for(lambda: any(event[0] == name for event in self.events) or self.failures, 10)
 
 
+@pytest.mark.system
 def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
     rig, posted = Rig(), Posted()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
@@ -523,6 +525,7 @@ def test_appends_that_waited_for_the_disk_are_written_at_once() -> None:
     assert posted.failures == []
 
 
+@pytest.mark.system
 def test_only_so_much_is_written_at_once() -> None:
     rig, posted = Rig(), Posted()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
@@ -564,6 +567,7 @@ def test_a_slow_disk_has_no_long_rests() -> None:
     assert writing.rest_s == REST_S_MAX
 
 
+@pytest.mark.system
 def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     rig, posted = Rig(), Posted()
     rests: list[float] = []
@@ -579,6 +583,7 @@ def test_the_thread_rests_as_long_as_it_is_told(monkeypatch: pytest.MonkeyPatch)
     assert rests == [REST_S_MAX]
 
 
+@pytest.mark.system
 def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
     rig, posted = Rig(), Posted()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
@@ -598,6 +603,7 @@ def test_stopping_while_the_disk_is_full_drops_what_has_no_room() -> None:
     assert rig.records() == raws(written)
 
 
+@pytest.mark.system
 def test_the_thread_tries_again_by_itself() -> None:
     rig, posted = Rig(), Posted()
     worker = Worker("writer", LogWriter(rig.log, posted.post_all), posted.fail)
@@ -611,6 +617,7 @@ def test_the_thread_tries_again_by_itself() -> None:
     assert [name for name, _ in posted.events] == ["on_disk_full", "on_appended", "on_disk_room"]
 
 
+@pytest.mark.system
 def test_a_failure_ends_the_thread_and_nothing_more_is_told() -> None:
     rig, posted = Rig(), Posted()
     rig.disk.fail_at = {len(rig.disk.calls) + 1: OSError(5, "Broken")}
@@ -623,6 +630,7 @@ def test_a_failure_ends_the_thread_and_nothing_more_is_told() -> None:
     assert posted.events == []
 
 
+@pytest.mark.system
 def test_the_reader_leaves_the_mark_to_the_writer() -> None:
     rig, posted = Rig(), Posted()
     records = chain(3)

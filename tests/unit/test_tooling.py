@@ -1,8 +1,10 @@
-"""Tests for the CI sample, the summary of skipped tests and the version bounds of the build."""
+"""Tests for the suites, the CI sample and the lock files."""
 
 from __future__ import annotations
 
 import re
+import shutil
+import time
 import tomllib
 from pathlib import Path
 
@@ -10,7 +12,7 @@ import pytest
 
 from tests import sample
 from tests.mutants.tree import ROOT, Children
-from tests.skipped import summarize
+from tests.support.suites import SUITES, suite_of
 
 
 def test_mypy_lower_bounds_equal_the_locked_version() -> None:
@@ -29,9 +31,11 @@ def test_sample_order_follows_the_seed_and_alternates_between_groups() -> None:
     assert "".join(name for name, _ in cases).startswith("abcabcac")
 
 
-def test_sample_reports_failures_and_respects_its_time_limit(capsys: pytest.CaptureFixture[str]) -> None:
-    passing, failing = ("-c", "pass"), ("-c", "1 / 0")
-    assert sample.run_cases([passing, failing], 0) == []
+@pytest.mark.tools
+def test_sample_reports_failures_and_respects_its_deadline(capsys: pytest.CaptureFixture[str]) -> None:
+    passing, failing, endless = ("-c", "pass"), ("-c", "1 / 0"), ("-c", "import signal; signal.pause()")
+    assert sample.run_cases([failing], time.monotonic()) == []
+    assert sample.run_cases([endless, failing], time.monotonic() + 0.5) == []
     assert sample.run_cases([failing, passing, failing], float("inf")) == [failing, failing]
     output = capsys.readouterr().out
     assert ".venv/bin/python -c '1 / 0'" in output
@@ -46,19 +50,52 @@ def test_tests_excluded_from_the_sample_exist() -> None:
         assert not name or f"def {name.partition('[')[0]}" in (ROOT / path).read_text(), prefix
 
 
-def test_skipped_tests_are_grouped_by_reason(tmp_path: Path) -> None:
-    sources = {
-        "a": "def test(): pytest.skip('no Redis')",
-        "b": "@pytest.mark.skip('no Redis')\ndef test(): pass",
-        "c": "pytest.skip('no Lua', allow_module_level=True)",
-        "d": "def test(): pass",
-    }
-    for name, source in sources.items():
-        (tmp_path / f"test_{name}.py").write_text(f"import pytest\n{source}\n")
-    result = Children().run(["-m", "pytest", "--junitxml=report.xml"], tmp_path, 120)
-    assert result.code == 0, result.output
-    assert summarize([tmp_path / "report.xml"]).splitlines() == [
-        "Skipped tests:",
-        "     1  no Lua [test_c]",
-        "     2  no Redis [test_a, test_b]",
-    ]
+def test_the_lock_file_of_make_run_has_the_tested_versions_and_no_test_tools() -> None:
+    def pins(name: str) -> dict[str, str]:
+        return dict(re.findall(r"^([\w-]+)==(\S+)", (ROOT / name).read_text(), re.MULTILINE))
+
+    run, tested = pins("requirements-run.lock"), pins("requirements.lock")
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    assert run.items() <= tested.items()
+    assert {re.match(r"[\w-]+", each)[0].replace("_", "-") for each in dependencies} <= run.keys()
+    assert not {"mypy", "pytest", "ruff", "selenium"} & run.keys()
+
+
+def test_the_paths_of_the_suites_exist() -> None:
+    for suite in SUITES.values():
+        for prefix in suite.paths:
+            assert list(ROOT.glob(f"{prefix}*")), prefix
+
+
+def test_make_test_collects_every_file_with_deterministic_or_smoke_tests() -> None:
+    lines = re.findall(r"^(?:DETERMINISTIC|SMOKE) := (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    collected = tuple(word for line in lines for word in line.split() if word.startswith("tests/"))
+    for path in (ROOT / "tests").rglob("test_*.py"):
+        name = str(path.relative_to(ROOT))
+        assert suite_of(name) not in ("deterministic", "smoke") or name.startswith(collected), name
+
+
+def test_no_module_imports_a_test_module() -> None:
+    """Shared helpers belong in plain modules, so that a test file can be moved or deleted on its own."""
+    pattern = re.compile(r"^(?:from|import) tests[\w.]*(?:\.| import )test_", re.MULTILINE)
+    assert [path for path in (ROOT / "tests").rglob("*.py") if pattern.search(path.read_text())] == []
+
+
+@pytest.mark.tools
+def test_only_deterministic_tests_fail_if_they_use_real_time_or_processes(tmp_path: Path) -> None:
+    (tmp_path / "tests" / "unit").mkdir(parents=True)
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    shutil.copy(ROOT / "tests" / "conftest.py", tmp_path / "tests")
+    (tmp_path / "tests" / "support").symlink_to(ROOT / "tests" / "support")
+    (tmp_path / "tests" / "unit" / "test_a.py").write_text(
+        "import pytest, subprocess\n"
+        "from time import sleep\n"
+        "def test_sleep(): sleep(0)\n"
+        "def test_process(): subprocess.run('true')\n"
+        "def test_nothing(): pass\n"
+        "@pytest.mark.system\n"
+        "def test_system(): sleep(0)\n"
+    )
+    output = Children().run(["-m", "pytest", "-rf", "tests/unit"], tmp_path, 120).output
+    assert re.findall(r"^FAILED \S+::(\w+)", output, re.MULTILINE) == ["test_sleep", "test_process"], output
+    assert "2 passed" in output

@@ -324,6 +324,7 @@ def bulk(text: str) -> bytes:
     return b"$%d\r\n%s\r\n" % (len(text), text.encode())
 
 
+@pytest.mark.system
 def test_nodes_that_give_no_backup(replies: tuple[str, dict[bytes, bytes]]) -> None:
     address, table = replies
     about = "kvnode_version:0.0.9\r\nnode:A\r\npeer_port:1\r\nmembers:A=127.0.0.1:1/2\r\n"
@@ -338,6 +339,7 @@ def test_nodes_that_give_no_backup(replies: tuple[str, dict[bytes, bytes]]) -> N
     assert "is not a kvnode" in refused("backup", address, "one")
 
 
+@pytest.mark.system
 def test_nobody_listens() -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     assert refused("backup", address, "one") == f"{address}: connection refused"

@@ -10,6 +10,8 @@ import pytest
 from kvnode.cli.cluster import Node
 from kvnode.config import parse_members
 
+pytestmark = pytest.mark.system
+
 MEMBER = parse_members("A=127.0.0.1:3000")[0]
 FAULT = "bad configuration: --id: 'Z' is not a member of the cluster (A, B, C)"
 

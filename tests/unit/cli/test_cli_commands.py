@@ -82,12 +82,14 @@ def test_a_data_directory_that_can_not_be_made_is_one_line_and_exit_code_2(tmp_p
     assert "file" in result.stderr
 
 
+@pytest.mark.system
 def test_the_way_to_start_imports_no_library_of_the_other_commands() -> None:
     code = "import kvnode.cli, sys; print(sorted({'rich', 'redis', 'msgpack', 'uvloop'} & set(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 
 
+@pytest.mark.system
 def test_a_node_imports_no_library_of_the_other_commands_and_leaves_them_as_they_were() -> None:
     code = (
         "import kvnode.runtime.serve, sys; print(sorted({'rich.console', 'redis'} & set(sys.modules)));"

@@ -47,6 +47,7 @@ def test_an_invalid_address_is_explained(given, message):
         load({"id": "A", "http": given}, {})
 
 
+@pytest.mark.system
 def test_a_local_cluster_runs_without_http_if_too_few_ports_are_left():
     said = []
     assert choose_addresses("127.0.0.1:65535", parse_members(DEFAULT_CLUSTER), said.append) == {}

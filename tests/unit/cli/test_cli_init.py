@@ -92,6 +92,7 @@ def test_a_certificate_names_its_member_and_its_hosts(tmp_path):
     assert summary(tmp_path / "operator/backup.crt").role == "backup"
 
 
+@pytest.mark.system
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
 @pytest.mark.parametrize(
     ("file", "options"),
@@ -129,6 +130,7 @@ def test_permissions_are_private_from_creation_with_any_umask(tmp_path, monkeypa
     assert {mode & 0o077 for mode in initial_modes} == {0}
 
 
+@pytest.mark.system
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_git_ignores_the_folders_and_nothing_else(tmp_path):
     (tmp_path / "notes").touch()
@@ -189,6 +191,7 @@ def test_invalid_input_is_refused(tmp_path, option, value, message):
     assert contents(tmp_path) == {}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("shell", ["sh", "bash"])
 def test_the_environment_file_names_the_operator_folder(tmp_path, shell):
     init(tmp_path / AWKWARD)
@@ -208,6 +211,7 @@ def test_the_copy_commands_are_quoted(tmp_path, monkeypatch):
     assert ["kvnode", "start", "--config", "~/node-B/kvnode.toml"] in commands
 
 
+@pytest.mark.system
 def test_the_command_line_does_not_import_cryptography():
     script = "import sys, kvnode.cli; print('cryptography' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", script], env=node_environment()) == b"False\n"
@@ -254,6 +258,7 @@ def running(tmp_path_factory):
         cluster.close()
 
 
+@pytest.mark.system
 def test_the_printed_commands_start_and_reach_a_cluster(running):
     assert "leader" in running.shell(running.status)
     assert running.shell(running.connect, "SET greeting hello\nGET greeting\n").split() == ["OK", "hello"]
@@ -261,6 +266,7 @@ def test_the_printed_commands_start_and_reach_a_cluster(running):
     assert (running.directory / "kvnode-data/A/identity").exists()
 
 
+@pytest.mark.system
 @pytest.mark.skipif(not shutil.which("redis-cli"), reason="needs redis-cli")
 def test_redis_cli_connects_and_needs_the_password(running):
     cli = f"redis-cli --tls --cacert operator/ca.crt -p {running.client_ports['B']}"
@@ -268,6 +274,7 @@ def test_redis_cli_connects_and_needs_the_password(running):
     assert running.shell(f"REDISCLI_AUTH=$(cat operator/admin.password) {cli} --user admin ping") == "PONG\n"
 
 
+@pytest.mark.system
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
 def test_node_js_verifies_the_certificate(running):
     script = f"""
@@ -278,6 +285,7 @@ def test_node_js_verifies_the_certificate(running):
     assert running.shell("node", script) == "true\n"
 
 
+@pytest.mark.system
 def test_a_running_cluster_moves_to_a_new_ca(running):
     def step(command):
         before = {id: running.log_text(id).count("TLS reloaded") for id in running.ids}

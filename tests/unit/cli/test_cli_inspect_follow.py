@@ -10,9 +10,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from kvnode.log.record import encode
 from tests.unit.cli.small_logs import FIRST, SHOWN, append, inspect, make, make_long, open_or_make
 from tests.unit.cli.terminal import Terminal
+
+pytestmark = pytest.mark.system
 
 # A test run that was started in the background ignores SIGINT, and so would what it starts.
 PROGRAM = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler); from kvnode.cli import main; main()"

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -85,6 +86,7 @@ def test_the_history_of_a_key_holds_what_touched_it_also_in_a_transaction(tmp_pa
     assert first_words(inspect(tmp_path / "A", "--key", "nobody")) == ["8"]
 
 
+@pytest.mark.system
 def test_a_key_is_written_as_it_is_shown(tmp_path: Path) -> None:
     key = "grün ".encode() + b"\\ \n\x00\xff"
     log = open_or_make(tmp_path / "A")
@@ -232,7 +234,7 @@ def test_a_value_that_makes_no_sense_is_refused(tmp_path: Path, option: str, val
 def test_what_is_no_log_is_refused_in_one_line(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("hello")
     (tmp_path / "aof").write_bytes(b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n")
-    (tmp_path / "noise").write_bytes(os.urandom(50_000))
+    (tmp_path / "noise").write_bytes(Random(1).randbytes(50_000))
     os.mkfifo(tmp_path / "fifo")
     (tmp_path / "zeros").mkdir()
     (tmp_path / "zeros" / FIRST).write_bytes(bytes(5000))
@@ -252,6 +254,7 @@ def test_what_may_not_be_read_is_refused_in_one_line(tmp_path: Path) -> None:
     assert "Permission denied" in result.stderr
 
 
+@pytest.mark.system
 def test_lines_are_whole_in_a_pipe_and_cut_on_a_terminal(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A")
     append(log, ["SET", b"key", b"v" * 200])
@@ -268,6 +271,7 @@ def test_lines_are_whole_in_a_pipe_and_cut_on_a_terminal(tmp_path: Path) -> None
     assert "key " + "v" * 200 + "\n" in done.stdout
 
 
+@pytest.mark.system
 def test_a_reader_that_has_seen_enough_ends_it_without_a_word(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A", 10**7)
     append(log, *[["SET", b"key %d" % number, b"v" * 100] for number in range(5000)])
@@ -281,6 +285,7 @@ def test_a_reader_that_has_seen_enough_ends_it_without_a_word(tmp_path: Path) ->
     assert (shell.returncode, shell.stdout.count("\n"), shell.stderr) == (0, 3, "")
 
 
+@pytest.mark.system
 def test_a_full_disk_under_the_output_is_told(tmp_path: Path) -> None:
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(
@@ -292,6 +297,7 @@ def test_a_full_disk_under_the_output_is_told(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.system
 def test_memory_is_bounded_by_a_piece_of_the_log(tmp_path: Path) -> None:
     log = open_or_make(tmp_path / "A", 64 * 1024 * 1024)
     for _ in range(100):

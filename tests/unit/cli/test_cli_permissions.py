@@ -13,6 +13,7 @@ from kvnode.cli import main
 from tests.cluster.harness import HOST, free_ports
 
 
+@pytest.mark.system
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
 @pytest.mark.parametrize("locked", ["path", "parent"])
 @pytest.mark.parametrize(

@@ -20,6 +20,8 @@ from tests.unit.cli.damaged_logs import CLUSTER, cut_end, flip, make, open_one, 
 from tests.unit.cli.small_logs import tree
 from tests.unit.runtime.fake_member import FakeMember
 
+pytestmark = pytest.mark.system
+
 START = "`kvnode start` would start this node.\n"
 
 

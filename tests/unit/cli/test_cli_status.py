@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import click
+import pytest
 from click.testing import CliRunner
 
 from kvnode.cli import main
@@ -97,6 +98,7 @@ def test_the_table_shows_every_member_and_fits_a_terminal() -> None:
     assert summary(statuses, "B") == "B is the leader; 2 of 3 members up.\nC at 127.0.0.1:3009: connection refused"
 
 
+@pytest.mark.system
 def test_json_has_numbers_where_there_are_numbers() -> None:
     text = b"node:1\r\nrole:leader\r\nterm:3\r\nlog_checksum:00000012\r\nlast_seq:40\r\n"
     text += b"durable_seq:39\r\ncommit_seq:38\r\napplied_seq:37\r\n"
@@ -120,6 +122,7 @@ def test_json_has_numbers_where_there_are_numbers() -> None:
     }
 
 
+@pytest.mark.system
 def test_without_a_leader_the_exit_code_is_1() -> None:
     result = CliRunner().invoke(main, ["status", "--node", "127.0.0.1:1", "--json"])
     assert result.exit_code == 1
@@ -127,6 +130,7 @@ def test_without_a_leader_the_exit_code_is_1() -> None:
     assert json.loads(result.stdout)["members"][0]["problem"] == "connection refused"
 
 
+@pytest.mark.system
 def test_a_slow_name_is_told_and_holds_up_no_other_member() -> None:
     with fake_names():
         asked = ["--cluster", "A=a.test:1,B=127.0.0.1:1", "--timeout", "0.1", "--json"]

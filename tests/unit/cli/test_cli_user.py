@@ -181,6 +181,7 @@ def test_the_config_file_names_the_files(monkeypatch) -> None:
     assert "password_file already defines" in run("add", "default", "--config", "node/node.toml", code=2).stderr
 
 
+@pytest.mark.system
 def test_a_password_that_cannot_be_printed_is_not_stored() -> None:
     assert "Created the ACL file" in run("add", "app").stderr
     before = FILE.read_bytes()
@@ -258,6 +259,7 @@ def test_the_new_file_is_synced_before_the_rename_and_the_directory_after_it(mon
     assert synced == [(False, False), (True, True)]
 
 
+@pytest.mark.system
 def test_concurrent_edits_are_all_kept() -> None:
     def add(number: int) -> None:
         with user_file.editing(FILE, may_be_missing=True) as acl:
@@ -268,6 +270,7 @@ def test_concurrent_edits_are_all_kept() -> None:
     assert len(parse_users(FILE.read_bytes())) == 16
 
 
+@pytest.mark.system
 def test_a_held_lock_is_not_waited_for_indefinitely(monkeypatch) -> None:
     with user_file.editing(FILE, may_be_missing=True):
         monkeypatch.setattr(user_file, "LOCK_TIMEOUT_S", 0.05)

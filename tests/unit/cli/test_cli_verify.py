@@ -468,6 +468,7 @@ def test_many_places_are_all_listed_and_the_last_sentence_names_some(tmp_path: P
     assert f", and {holes - 10} more from the other members" in text
 
 
+@pytest.mark.system
 def test_a_path_that_is_no_text(data: Path) -> None:
     place = data.with_name(os.fsdecode(b"\xff"))
     data.rename(place)
@@ -612,6 +613,7 @@ def churn(log: WriteAheadLog) -> None:
         log.cut(first_seq + 10)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("is_told", [True, False], ids=["told by the system", "not told"])
 def test_a_live_directory_is_never_called_damaged(is_told: bool, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if not is_told:
@@ -696,6 +698,7 @@ def test_pipes_and_links_are_not_waited_for(data: Path) -> None:
 # On a terminal
 
 
+@pytest.mark.system
 def test_the_status_has_a_colour_on_a_terminal(data: Path) -> None:
     spoil_a_record(data)
     leave_garbage(data)

@@ -15,6 +15,8 @@ from fake_node import FakeNode, bulk, fake_node, unused_address
 
 from kvclient.cli import main
 
+pytestmark = pytest.mark.system
+
 
 def answer(command: list[bytes]) -> bytes:
     """Return canned replies that are enough to test the output."""

@@ -162,6 +162,7 @@ def test_tls_settings(tmp_path):
             choose_tls(tls, HOST, environment)
 
 
+@pytest.mark.system
 def test_a_client_without_tls_refuses_a_rediss_address():
     with unused_address() as address, pytest.raises(ValueError, match="created with TLS"):
         KVClient(address).status(f"rediss://{address}")
@@ -174,6 +175,7 @@ def test_no_repr_shows_a_password():
     assert SECRET not in repr(shown)
 
 
+@pytest.mark.system
 def test_a_server_that_repeats_the_password_is_not_quoted():
     echo = f"-ERR unknown command 'X', with args beginning with: '{SECRET}'\r\n".encode()
     with fake_node(lambda _: echo, greeting=echo) as old, fake_node(lambda _: echo) as new:
@@ -182,6 +184,7 @@ def test_a_server_that_repeats_the_password_is_not_quoted():
                 client.command(*command)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "arguments",
     [

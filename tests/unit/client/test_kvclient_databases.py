@@ -14,6 +14,8 @@ from kvclient.output import Form, Output
 from kvclient.shell import Shell
 from kvclient.words import split
 
+pytestmark = pytest.mark.system
+
 
 class Databases:
     """Answers for a fake node. `written` lists the database and key of each SET."""

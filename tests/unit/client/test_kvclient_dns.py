@@ -13,6 +13,8 @@ from fake_node import FakeNode, bulk, fake_node
 from kvclient import KVClient, NotApplied, Timeouts, wire
 from tests.unit.fake_names import FakeNames, fake_names
 
+pytestmark = pytest.mark.system
+
 CALL = Timeouts(node_s=5, call_s=5)
 """The timeouts of `kvclient --timeout 5`, with which one node can use up the whole call."""
 SHORT = Timeouts(node_s=5, call_s=0.1)

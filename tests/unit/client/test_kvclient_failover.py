@@ -12,6 +12,8 @@ from fake_node import FakeNode, bulk, fake_node, unused_address
 
 from kvclient import AsyncKVClient, CommandError, KVClient, NoSuchKey, NotApplied, Timeouts, Unknown, client
 
+pytestmark = pytest.mark.system
+
 Call = Callable[[Any], Any]
 Run = Callable[..., list[Any]]
 

@@ -43,6 +43,7 @@ def test_ordinary_lines(line):
     assert not is_secret(line)
 
 
+@pytest.mark.system
 def test_the_history_is_private_and_holds_no_secret(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     history = tmp_path / "kvclient" / "history"
@@ -64,6 +65,7 @@ def test_an_unknown_command_can_be_recalled_but_a_password_cannot(tmp_path):
     assert history.get_strings() == ["GTE a"]
 
 
+@pytest.mark.system
 def test_errors_of_piped_input_do_not_repeat_a_secret():
     def echo(command):
         return b"-ERR unknown command '%b', with args beginning with: '%b'\r\n" % (command[0], b" ".join(command[1:]))

@@ -11,6 +11,8 @@ from kvclient.client import KVClient
 from kvclient.errors import Unknown
 from kvclient.replies import ErrorReply, Members, Status, Verbatim
 
+pytestmark = pytest.mark.system
+
 
 def reply_to(data: bytes) -> Any:
     with fake_node(lambda _: data) as node, KVClient(node.address) as client:

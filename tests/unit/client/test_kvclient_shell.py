@@ -20,6 +20,8 @@ from kvclient.output import Form, Output
 from kvclient.prompt import BestEffortHistory
 from kvclient.shell import Shell
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[3]
 ENTER, TAB, CTRL_C, CTRL_D, UP = "\r", "\t", "\x03", "\x04", "\x1b[A"
 DOCS = (

@@ -74,6 +74,7 @@ def test_a_command_of_another_server_is_not_assumed_to_be_safe(name: str) -> Non
     assert did_you_mean(name[:-1], {*COMMANDS, name}) == ""
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("prefix", ["", "help "])
 def test_the_shell_suggests_only_safe_commands(prefix: str, capsys: pytest.CaptureFixture[str]) -> None:
     with fake_node(lambda command: b"-ERR unknown command\r\n") as node, KVClient(node.address) as client:

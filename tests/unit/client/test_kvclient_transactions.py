@@ -11,6 +11,8 @@ from fake_node import fake_node
 from kvclient import CommandError, KVClient, NotApplied, Timeouts, Unknown
 from kvclient.conversation import Conversation
 
+pytestmark = pytest.mark.system
+
 Run = Callable[..., list[Any]]
 Answers = dict[bytes, bytes]
 

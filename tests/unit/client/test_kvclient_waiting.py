@@ -29,6 +29,8 @@ from kvclient.conversation import Conversation
 from kvclient.output import Form, Output
 from kvclient.shell import Shell
 
+pytestmark = pytest.mark.system
+
 BRIEF = Timeouts(node_s=0.2, call_s=0.2)
 POPPED = b"*2\r\n" + bulk(b"q") + bulk(b"job")
 both_loops = pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])

@@ -23,6 +23,7 @@ from kvnode.log.viewing.reader import Fault, Found, Item, Reader, Replaced, find
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, make_log, raws, segment_paths
 from tests.crash.memory_disk import MemoryDisk
+from tests.support.forms import size
 
 RECORDS = chain(12)
 
@@ -377,7 +378,7 @@ def damage(disk: MemoryDisk, random: Random) -> None:
             disk.put(path, data[:at] + random.randbytes(random.randrange(60)) + data[at:])
 
 
-@pytest.mark.parametrize("seeds", range(40))
+@pytest.mark.parametrize("seeds", range(size(8, 40)))
 def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_told(seeds: int) -> None:
     base = make_log(RECORDS)
     for seed in range(25 * seeds, 25 * seeds + 25):
@@ -621,7 +622,7 @@ def test_after_a_cut_further_back_than_the_reader_remembers_all_is_given_anew(
 
 
 def test_a_large_record_is_found_in_a_file_whose_header_is_damaged(tmp_path: Path) -> None:
-    fill(tmp_path / "A", chain(1, entries=1, value=os.urandom(2_000_000)), segment_bytes=4_000_000).close()
+    fill(tmp_path / "A", chain(1, entries=1, value=Random(1).randbytes(2_000_000)), segment_bytes=4_000_000).close()
     damaged = tmp_path / "damaged"
     data = bytearray(segments(tmp_path / "A")[0].path.read_bytes())
     data[0] ^= 1
@@ -679,6 +680,7 @@ def test_what_can_not_be_read_at_all(tmp_path: Path, directory: Path) -> None:
         list_log(directory)
 
 
+@pytest.mark.system
 def test_the_ten_lines_of_the_documentation_read_a_log(directory: Path) -> None:
     text = (Path(__file__).parents[3] / "docs" / "LOG_FORMAT.md").read_text()
     program = text.split("```python\n")[1].split("```")[0]

@@ -382,6 +382,7 @@ def test_what_is_read_while_a_file_is_swapped_is_looked_up_again(monkeypatch: py
     assert log.read(RECORDS[2].last_seq, RECORDS[2].checksum, 1)[0] == RECORDS[3].raw
 
 
+@pytest.mark.system
 def test_reading_while_it_is_healed(tmp_path: Path) -> None:
     """Real files: a reader in another thread gets nothing but whole good records."""
     directory = tmp_path / "A"

@@ -330,6 +330,7 @@ def test_closed_is_closed() -> None:
     assert open_memory(disk).last_seq == records[1].last_seq
 
 
+@pytest.mark.system
 def test_reading_while_the_log_grows_and_is_cut(tmp_path: Path) -> None:
     """Readers in another thread get runs of whole, valid records, whatever the writer does meanwhile."""
     members = ("A",)
@@ -394,6 +395,7 @@ class SlowDisk(MemoryDisk):
         assert self.reader_is_done.wait(10)
 
 
+@pytest.mark.system
 def test_a_read_that_a_cut_overtakes_is_done_again() -> None:
     disk = SlowDisk()
     log = open_memory(disk, segment_bytes=10_000).log

@@ -456,6 +456,7 @@ class PausedDisk(MemoryDisk):
         return super().pread(fd, count, offset)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("op", ["cut", "heal", "cut and append"])
 def test_a_scrub_that_the_writer_overtakes_is_done_again(op: str) -> None:
     disk = PausedDisk()
@@ -479,6 +480,7 @@ def test_a_scrub_that_the_writer_overtakes_is_done_again(op: str) -> None:
     assert results == [[]]
 
 
+@pytest.mark.system
 def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_path: Path) -> None:
     """Nobody finds anything bad in a good log, whatever the writer does meanwhile."""
     members = ("A",)

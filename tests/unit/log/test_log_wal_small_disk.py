@@ -16,6 +16,8 @@ from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from tests.crash.log_maker import MEMBERS, raws
 
+pytestmark = pytest.mark.system
+
 DISK_BYTES = 2 * 1024 * 1024
 RESERVE_BYTES = 256 * 1024
 

@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode.net.frames import HELLO_BYTES_MAX, FrameError, Frames, frame, unpack
+from tests.support.forms import size
 
 MESSAGES: list[list[Any]] = [[1, "append", b"\x00\xff", None, True, [1, [2]]], [], ["x" * 1000]]
 
@@ -199,7 +200,7 @@ def test_a_request_of_a_million_words_is_taken() -> None:
 
 
 @given(st.binary(max_size=200))
-@settings(max_examples=300)
+@settings(max_examples=size(50, 300))
 def test_any_body_is_an_array_or_an_error(body: bytes) -> None:
     try:
         message = unpack(body)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from kvnode.net.refused import Refused
 from kvnode.net.requests import ARGUMENTS_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX, Requests
+from tests.support.forms import size
 
 
 def array(*arguments: bytes) -> bytes:
@@ -190,6 +191,7 @@ def test_the_longest_line_is_accepted() -> None:
     assert parse(word, b"\r", b"\n") == ([[word]], None)
 
 
+@pytest.mark.system
 def test_the_most_arguments_are_accepted() -> None:
     bulks = b"$0\r\n\r\n" * ARGUMENTS_MAX
     commands, fault = parse(b"*%d\r\n" % ARGUMENTS_MAX + bulks)
@@ -309,7 +311,7 @@ fragments = st.one_of(st.binary(max_size=8), st.sampled_from(FRAGMENTS))
 
 
 @given(wire=st.lists(fragments, max_size=20).map(b"".join), data=st.data())
-@settings(max_examples=300)
+@settings(max_examples=size(50, 300))
 def test_any_bytes_parse_or_set_the_fault_the_same_however_they_are_cut(wire: bytes, data: st.DataObject) -> None:
     commands, fault = parse(wire, request_bytes_max=150)
     assert parse(*single_bytes(wire), request_bytes_max=150) == (commands, fault)
@@ -339,9 +341,9 @@ def test_a_complete_request_may_have_exactly_the_maximum_number_of_arguments() -
 def test_a_request_of_too_many_words_is_read_to_its_end_and_refused() -> None:
     requests = Requests(arguments_max=20)
     many = array(b"DEL", *[b"key"] * 20)
-    for size in (1, 7, 100, 10_000):
+    for length in (1, 7, 100, 10_000):
         data = PING + many + PING + many[:-5]
-        commands = [command for at in range(0, len(data), size) for command in requests.feed(data[at : at + size])]
+        commands = [command for at in range(0, len(data), length) for command in requests.feed(data[at : at + length])]
         commands += requests.feed(many[-5:])
         assert [command.text if isinstance(command, Refused) else command for command in commands] == [
             [b"PING"],

@@ -18,6 +18,7 @@ from kvnode.net.frames import FrameError, frame
 from kvnode.node import links, wire
 from kvnode.node.record_validation import RUN_BYTES_MAX
 from kvnode.raft import messages as m
+from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by
 
 TYPES = [
@@ -163,7 +164,7 @@ def check_well(cluster: Cluster) -> None:
     assert cluster.local("B", "after") == cluster.local("A", "after") == b"1"
 
 
-@pytest.mark.parametrize("node", ["A", "B"])
+@pytest.mark.parametrize("node", size(["B"], ["A", "B"]))
 @pytest.mark.parametrize(("channel", "message"), GOOD, ids=[type(message).__name__ for _, message in GOOD])
 def test_a_field_of_any_other_type_costs_the_link(cluster: Cluster, node: str, channel: str, message: Any) -> None:
     played = Played(cluster, node)
@@ -206,8 +207,8 @@ ENTRIES: list[list[Any]] = [
 def unknown_entries() -> Iterator[Any]:
     yield from (value for value in TYPES if value != [])
     yield from ([verb, b"k", b"v"] for verb in ("GET", "set", "SETX", "GEOADD", "TX", b"SET", None, 1))
-    for verb, size in ((b"TX", 2), (b"NOOP", 4), (b"FLUSHALL", 8)):
-        yield [int.from_bytes(verb, "big"), *([[]] if size == 2 else [])]  # the same bytes, as a number
+    for verb, length in ((b"TX", 2), (b"NOOP", 4), (b"FLUSHALL", 8)):
+        yield [int.from_bytes(verb, "big"), *([[]] if length == 2 else [])]  # the same bytes, as a number
     yield from (["TX", [inner]] for inner in (["TX", []], ["NOOP"], ["SET", b"k"], [], b"SET", ["TX", [["DEL", b"k"]]]))
     yield from (["EXPIREAT", b"k"], ["EXPIREAT", b"k", -1], ["EXPIREAT", b"k", b"1"], ["SETRANGE", b"k", b"v", 1])
     yield from (

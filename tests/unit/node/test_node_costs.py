@@ -10,6 +10,7 @@ from kvnode.node import applying, node
 from kvnode.node.sessions.session import OUTCOMES_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from tests.key_space import content
+from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by
 
 KEYS = [b"key:%06d" % number for number in range(10 * WORDS_AT_ONCE)]
@@ -27,7 +28,7 @@ def turns_until(client: Client, replies: int) -> Iterable[int]:
         yield host.up.present.number
 
 
-@pytest.mark.parametrize("at", ["A", "B"])
+@pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
 def test_commands_on_very_many_keys_answer_as_on_few(at: str) -> None:
     cluster = led_by("A")
     client = cluster.client(at)

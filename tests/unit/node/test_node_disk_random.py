@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.forms import size
 from tests.support.small_cluster import Client, Host, led_by
 
-SEEDS = int(os.environ.get("KVNODE_DISK_STORIES", "25"))
+SEEDS = int(os.environ.get("KVNODE_DISK_STORIES", size(3, 25)))
 STEPS = 120
 COUNTER = "count"
 

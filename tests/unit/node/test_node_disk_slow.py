@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from kvnode.raft import messages as m
+from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by
 
 HAND_OVER = "handing over leadership"
@@ -156,7 +157,7 @@ def test_a_stalled_follower_leaves_an_election_to_others(stalled: str) -> None:
     assert cluster["B"].raft.role == "candidate"  # there may be nobody better
 
 
-@pytest.mark.parametrize("ms", [300, 700, 1500, 3000])
+@pytest.mark.parametrize("ms", size([700], [300, 700, 1500, 3000]))
 @pytest.mark.parametrize("ids", ["A", "ABC", "ABCDE"])
 def test_where_all_disks_are_slow_somebody_leads_and_goes_on_leading(ms: int, ids: str) -> None:
     cluster = Cluster(ids, request_timeout_ms=60_000)

@@ -15,6 +15,7 @@ from kvnode.node.disk_ops import GrantRightToVote, TruncateDivergedLog
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.wire import CompareAnswer, CompareQuestion, StandAside
 from kvnode.raft import messages as m
+from tests.support.forms import size
 from tests.support.small_cluster import Cluster, Host, led_by
 
 MANY = 5000
@@ -203,7 +204,7 @@ def test_one_of_two_can_not_be_judged() -> None:
 
 
 @pytest.mark.parametrize("wrong", ["A", "C"])
-@pytest.mark.parametrize("seq", [1, 2, 2500, MANY - 1, MANY])
+@pytest.mark.parametrize("seq", size([2500], [1, 2, 2500, MANY - 1, MANY]))
 def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
     """Near the end exactly; the further back it is, the more is cut before it."""
     cluster = cluster_of(MANY)
@@ -841,7 +842,7 @@ def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> N
 # All at once
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", range(size(4, 25)))
 def test_whoever_is_wrong_wherever_all_agree_in_the_end_and_nothing_is_lost(seed: int) -> None:
     random = Random(seed)
     ids = random.choice(["ABC", "ABC", "ABCDE"])

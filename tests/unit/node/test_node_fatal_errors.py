@@ -56,6 +56,7 @@ class Opening:
         await asyncio.Event().wait()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("error", [DiskError("fsync failed"), RuntimeError("a defect")])
 def test_what_ends_a_node_between_two_lives_is_no_clean_stop(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
     async def live() -> None:

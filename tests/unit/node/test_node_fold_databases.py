@@ -18,6 +18,7 @@ from kvnode.node.record_validation import find_damage
 from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
 from tests.crash.memory_disk import MemoryDisk
+from tests.support.forms import size
 from tests.unit.node.test_node_fold_limits import KIB, MIB, NAMES, folded, random_effect, set_limits, state_of, stored
 
 NUMBERS = [0, 1, 7, 15]
@@ -41,7 +42,7 @@ def random_entry(random: Random, databases: dict[int, KeySpace]) -> tuple:
 
 @pytest.mark.parametrize("first_seed", [0, 30])
 def test_each_database_folds_to_its_replayed_state(first_seed, monkeypatch):
-    for seed in range(first_seed, first_seed + 30):
+    for seed in range(first_seed, first_seed + size(5, 30)):
         random, disk, before = Random(seed), MemoryDisk(), None
         databases = {number: KeySpace() for number in NUMBERS}
         pick = random.choice

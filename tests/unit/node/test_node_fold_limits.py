@@ -22,6 +22,7 @@ from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.types.registry import effects_of
 from tests.crash.memory_disk import MemoryDisk
+from tests.support.forms import size
 from tests.unit.cli.small_logs import FIRST, append, flip, open_or_make
 
 KIB = 1024
@@ -76,7 +77,7 @@ def random_effect(random: Random, keyspace: KeySpace) -> Entry:
 
 @pytest.mark.parametrize("first_seed", range(0, 200, 50))
 def test_renames_fold_to_the_replayed_state(first_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    for seed in range(first_seed, first_seed + 50):
+    for seed in range(first_seed, first_seed + size(8, 50)):
         random, keyspace, disk = Random(seed), KeySpace(), MemoryDisk()
         pick = random.choice
         set_limits(monkeypatch, pick((1, 900, 3000, MIB)), pick((4 * KIB, MIB)), pick((100, 64 * KIB)), pick((2, 99)))
@@ -134,13 +135,9 @@ WORKLOADS: dict[str, tuple[Callable[[], Iterable[Entry]], int]] = {
     "name chain": (name_chain, 100),
     "rotation": (rotation, 10),
 }
-SLOW_WORKLOADS = ("busy key", "busy string", "tiny keys", "tiny hashes", "name chain")
-"""These have tens of thousands of entries, and tracemalloc slows down every allocation."""
 
 
-@pytest.mark.parametrize(
-    "workload", [pytest.param(name, marks=[pytest.mark.long] if name in SLOW_WORKLOADS else []) for name in WORKLOADS]
-)
+@pytest.mark.parametrize("workload", size(["large values"], WORKLOADS))
 def test_memory_and_temporary_files_are_bounded(workload: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     set_limits(monkeypatch, 256 * KIB, 256 * KIB, 16 * KIB, 16)
     log, batch = WORKLOADS[workload]

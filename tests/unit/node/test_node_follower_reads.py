@@ -7,6 +7,7 @@ import pytest
 from kvnode.node import applying
 from kvnode.node.wire import Forward
 from kvnode.raft import messages as m
+from tests.support.forms import size
 from tests.support.small_cluster import led_by
 
 
@@ -178,7 +179,7 @@ def test_replies_that_a_client_does_not_want_do_not_come(at: str) -> None:
     assert client.take() == [2, b"2", b"OK", 4]
 
 
-@pytest.mark.parametrize("at", ["A", "B"])
+@pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
 def test_a_long_read_does_not_hold_up_what_follows_it(at: str) -> None:
     """What is pipelined behind a read in slices goes on as soon as that is done, without waiting for a timer."""
     cluster = led_by("A")

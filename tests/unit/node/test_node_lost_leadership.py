@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by
 
 
@@ -224,7 +225,7 @@ def stepped_down_and_elected_again(cluster: Cluster) -> None:
 FATES = [taken_over_with_what_was_logged, taken_over_without, stepped_down_and_elected_again]
 
 
-@pytest.mark.parametrize("batch_bytes_max", [1, 1 << 20], ids=["small batches", "one batch"])
+@pytest.mark.parametrize("batch_bytes_max", size([1], [1, 1 << 20]))
 @pytest.mark.parametrize("acknowledged", ["rounds", "nothing"])
 @pytest.mark.parametrize("fate", FATES)
 @pytest.mark.parametrize(
@@ -310,7 +311,7 @@ REQUESTS = st.sampled_from(
 )
 
 
-@settings(max_examples=60)
+@settings(max_examples=size(15, 60))
 @given(
     pipeline=st.lists(st.lists(REQUESTS, min_size=1, max_size=3), min_size=1, max_size=5),
     fate=st.sampled_from(FATES),

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by
 
 
@@ -103,7 +104,7 @@ def test_a_transaction_of_many_keys_is_one_seq() -> None:
     assert client.ask("DEL a b") == [3, 2]
 
 
-@pytest.mark.parametrize("at", ["A", "B"])
+@pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
 def test_a_long_read_tells_the_seq_of_what_it_saw(at: str) -> None:
     """Entries are applied while it goes on."""
     cluster = led_by("A")
@@ -125,7 +126,7 @@ def test_a_long_read_tells_the_seq_of_what_it_saw(at: str) -> None:
 REQUESTS = st.sampled_from(["INCR a", "GET a", "INCR b", "GET b", "UPD c 1", "DBSIZE", "PING"])
 
 
-@settings(max_examples=60)
+@settings(max_examples=size(15, 60))
 @given(
     pending_replies=st.lists(
         st.tuples(st.integers(0, 2), st.lists(REQUESTS, min_size=1, max_size=3), st.booleans()), max_size=8

@@ -25,6 +25,13 @@ from kvnode.runtime.http.status_peer import QUERIES_PER_ROUND_MAX, PeerStatus
 from tests.support.small_cluster import Cluster, led_by
 
 
+class LoopWithoutTimers(asyncio.SelectorEventLoop):
+    """A real timer could fire on a busy machine, although no virtual time has passed."""
+
+    def call_at(self, when, callback, *args, context=None):
+        return asyncio.TimerHandle(when, callback, args, self, context)
+
+
 class Viewer:
     """Runs the ClusterStatus of the node `id` on the cluster's virtual time."""
 
@@ -42,14 +49,15 @@ class Viewer:
         async def refresh() -> asyncio.Future[None] | None:
             return self.status.refresh()
 
-        return asyncio.run(refresh())
+        with asyncio.Runner(loop_factory=LoopWithoutTimers) as runner:
+            return runner.run(refresh())
 
     def get(self) -> dict[str, Any]:
         """Run one round of queries. Return the document, with its members also listed under their ids."""
         self.cluster.run(status.ROUND_MS)
         answered = self.refresh()
         self.cluster.settle()
-        self.status._end_wait(answered)  # The timer that does this belongs to an event loop that has ended.
+        self.status._end_wait(answered)  # A timer does this in a real node.
         document: dict[str, Any] = self.status.document()
         return document | {member["id"]: member for member in document["members"]}
 

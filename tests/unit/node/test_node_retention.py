@@ -14,6 +14,7 @@ from kvnode.log.space import UNLIMITED
 from kvnode.node.checkpoints.job import NO_SPACE, PACKAGE_REPLACED
 from kvnode.node.wire import FetchCheckpoint
 from tests.simulation.rot import intact_restore_points
+from tests.support.forms import size
 from tests.support.small_cluster import DIRECTORY, led_by
 from tests.unit.node.test_node_checkpoints import corrupt, seqs
 
@@ -151,7 +152,7 @@ def test_history_is_restorable_and_bounded_however_often_checkpoints_are_made(se
         assert len(checkpoints) <= min(7, 4 + retain // data)
 
 
-@pytest.mark.parametrize("small", ["AB", "A", "B"])
+@pytest.mark.parametrize("small", size(["AB"], ["AB", "A", "B"]))
 def test_checkpoints_come_early_enough_on_small_disks(small):
     cluster = led_by("A")
     cluster.client("A").ask("HSET hash field value")

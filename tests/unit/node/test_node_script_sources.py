@@ -7,6 +7,7 @@ from kvnode.node.forwarding.messages import Forward, ForwardReplies
 from kvnode.store import script_sources
 from kvnode.store.commands import scripts
 from kvnode.store.script_sources import sha_of
+from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by
 
 CREDIT = b"return redis.call('INCR', 'credit')"
@@ -60,7 +61,7 @@ def forwarded_bytes(cluster, client, *commands):
 
 @both_versions
 @both_roles
-@pytest.mark.parametrize("next_leader", ["B", "C"])
+@pytest.mark.parametrize("next_leader", size(["C"], ["B", "C"]))
 @pytest.mark.parametrize(
     "first_use",
     [

@@ -15,6 +15,7 @@ import pytest
 from kvnode.log.directory import segment_paths
 from kvnode.node.wire import StandAside
 from kvnode.raft import messages as m
+from tests.support.forms import size
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
 
 OLD, FORGOTTEN = b"old", b"forgotten"
@@ -69,7 +70,7 @@ def is_one(cluster: Cluster, *members: str) -> bool:
     )
 
 
-@pytest.mark.parametrize("entries", [1, 4])
+@pytest.mark.parametrize("entries", size([4], [1, 4]))
 @pytest.mark.parametrize("same_term", [False, True])
 @pytest.mark.parametrize("comes", ["before the election", "after it", "when its log is the shorter one"])
 def test_who_was_not_set_back_tells_nothing_until_it_has_what_the_majority_has(

@@ -5,6 +5,7 @@ import pytest
 from kvnode.log.files import REAL
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.store.types.registry import effects_of
+from tests.support.forms import size
 from tests.support.small_cluster import led_by
 
 ENTRY = [b"1-0", [b"f", b"v"]]
@@ -16,7 +17,7 @@ def ask(cluster, client, *requests):
     return client.take()[-1]
 
 
-@pytest.mark.parametrize("node", "AB")
+@pytest.mark.parametrize("node", size("B", "AB"))
 def test_long_commands_run_at_any_node_and_fold_into_a_checkpoint(node, tmp_path):
     cluster = led_by("A")
     client = cluster.client(node)

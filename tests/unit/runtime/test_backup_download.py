@@ -22,6 +22,8 @@ from kvnode.runtime.records_client import RecordsError, Refused, Unreachable
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
 from tests.crash.memory_disk import MemoryDisk
 
+pytestmark = pytest.mark.system
+
 CLUSTER = cluster_id(MEMBERS)
 RECORDS = chain(20)
 STATE = [("SET", b"key %d" % number, b"value") for number in range(20)]

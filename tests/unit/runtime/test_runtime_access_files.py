@@ -41,6 +41,7 @@ def append(path, text):
         file.write(text)
 
 
+@pytest.mark.system
 def test_a_file_is_not_loaded_while_it_is_being_written(files, tmp_path):
     (tmp_path / "users.acl").write_text("")
     for line in ("user default off\n", "user new on nopass\n", "user app on >pw +ping\n"):
@@ -74,6 +75,7 @@ def test_a_protected_node_refuses_an_open_http_port():
     AccessFiles(config, Origin({"KVNODE_PASSWORD": "pw"}, None, lambda: config)).check_exposure(Exposure(http=True))
 
 
+@pytest.mark.system
 def test_a_reload_cannot_open_a_port_of_a_protected_node(files, tmp_path):
     append(tmp_path / "kvnode.toml", 'tls_peers = "dial"\n')
     (tmp_path / "users.acl").write_text("user default on nopass ~* &* +@all\n")
@@ -87,6 +89,7 @@ def test_a_reload_cannot_open_a_port_of_a_protected_node(files, tmp_path):
     assert files.access.users.anonymous is not None
 
 
+@pytest.mark.system
 def test_a_truncated_config_file_turns_nothing_off(files, tmp_path):
     (tmp_path / "kvnode.toml").write_text('id = "A"\n')
     poll(files)
@@ -96,6 +99,7 @@ def test_a_truncated_config_file_turns_nothing_off(files, tmp_path):
     assert files.access.users.anonymous is None
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("old", "new", "reason"),
     [
@@ -112,6 +116,7 @@ def test_a_wrong_config_file_only_fails_the_reload(files, tmp_path, old, new, re
     assert (list(files.errors), reason in files.errors["config"]) == (["config"], True)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("make", [os.mkfifo, lambda path: path.symlink_to(os.devnull)], ids=["fifo", "device"])
 @pytest.mark.parametrize("part", ["config", "users", "tls"])
 def test_a_special_file_does_not_block_later_reloads(files, tmp_path, part, make):
@@ -126,6 +131,7 @@ def test_a_special_file_does_not_block_later_reloads(files, tmp_path, part, make
     assert (files.errors, b"new" in files.access.users.by_name) == ({}, True)
 
 
+@pytest.mark.system
 def test_a_failed_reload_is_repeated(files, tmp_path):
     before = files.hub.tls_guard.tls
     files.errors["tls"] = "the certificate is not valid yet"
@@ -133,6 +139,7 @@ def test_a_failed_reload_is_repeated(files, tmp_path):
     assert (files.errors, files.hub.tls_guard.tls is before) == ({}, False)
 
 
+@pytest.mark.system
 def test_a_bad_acl_file_does_not_hold_back_a_new_certificate(files, tmp_path):
     before = files.hub.tls_guard.tls
     append(tmp_path / "users.acl", "nonsense\n")

@@ -17,7 +17,10 @@ import pytest
 from kvnode.runtime.tuning.affinity import FREE_MS, GAP_MS, Affinity, can_bind_threads
 
 CPUS = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set()
-pytestmark = pytest.mark.skipif(len(CPUS) < 2 or not can_bind_threads(), reason="needs Linux and two CPUs")
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.skipif(len(CPUS) < 2 or not can_bind_threads(), reason="needs Linux and two CPUs"),
+]
 
 HOG = "import os, sys\nos.sched_setaffinity(0, {int(sys.argv[1])})\nprint(flush=True)\nwhile True: pass"
 

@@ -57,11 +57,13 @@ def test_a_numeric_host_is_known_at_once(names: FakeNames, host: str, address: s
     assert answer.result() == (address,)
 
 
+@pytest.mark.system
 def test_all_addresses_of_a_name_in_their_order(names: FakeNames) -> None:
     names.tell("b.test", "::1", "127.0.0.2", "127.0.0.1", "127.0.0.2")
     assert look_up("b.test").result(10) == ("::1", "127.0.0.2", "127.0.0.1")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("host", ["node-b..internal", "x" * 64 + ".test"])
 def test_a_name_that_can_not_be_is_an_ordinary_failure(names: FakeNames, host: str) -> None:
     with pytest.raises(socket.gaierror, match="invalid hostname"):
@@ -78,6 +80,7 @@ def test_without_a_thread_to_be_had_a_look_up_fails(names: FakeNames, monkeypatc
         look_up("b.test").result(10)
 
 
+@pytest.mark.system
 def test_many_slow_names_do_not_hold_up_another(names: FakeNames) -> None:
     names.tell("quick.test", "127.0.0.1")
     for number in range(20):
@@ -85,6 +88,7 @@ def test_many_slow_names_do_not_hold_up_another(names: FakeNames) -> None:
     assert look_up("quick.test").result(10) == ("127.0.0.1",)
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("impatient")
 def test_what_fails_late_is_the_fault_of_nobody(names: FakeNames) -> None:
     async def main() -> None:
@@ -98,6 +102,7 @@ def test_what_fails_late_is_the_fault_of_nobody(names: FakeNames) -> None:
     run(main)
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("impatient")
 def test_a_late_answer_is_for_the_next_who_asks(names: FakeNames) -> None:
     async def main() -> None:
@@ -114,6 +119,7 @@ def test_a_late_answer_is_for_the_next_who_asks(names: FakeNames) -> None:
     run(main)
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("impatient")
 def test_what_was_known_holds_while_the_name_server_does_not_answer(names: FakeNames) -> None:
     async def main() -> None:
@@ -132,6 +138,7 @@ def test_what_was_known_holds_while_the_name_server_does_not_answer(names: FakeN
     run(main)
 
 
+@pytest.mark.system
 def test_a_process_ends_without_its_look_ups() -> None:
     program = """
 import socket, threading, uvloop
@@ -184,6 +191,7 @@ async def dialing(host: str, port: int) -> AsyncIterator[FakeHub]:
         await asyncio.wait([task])
 
 
+@pytest.mark.system
 def test_all_addresses_of_a_member_are_dialed(names: FakeNames) -> None:
     """The first refuses, at the second somebody else hangs up."""
     names.tell("b.test", "127.0.0.2", "127.0.0.3", "127.0.0.1")
@@ -199,6 +207,7 @@ def test_all_addresses_of_a_member_are_dialed(names: FakeNames) -> None:
     run(main)
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("impatient")
 def test_a_member_whose_name_can_not_be_found_is_dialed_again_and_again(names: FakeNames) -> None:
     async def main() -> None:

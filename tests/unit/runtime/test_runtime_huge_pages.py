@@ -19,13 +19,18 @@ from kvnode.runtime.tuning import huge_pages
 from kvnode.runtime.tuning.huge_pages import PAGE, PIECE, RESIDENT_MIN, RETRY_DELAYS_S, HugePages, can_use_huge_pages
 from tests.cluster.harness import eventually, huge_bytes
 
-needs_kernel = pytest.mark.skipif(not can_use_huge_pages(), reason="needs Linux 6.1 or newer, with huge pages allowed")
 needs_small_pages = pytest.mark.skipif(
     can_use_huge_pages() and "[always]" in Path(huge_pages._MODE).read_text(),
     reason="the kernel always uses huge pages",
 )
 SIZE = 5 * PIECE
 PAGES = PIECE // PAGE
+
+
+def needs_kernel(test):
+    """The kernel must also find free huge pages, which it may not on a busy machine."""
+    reason = "needs Linux 6.1 or newer, with huge pages allowed"
+    return pytest.mark.timing(pytest.mark.skipif(not can_use_huge_pages(), reason=reason)(test))
 
 
 class Memory:

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 import uvloop
 
 from kvnode.config import Config
@@ -38,6 +39,7 @@ async def connected_runtime(sock: socket.socket) -> AsyncIterator[tuple[Runtime,
         await link.closed.wait()
 
 
+@pytest.mark.system
 def test_a_heartbeat_is_sent_in_order_without_returning_to_the_event_loop() -> None:
     async def run(ours: socket.socket, theirs: socket.socket) -> None:
         async with connected_runtime(ours) as (runtime, link):
@@ -54,6 +56,7 @@ def test_a_heartbeat_is_sent_in_order_without_returning_to_the_event_loop() -> N
         uvloop.run(run(ours, theirs))
 
 
+@pytest.mark.system
 def test_the_links_are_read_before_the_turn_that_follows_a_long_one() -> None:
     turns: list[list[Event]] = []
 

@@ -21,6 +21,7 @@ def priority() -> int:
     return os.getpriority(os.PRIO_PROCESS, threading.get_native_id())
 
 
+@pytest.mark.system
 @pytest.mark.skipif(sys.platform != "linux", reason="a thread has no priority of its own elsewhere")
 def test_long_work_has_a_low_priority_and_nothing_else() -> None:
     before = priority()
@@ -28,6 +29,7 @@ def test_long_work_has_a_low_priority_and_nothing_else() -> None:
     assert priority() == before
 
 
+@pytest.mark.system
 def test_a_priority_that_may_not_be_lowered_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """As where a service's filter of system calls forbids it."""
 
@@ -38,6 +40,7 @@ def test_a_priority_that_may_not_be_lowered_stays(monkeypatch: pytest.MonkeyPatc
     assert asyncio.run(run_at_low_priority(lambda: "read")) == "read"
 
 
+@pytest.mark.system
 def test_what_goes_wrong_is_told() -> None:
     def fail() -> None:
         raise ValueError("why")

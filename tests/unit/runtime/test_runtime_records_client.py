@@ -18,6 +18,8 @@ from kvnode.runtime import records_client
 from kvnode.runtime.records_client import Address, ClientPort, RecordsClient, RecordsError, Refused, Unreachable
 from tests.unit.fake_names import fake_names
 
+pytestmark = pytest.mark.system
+
 WELCOME = frame(["welcome", wire.VERSION])
 Behaviour = Callable[["Member"], None]
 

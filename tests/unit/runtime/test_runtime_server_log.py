@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import io
 
+import pytest
+
 from kvnode.runtime.operator_log import _Lines
+
+pytestmark = pytest.mark.system
 
 
 class Moody(io.StringIO):

@@ -22,6 +22,8 @@ from kvnode.runtime.tls import load_tls, peer_client_context
 from kvnode.runtime.tls_guard import CLIENT, DAY_S, LINES_MAX, REPEAT_S, TlsGuard
 from tests.certificates import Authority
 
+pytestmark = pytest.mark.system
+
 MEMBERS = tuple(Member(id, "127.0.0.1", 1, "127.0.0.1", 2) for id in "ABC")
 
 

@@ -155,6 +155,7 @@ def test_a_corrupt_file_raises_only_tls_error(authority):
     assert load(*paths) is not None
 
 
+@pytest.mark.system
 def test_a_node_does_not_import_cryptography():
     code = "import sys, kvnode.runtime.serve; sys.exit('cryptography' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0

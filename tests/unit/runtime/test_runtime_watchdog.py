@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the timers of Linux")
+pytestmark = [pytest.mark.system, pytest.mark.skipif(sys.platform != "linux", reason="needs the timers of Linux")]
 
 BEFORE = """
 import asyncio, sys, threading, time
