@@ -105,7 +105,7 @@ wheel: $(WHEEL)/.done  ## build a compiled wheel in dist/, to copy to the server
 	@echo "Built dist/$$(basename $(WHEEL)/*.whl)"
 
 # tests/support/suites.py assigns each test to a suite. The paths here only save the time of collecting other tests.
-DETERMINISTIC := --suite deterministic tests/crash tests/raft tests/simulation tests/unit
+DETERMINISTIC := --suite deterministic tests/costs tests/crash tests/raft tests/simulation tests/unit
 SMOKE := tests/cluster/test_acceptance.py tests/cluster/test_crash_replay.py tests/crash/test_wal_replay.py
 
 test: $(READY)   ## lint, types, the deterministic tests and the smoke tests; needs no compiler

@@ -9,11 +9,10 @@ COPY requirements.lock ./
 RUN python -m pip wheel --require-hashes --requirement requirements.lock --wheel-dir /wheels
 
 # Compiling takes a few minutes. `--build-arg KVNODE_PURE=1` skips it.
-ARG KVNODE_PURE=""
+ARG KVNODE_PURE=0
 COPY . ./
 RUN python -m venv --without-pip /opt/kvnode \
  && python -m pip --python /opt/kvnode/bin/python install --no-index --find-links /wheels . \
- && { [ -n "$KVNODE_PURE" ] || ls /opt/kvnode/lib/*/site-packages/kvnode/raft/core.*.so; } \
  && install -m 644 deploy/docker/probe.py /opt/kvnode/probe.py
 
 FROM python:3.13-slim-trixie

@@ -30,6 +30,7 @@ from kvnode.cli.transfer_leader import transfer_leader
 from kvnode.cli.user import user
 from kvnode.cli.verify import repair, verify
 from kvnode.config import ConfigError
+from kvnode.runtime.installation import build_name
 
 
 class Group(click.Group):
@@ -45,7 +46,7 @@ class Group(click.Group):
 
 
 @click.group(cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(__version__, prog_name="kvnode", message="%(prog)s %(version)s")
+@click.version_option(__version__, prog_name="kvnode", message=f"%(prog)s %(version)s ({build_name()})")
 def main() -> None:
     """Run and administer kvnode, a Redis-compatible key-value store replicated with Raft.
 

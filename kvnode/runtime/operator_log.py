@@ -23,6 +23,8 @@ import structlog  # noqa: E402
 if sys.modules["rich"] is None:
     del sys.modules["rich"]
 
+from kvnode import __version__
+from kvnode.runtime.installation import build_name
 from kvnode.settings import LOG_LEVELS  # noqa: E402
 
 LINES_MAX = 10_000
@@ -32,9 +34,17 @@ FLUSH_S_MAX = 1.0
 def make_logger(node_id: str, level: str, log_format: str) -> Any:
     """Return a structlog logger that adds the node id to each line and escapes control characters in values.
 
-    `log_format` is "text", "logfmt" or "auto", which selects text if standard error is a terminal. Call `close_log`
-    before the process exits.
+    The first line also gives the version and the build. It is not a line of its own, so that a node that cannot start
+    prints only the reason. `log_format` is "text", "logfmt" or "auto", which selects text if standard error is a
+    terminal. Call `close_log` before the process exits.
     """
+    first_line = [{"version": __version__, "build": build_name()}]
+
+    def describe_installation(_logger: object, _method: str, event: Any) -> Any:
+        with suppress(IndexError):
+            return event | first_line.pop()
+        return event
+
     is_text = log_format == "text" or (log_format == "auto" and sys.stderr.isatty())
     renderer: Any = (
         structlog.dev.ConsoleRenderer(colors=not os.environ.get("NO_COLOR"), pad_event_to=28, sort_keys=False)
@@ -45,6 +55,7 @@ def make_logger(node_id: str, level: str, log_format: str) -> Any:
         processors=[
             structlog.processors.add_log_level,
             _filter,
+            describe_installation,
             structlog.processors.TimeStamper(fmt="%H:%M:%S" if is_text else "iso", utc=not is_text),
             _escape,
             renderer,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import ROOT, eventually, free_ports
+from tests.cluster.harness import HANG_S, ROOT, eventually, free_ports
 
 WHEELS = [*(Path(sys.prefix) / "wheel").glob("kvnode-*.whl")]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("KV", "PYTHON"))}
@@ -27,10 +27,11 @@ def test_a_node_runs_where_nothing_else_is(tmp_path: Path) -> None:
 
     installed = run("pip", "install", "--quiet", "--constraint", ROOT / ".venv" / "constraints.txt", *WHEELS)
     assert installed.returncode == 0, installed.stderr
+    assert run("kvnode", "--version").stdout.endswith(" (compiled)\n")
     port, peer_port = free_ports(2)
     address = f"127.0.0.1:{port}"
     command = [bin / "kvnode", "start", "--id", "A", "--cluster", f"A={address}/{peer_port}", "--data", "data"]
-    node = subprocess.Popen(command, stderr=subprocess.DEVNULL, **where)
+    node = subprocess.Popen(command, stderr=subprocess.PIPE, text=True, **where)
     try:
         eventually(
             lambda: run("kvclient", "--node", address, "set", "key", "a value").stdout == "OK\n", "it is written"
@@ -38,5 +39,7 @@ def test_a_node_runs_where_nothing_else_is(tmp_path: Path) -> None:
         assert "a value" in run("kvnode", "inspect-log", "data").stdout
     finally:
         node.terminate()
-        node.wait(20)
+        first, *others = node.communicate(timeout=HANG_S)[1].splitlines()
     assert node.returncode == 0
+    assert " build=compiled" in first
+    assert not [line for line in others if " build=" in line]

@@ -62,7 +62,7 @@ def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str
 
 
 def test_version() -> None:
-    assert CliRunner().invoke(main, ["--version"]).output == f"kvnode {__version__}\n"
+    assert CliRunner().invoke(main, ["--version"]).output == f"kvnode {__version__} (pure Python)\n"
     assert f'\nversion = "{__version__}"\n' in (Path(__file__).parents[3] / "pyproject.toml").read_text()
 
 
