@@ -15,10 +15,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 
 from kvnode.backup.bootstrap import found_member
-from kvnode.cli import backing_up, main, restoring
+from kvnode.cli import backing_up, restoring
 from kvnode.cli.entries import time_text
 from kvnode.cli.timestamps import parse_moment
 from kvnode.log.directory import lock
@@ -26,8 +25,7 @@ from kvnode.log.files import REAL, RealFiles
 from tests.cluster.harness import free_ports
 from tests.crash.log_maker import chain
 from tests.unit.cli.damaged_logs import make, open_one, records
-
-NEW = ("--cluster-name", "new", "--id", "A")
+from tests.unit.cli.restoring import NEW, done, refused, run
 
 
 @pytest.fixture(scope="module")
@@ -40,27 +38,6 @@ def data(good: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The working directory has the data directory `A`."""
     monkeypatch.chdir(tmp_path)
     return Path(shutil.copytree(good, tmp_path / "A"))
-
-
-def run(*words: str) -> Result:
-    return CliRunner().invoke(main, words)
-
-
-def done(*words: str) -> str:
-    result = run(*words)
-    assert result.exit_code == 0, result.output
-    return result.stdout
-
-
-def refused(*words: str, code: int = 2) -> str:
-    """The one line that says why."""
-    before = sorted(Path().rglob("*"))
-    result = run(*words)
-    assert result.exit_code == code, result.output
-    assert result.stdout == ""
-    assert sorted(Path().rglob("*")) == before
-    (line,) = result.stderr.splitlines()
-    return line.removeprefix("kvnode: ")
 
 
 def digest_in(text: str) -> str:

@@ -15,9 +15,9 @@ from kvnode.store.keyspace import KEY_EFFECTS
 from kvnode.store.types.registry import TYPES
 from kvnode.store.view import View
 from tests.evaluating import Leader, drain
+from tests.unit.cli.compacted_logs import compact, objects
+from tests.unit.cli.key_states import SOON, run, state
 from tests.unit.cli.small_logs import TIME, append, entries, inspect, open_or_make
-from tests.unit.cli.test_cli_databases import compact, objects
-from tests.unit.cli.test_cli_values import SOON, run, state
 
 BEFORE = f"""RPUSH l a b c d; LPUSH l z; SADD s b a c; ZADD z 2.5 b -inf a 3 c; PEXPIREAT z {TIME + 1}
     XADD x 1-0 f v; XADD x 2-0 f w g ;; XADD x 3-0 f x; XADD x 4-0 f y; XGROUP CREATE x workers 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
@@ -13,8 +12,9 @@ from kvnode.store.digest import digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.view import View
 from tests.evaluating import drain
+from tests.unit.cli.compacted_logs import compact, objects
+from tests.unit.cli.key_states import SOON, run, state
 from tests.unit.cli.small_logs import TIME, append, entries, first_words, inspect, open_or_make
-from tests.unit.cli.test_cli_values import SOON, run, state
 
 LOG = [
     ["VERSION", 2],
@@ -41,16 +41,6 @@ def make(directory: Path, log_entries: list = LOG) -> Path:
     log.close()
     make_checkpoint(REAL, directory, 5)
     return directory
-
-
-def compact(directory: Path) -> Path:
-    (first,) = directory.glob("*1.log")
-    first.unlink()
-    return directory
-
-
-def objects(*arguments: object) -> list:
-    return [json.loads(line) for line in inspect(*arguments, "--json").stdout.splitlines()]
 
 
 def test_the_listing_names_the_database(tmp_path):

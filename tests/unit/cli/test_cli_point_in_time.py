@@ -11,8 +11,8 @@ from kvnode.log.files import REAL
 from kvnode.log.record import encode
 from kvnode.log.segment import segment_name
 from kvnode.node.checkpoints.fold import make_checkpoint
+from tests.unit.cli.restoring import NEW, done, refused, run
 from tests.unit.cli.small_logs import flip, open_or_make
-from tests.unit.cli.test_cli_backup import NEW, done, refused, run
 
 SOURCES = pytest.mark.parametrize("source", ["A", "full"])
 STEADY = (10, 20, 30, 40, 50, 60)

@@ -9,8 +9,8 @@ import pytest
 
 from kvnode.log.files import REAL
 from kvnode.node.checkpoints.fold import make_checkpoint
+from tests.unit.cli.key_states import SOON, run, state
 from tests.unit.cli.small_logs import TIME, append, entries, first_words, inspect, open_or_make
-from tests.unit.cli.test_cli_values import SOON, run, state
 
 RENAMED = [f"new {{f 1; g 2}}  expires {SOON}", "# 1 key at seq 7"]
 SWAPPED = ["new x", f"old {{f 1; g 2}}  expires {SOON}", "# 2 keys at seq 9"]

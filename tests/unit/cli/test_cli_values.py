@@ -7,15 +7,13 @@ import shutil
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
-from kvnode.cli import main
 from kvnode.cli.key_view import key_line
 from kvnode.log.files import REAL
 from kvnode.node.checkpoints.fold import make_checkpoint
+from tests.unit.cli.key_states import SOON, run, state
 from tests.unit.cli.small_logs import SHOWN, TIME, append, open_or_make
 
-SOON = "2023-11-14T22:13:20.124Z"
 FIELDS = [b"field %05d" % number for number in range(8000)]
 """So many that they fill several blocks of a checkpoint."""
 
@@ -37,16 +35,6 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
     log.close()
     make_checkpoint(REAL, directory, 7)
     return directory
-
-
-def run(*arguments: object) -> Result:
-    result = CliRunner().invoke(main, list(map(str, arguments)))
-    assert (result.exit_code, result.stderr) == (0, ""), result.output
-    return result
-
-
-def state(data: Path, seq: int, *options: str) -> list[str]:
-    return run("inspect-log", data, "--state-at", seq, *options).stdout.splitlines()
 
 
 @pytest.mark.parametrize("seq", [6, 7])

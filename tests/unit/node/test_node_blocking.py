@@ -5,7 +5,7 @@ import pytest
 from kvnode.node.forwarding.messages import Forward
 from kvnode.node.service import waiters
 from tests.support.small_cluster import _encode, led_by
-from tests.unit.node.test_node_exactly_once import any_fault
+from tests.unit.node.failovers import any_fault
 
 any_node = pytest.mark.parametrize("node", "AB")
 TIMEOUT_MS = 4_000  # the default of request_timeout_ms

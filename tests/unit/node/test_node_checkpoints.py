@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, read_checkpoint
+from kvnode.log.checkpoint import checkpoint_path, read_checkpoint
 from kvnode.node import wire
 from kvnode.node.checkpoints import transfer
 from kvnode.node.disk_ops import CompactLog, SavePiece
 from kvnode.node.repair.record_server import PIN_IDLE_MS
 from kvnode.raft import messages as m
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
+from tests.unit.node.checkpoint_files import corrupt, seqs
 
 SMALL = {"checkpoint_min_bytes": 1000, "retain_bytes": 0}
 
@@ -31,10 +32,6 @@ def write(cluster: Cluster, count: int, first: int = 0) -> None:
         assert client.ask(f"SET key{number % 7} {'v' * 50}{number}") == b"OK"
         cluster.run(20)
     cluster.run(200)
-
-
-def seqs(host: Host) -> list[int]:
-    return checkpoint_seqs(host.disk, DIRECTORY)
 
 
 def base(host: Host) -> int:
@@ -195,12 +192,6 @@ def test_after_a_restart_members_that_were_away_have_what_is_still_there(kept: i
     cluster.run(4000)
     assert cluster.hosts["C"].life == (2 if kept else 3)
     assert cluster.hosts["C"].log.last_seq == cluster.hosts["A"].log.last_seq
-
-
-def corrupt(host: Host, seq: int) -> None:
-    path = checkpoint_path(DIRECTORY, seq)
-    data = bytes(host.disk.file(path).data)
-    host.disk.put(path, data[:-60] + bytes([data[-60] ^ 1]) + data[-59:])
 
 
 @pytest.mark.parametrize("how_many", [1, 2])

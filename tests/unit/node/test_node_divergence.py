@@ -17,21 +17,9 @@ from kvnode.node.wire import CompareAnswer, CompareQuestion, StandAside
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.small_cluster import Cluster, Host, led_by
+from tests.unit.node.forged_records import forged
 
 MANY = 5000
-
-
-def forged(records: list[Record], seq: int, value: str = "forged") -> list[Record]:
-    """The records with another value in the entry `seq`."""
-    made: list[Record] = []
-    for record in records:
-        entries = [list(entry) for entry in record.entries]
-        if record.first_seq <= seq <= record.last_seq:
-            entries[seq - record.first_seq] = ["SET", b"k", value.encode()]
-        prev = made[-1].checksum if made else 0
-        fields = (record.first_seq, record.term, record.time_ms, record.commit_seq, entries, record.outcomes)
-        made.append(encode(prev, *fields))
-    return made
 
 
 def forge(cluster: Cluster, member: str, seq: int, value: str = "forged") -> None:

@@ -12,45 +12,12 @@ from kvnode.node.sessions.session import UNLOGGED_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.script_sources import sha_of
 from tests.support.small_cluster import led_by
+from tests.unit.node.failovers import any_fault, break_replies, break_requests, crash
 
 LARGE_MSET = [b"MSET", *(word for number in range(6 * WORDS_AT_ONCE) for word in (b"key:%d" % number, b"v"))]
 LARGE_MGET = [b"MGET", b"large", *[b"none"] * 2 * WORDS_AT_ONCE]
 LARGE_INCR = ["MULTI", "INCR n", LARGE_MSET, "EXEC"]
 """A transaction that the leader evaluates over several turns if its commands are slow."""
-
-
-def crash(cluster):
-    cluster.crash("A")
-    cluster.elect("C")
-
-
-def crash_and_lead(cluster):
-    cluster.crash("A")
-    cluster.elect("C")
-    cluster.run(10)
-    cluster.elect("B")
-
-
-def freeze(cluster):
-    cluster.hold("A")
-    cluster.elect("C")
-
-
-def break_requests(cluster):
-    cluster.lose("A>B")  # Whatever A has sent so far is lost too.
-    cluster.run(10)
-    cluster.lose("B>A")
-    cluster.heal()
-
-
-def break_replies(cluster):
-    cluster.lose("A>B")
-    cluster.links["B", "A", "data"].on_its_way[cluster.hosts["A"]].clear()
-    cluster.heal()
-
-
-FAULTS = [crash, crash_and_lead, freeze, break_requests, break_replies]
-any_fault = pytest.mark.parametrize("fault", FAULTS)
 
 
 def send(cluster, *commands, lost="reply", client=None):

@@ -17,8 +17,8 @@ from kvnode.log.mark import RecordEnd
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import ClientConnection
 from kvnode.runtime.loop import Runtime
-from tests.unit.node.test_node_divergence import forged
-from tests.unit.node.test_node_scrubbing import PAUSE_MS, VALUE, corrupt, events, fill, forget, look_away, scrubbed
+from tests.unit.node.forged_records import forged
+from tests.unit.node.scrubbing import PAUSE_MS, VALUE, corrupt, events, fill, forget, look_away, scrubbed
 
 
 def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
 from tests.crash.memory_disk import MemoryDisk
 from tests.support.forms import size
-from tests.unit.node.test_node_fold_limits import KIB, MIB, NAMES, folded, random_effect, set_limits, state_of, stored
+from tests.unit.node.folds import KIB, MIB, NAMES, folded, random_effect, set_limits, state_of, stored
 
 NUMBERS = [0, 1, 7, 15]
 

@@ -9,7 +9,7 @@ import pytest
 from kvnode.node.status import AHEAD
 from kvnode.runtime.http.routes import why_not_ready
 from tests.support.small_cluster import Cluster, led_by
-from tests.unit.node.test_node_stale_directories import set_back
+from tests.unit.node.stale_directories import set_back
 
 
 def test_nothing_is_said_where_nothing_is_wrong() -> None:

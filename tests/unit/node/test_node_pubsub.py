@@ -5,7 +5,7 @@ import pytest
 from kvnode.node.commands.pubsub import NAMES_AT_ONCE
 from kvnode.node.pubsub import subscriptions
 from tests.support.small_cluster import led_by
-from tests.unit.node.test_node_exactly_once import any_fault
+from tests.unit.node.failovers import any_fault
 
 TIMEOUT_MS = 4_000  # the default of request_timeout_ms
 

@@ -7,51 +7,14 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.record import Record, encode
-from kvnode.log.viewing.listing import list_log
-from kvnode.log.viewing.reader import Found, Reader
 from kvnode.node.repair import record_fetcher
-from kvnode.node.repair.repair_mode import EntriesLost, RepairMode
+from kvnode.node.repair.repair_mode import EntriesLost
 from tests.support.small_cluster import Cluster
-
-VALUE = "v" * 300
-WRITES = 60  # some segments of 4 KiB
-
-
-def filled(tmp_path: Path) -> Cluster:
-    """Three members with the same log in several segments, all stopped."""
-    cluster = Cluster(data=tmp_path)
-    cluster.run(3000)
-    client = cluster.client("A")
-    for number in range(WRITES):
-        assert client.ask(f"SET key{number} {VALUE}") == b"OK"
-    cluster.run(500)
-    cluster.crash("A", "B", "C")
-    return cluster
-
-
-def found(cluster: Cluster, member: str) -> list[Found]:
-    assert cluster.data is not None
-    return [item for item in Reader(list_log(cluster.data / member)) if isinstance(item, Found)]
+from tests.unit.node.corrupt_logs import VALUE, WRITES, filled, flip, found, is_set_aside, place_of
 
 
 def records(cluster: Cluster, member: str) -> list[Record]:
     return [item.record for item in found(cluster, member)]
-
-
-def place_of(cluster: Cluster, member: str, seq: int) -> Found:
-    return next(item for item in found(cluster, member) if item.record.first_seq <= seq <= item.record.last_seq)
-
-
-def flip(cluster: Cluster, member: str, seq: int) -> None:
-    """One byte of the record with this seq is another one."""
-    record, path, offset = place_of(cluster, member, seq)
-    data = bytearray(path.read_bytes())
-    data[offset + record.size // 2] ^= 0xFF
-    path.write_bytes(data)
-
-
-def is_set_aside(cluster: Cluster, member: str) -> bool:
-    return isinstance(cluster.hosts[member].machine, RepairMode)
 
 
 def raws(cluster: Cluster, member: str, to_seq: int) -> list[bytes]:

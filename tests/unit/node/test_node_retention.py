@@ -16,7 +16,7 @@ from kvnode.node.wire import FetchCheckpoint
 from tests.simulation.rot import intact_restore_points
 from tests.support.forms import size
 from tests.support.small_cluster import DIRECTORY, led_by
-from tests.unit.node.test_node_checkpoints import corrupt, seqs
+from tests.unit.node.checkpoint_files import corrupt, seqs
 
 
 def with_checkpoints(count, **settings):

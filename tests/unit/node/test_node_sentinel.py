@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.small_cluster import Client, Cluster, led_by
-from tests.unit.node.test_node_repair_mode import filled, flip, is_set_aside
+from tests.unit.node.corrupt_logs import filled, flip, is_set_aside
 
 ADDRESSES = {id: [b"host", b"%d" % (3000 + number)] for number, id in enumerate("ABCDE")}
 NO_SUCH_MASTER = "-ERR No such master with that name"

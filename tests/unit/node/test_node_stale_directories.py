@@ -17,39 +17,11 @@ from kvnode.node.wire import StandAside
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
-
-OLD, FORGOTTEN = b"old", b"forgotten"
+from tests.unit.node.stale_directories import FORGOTTEN, OLD, set_back, write
 
 
 def notes(host: Host, event: str) -> list[dict[str, Any]]:
     return [fields for _, name, fields in host.log_events if name == event]
-
-
-def write(cluster: Cluster, value: bytes, records: int, entries: int) -> None:
-    """So many records of so many entries each, committed, and known to be at all members."""
-    client = cluster.client(cluster.leaders[0])
-    for _ in range(records):
-        client.send(*[[b"SET", b"k", value]] * entries)
-        cluster.run(10)
-        assert client.take() == [b"OK"] * entries
-    cluster.run(200)
-
-
-def set_back(ids: str, *, of: str = "ABC", same_term: bool = False, entries: int = 1) -> Cluster:
-    """All are down; `ids` are as they were before half of the log was written, in records of `entries` entries.
-
-    `same_term`: the term that they will be in next is one that the others know already."""
-    cluster = led_by(of[-1], of)
-    write(cluster, OLD, 10, 1)
-    copies = {id: cluster.hosts[id].disk.copy() for id in ids}
-    if same_term:
-        cluster.elect(of[-2])
-        cluster.run(200)
-    write(cluster, FORGOTTEN, 12 // entries, entries)
-    cluster.crash(*of)
-    for id, disk in copies.items():
-        cluster.hosts[id].disk = disk
-    return cluster
 
 
 def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:

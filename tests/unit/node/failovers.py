@@ -1,0 +1,37 @@
+"""The ways in which a leader can fail while a command is in flight."""
+
+import pytest
+
+
+def crash(cluster):
+    cluster.crash("A")
+    cluster.elect("C")
+
+
+def crash_and_lead(cluster):
+    cluster.crash("A")
+    cluster.elect("C")
+    cluster.run(10)
+    cluster.elect("B")
+
+
+def freeze(cluster):
+    cluster.hold("A")
+    cluster.elect("C")
+
+
+def break_requests(cluster):
+    cluster.lose("A>B")  # Whatever A has sent so far is lost too.
+    cluster.run(10)
+    cluster.lose("B>A")
+    cluster.heal()
+
+
+def break_replies(cluster):
+    cluster.lose("A>B")
+    cluster.links["B", "A", "data"].on_its_way[cluster.hosts["A"]].clear()
+    cluster.heal()
+
+
+FAULTS = [crash, crash_and_lead, freeze, break_requests, break_replies]
+any_fault = pytest.mark.parametrize("fault", FAULTS)

@@ -1,0 +1,43 @@
+"""Clusters that scrub their logs, and ways to corrupt their records."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvnode.log.record import Record
+from kvnode.node.tail import TAIL_BYTES_MAX
+from tests.support.small_cluster import Cluster, led_by
+
+PAUSE_MS = 1000
+VALUE = "v" * 900
+
+
+def scrubbed(leader: str = "A", **settings: Any) -> Cluster:
+    return led_by(leader, **{"scrub_pause_ms": PAUSE_MS, **settings})
+
+
+def fill(cluster: Cluster, count: int = 30) -> None:
+    client = cluster.client("A")
+    for number in range(count):
+        assert client.ask(f"SET key{number} {VALUE}") == b"OK"
+
+
+def forget(cluster: Cluster, member: str) -> None:
+    """Let its newest records not be in memory any more, as after some MiB of others."""
+    tail = cluster[member].tail
+    tail._bytes += TAIL_BYTES_MAX
+    while tail._records:
+        tail._forget(last=False)
+
+
+def corrupt(cluster: Cluster, member: str, seq: int) -> Record:
+    return cluster.hosts[member].corrupt(seq)
+
+
+def look_away(cluster: Cluster, member: str) -> None:
+    """It does not read its own log again, and so does not notice what has become of it."""
+    cluster.hosts[member].log.scrub = lambda *_: ([], 1)
+
+
+def events(cluster: Cluster, member: str) -> list[str]:
+    return [event for _, event, _ in cluster.hosts[member].log_events]

@@ -1,0 +1,34 @@
+"""A cluster in which some members start from old copies of their data directories."""
+
+from __future__ import annotations
+
+from tests.support.small_cluster import Cluster, led_by
+
+OLD, FORGOTTEN = b"old", b"forgotten"
+
+
+def write(cluster: Cluster, value: bytes, records: int, entries: int) -> None:
+    """So many records of so many entries each, committed, and known to be at all members."""
+    client = cluster.client(cluster.leaders[0])
+    for _ in range(records):
+        client.send(*[[b"SET", b"k", value]] * entries)
+        cluster.run(10)
+        assert client.take() == [b"OK"] * entries
+    cluster.run(200)
+
+
+def set_back(ids: str, *, of: str = "ABC", same_term: bool = False, entries: int = 1) -> Cluster:
+    """All are down; `ids` are as they were before half of the log was written, in records of `entries` entries.
+
+    `same_term`: the term that they will be in next is one that the others know already."""
+    cluster = led_by(of[-1], of)
+    write(cluster, OLD, 10, 1)
+    copies = {id: cluster.hosts[id].disk.copy() for id in ids}
+    if same_term:
+        cluster.elect(of[-2])
+        cluster.run(200)
+    write(cluster, FORGOTTEN, 12 // entries, entries)
+    cluster.crash(*of)
+    for id, disk in copies.items():
+        cluster.hosts[id].disk = disk
+    return cluster
