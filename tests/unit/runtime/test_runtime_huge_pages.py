@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import ctypes
 import mmap
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO
 
 import pytest
 
@@ -18,83 +15,18 @@ from kvnode.node.info import resident_bytes
 from kvnode.runtime.tuning import huge_pages
 from kvnode.runtime.tuning.huge_pages import PAGE, PIECE, RESIDENT_MIN, RETRY_DELAYS_S, HugePages, can_use_huge_pages
 from tests.cluster.harness import eventually, huge_bytes
+from tests.unit.runtime.mapped_memory import SIZE, Memory
 
 needs_small_pages = pytest.mark.skipif(
     can_use_huge_pages() and "[always]" in Path(huge_pages._MODE).read_text(),
     reason="the kernel always uses huge pages",
 )
-SIZE = 5 * PIECE
-PAGES = PIECE // PAGE
 
 
 def needs_kernel(test):
     """The kernel must also find free huge pages, which it may not on a busy machine."""
     reason = "needs Linux 6.1 or newer, with huge pages allowed"
     return pytest.mark.timing(pytest.mark.skipif(not can_use_huge_pages(), reason=reason)(test))
-
-
-class Memory:
-    """Fresh memory, or that of a file. `pieces`: how many of it may be in a huge page."""
-
-    def __init__(self, file: int = -1) -> None:
-        anonymous = mmap.MAP_ANONYMOUS if file == -1 else 0
-        self._mapping = mmap.mmap(file, SIZE, flags=mmap.MAP_PRIVATE | anonymous)
-        self._mapping.madvise(mmap.MADV_DONTDUMP)  # or it would become one with its neighbours
-        self._held = ctypes.c_char.from_buffer(self._mapping)
-        self._address = ctypes.addressof(self._held)
-        self._before = -self._address % PIECE
-        self.pieces = (SIZE - self._before) // PIECE
-
-    def _positions(self, piece: int, pages: int) -> range:
-        first = self._before + piece * PIECE
-        return range(first, first + pages * PAGE, PAGE)
-
-    def use_all(self) -> None:
-        for piece in range(self.pieces):
-            self.use(piece)
-
-    def holds_all(self) -> bool:
-        return all(self.holds(piece) for piece in range(self.pieces))
-
-    def is_all_huge(self) -> bool:
-        return self.huge_bytes() == self.pieces * PIECE
-
-    def use(self, piece: int, pages: int = PAGES) -> None:
-        for number, position in enumerate(self._positions(piece, pages)):
-            self._mapping[position] = number % 251
-
-    def holds(self, piece: int, pages: int = PAGES) -> bool:
-        return all(self._mapping[position] == n % 251 for n, position in enumerate(self._positions(piece, pages)))
-
-    def pin(self, piece: int) -> BinaryIO:
-        """Return a pipe that references a page of `piece`. Until it is closed, MADV_COLLAPSE fails with EAGAIN."""
-        reader, writer = os.pipe()
-        iovec = (ctypes.c_size_t * 2)(self._address + self._positions(piece, 1)[0], PAGE)
-        size = ctypes.CDLL(None).vmsplice(writer, iovec, ctypes.c_size_t(1), 0)
-        os.close(writer)
-        if size < 0:
-            os.close(reader)
-            pytest.skip("needs vmsplice, which a seccomp filter may forbid")
-        return os.fdopen(reader, "rb")
-
-    def forbid(self) -> None:
-        self._mapping.madvise(mmap.MADV_NOHUGEPAGE)
-
-    def huge_bytes(self) -> int:
-        return self._told("AnonHugePages")
-
-    def resident_bytes(self) -> int:
-        return self._told("Rss")
-
-    def _told(self, field: str) -> int:
-        start = re.escape(f"{self._address:x}-")
-        found = re.search(rf"^{start}.*?^{field}: +(\d+) kB", Path("/proc/self/smaps").read_text(), re.M | re.S)
-        assert found, "the mapping has other bounds"
-        return int(found[1]) * 1024
-
-    def close(self) -> None:
-        del self._held
-        self._mapping.close()
 
 
 @pytest.fixture
@@ -231,7 +163,8 @@ def test_memory_that_may_not_be_there_does_not_hold_up_the_rest(memory: Memory) 
 def test_what_the_kernel_refuses_stays_as_it_was() -> None:
     program = """
 import ctypes
-from tests.unit.runtime.test_runtime_huge_pages import HugePages, Memory, can_use_huge_pages
+from kvnode.runtime.huge_pages import HugePages, can_use_huge_pages
+from tests.unit.runtime.mapped_memory import Memory
 
 PR_SET_THP_DISABLE = 41
 assert ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0) == 0
