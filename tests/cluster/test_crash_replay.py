@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 
 import pytest
 
@@ -26,6 +27,8 @@ def test_killed_node_replays_its_log_and_fetches_only_missed_entries(cluster: Cl
     others = [id for id in cluster.ids if id != node]
     with load(cluster, "key", *others, pipeline=8) as writers:
         writers.wait_for(1000)
+        committed = max(cluster.info(id)["commit_seq"] for id in cluster.ids)
+        eventually(lambda: cluster.info(node)["durable_seq"] >= committed, f"{node} has stored these writes")
         cluster.kill(node)
         writers.wait_for(2000)
         told = writers.stop()
@@ -36,9 +39,12 @@ def test_killed_node_replays_its_log_and_fetches_only_missed_entries(cluster: Cl
     check_everywhere(cluster, told)
     assert len(told.acknowledged) >= 3000
     # The node must receive exactly the entries that were not in its own log, each of them once.
-    recovered = recovered_seq(cluster.log_text(node)[len(log) :])
+    # A leader may have been killed after it wrote entries and before it sent them. It must cut those.
+    restart_log = cluster.log_text(node)[len(log) :]
+    cut = re.search(r"records cut.* after_seq=(\d+)", restart_log) if killed == "leader" else None
+    recovered = int(cut[1]) if cut else recovered_seq(restart_log)
     missed = cluster.info(node)["applied_seq"] - recovered
-    assert recovered > 500
+    assert recovered >= committed >= 1000
     assert missed >= 1500
     assert end - recovered <= missed <= end - recovered + 1  # A new leader may have logged one more entry.
     assert cluster.info(node)["catch_up_entries_received"] == missed
@@ -51,6 +57,7 @@ def test_restarted_node_that_missed_nothing_fetches_nothing(cluster: Cluster) ->
         client.set(f"key{number}", number)
     cluster.wait_until_equal()
     leader = cluster.wait_for_leader()
+    cluster.wait_for_info(node, durable_seq=cluster.info(leader)["last_seq"])
     cluster.restart(node)
     cluster.wait_until_equal()
     if cluster.wait_for_leader() == leader:

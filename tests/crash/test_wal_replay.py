@@ -14,6 +14,7 @@ import pytest
 
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
+from tests.cluster.harness import node_environment
 from tests.crash.log_maker import MEMBERS
 
 CHILD = """
@@ -54,7 +55,8 @@ def test_replay_recovers_every_durable_record_after_sigkill(tmp_path: Path, line
         with subprocess.Popen(
             [sys.executable, "-c", CHILD, str(data)],
             stdout=subprocess.PIPE,
-            cwd=Path(__file__).parents[2],
+            cwd=tmp_path,
+            env=node_environment(),
             text=True,
         ) as child:
             assert child.stdout is not None
