@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from collections.abc import Iterator
@@ -57,6 +58,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if chosen := config.getoption("suite"):
         config.hook.pytest_deselected(items=[item for item in items if suite(item) not in chosen])
         items[:] = [item for item in items if suite(item) in chosen]
+
+
+def pytest_collection_finish() -> None:
+    """A full garbage collection would otherwise visit all collected tests, and pause one that has short timeouts."""
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)
