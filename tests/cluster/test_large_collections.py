@@ -7,7 +7,7 @@ import pytest
 from kvnode.store.digest import digest
 from kvnode.store.view import View
 from tests.cluster.conftest import started
-from tests.evaluating import Leader, drain
+from tests.support.leader import Leader, drain
 
 COUNT = 60_000
 

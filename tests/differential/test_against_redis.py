@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -17,21 +14,7 @@ from tests.differential.servers import kvnode_server, redis_server, rows_of_redi
 SEEDS = range(300)
 
 
-def redis_version() -> str:
-    """Return the installed redis-server's version, or "" if there is none."""
-    if shutil.which("redis-server") is None:
-        return ""
-    told = subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=True).stdout
-    found = re.search(r"v=(\d+\.\d+)", told)
-    return found[1] if found else ""
-
-
-needs_redis = pytest.mark.skipif(
-    redis_version() != "7.0", reason="redis-server 7.0 is not installed (Debian 12: apt-get install redis-server)"
-)
-
-
-@needs_redis
+@pytest.mark.usefixtures("needs_redis")
 def test_kvnode_answers_as_redis(tmp_path: Path) -> None:
     rows = rows_to_compare()
     with redis_server(tmp_path) as theirs, kvnode_server(tmp_path) as ours:
@@ -40,7 +23,7 @@ def test_kvnode_answers_as_redis(tmp_path: Path) -> None:
     assert not found, "\n\n".join(map(str, found))
 
 
-@needs_redis
+@pytest.mark.usefixtures("needs_redis")
 def test_a_follower_answers_as_redis_for_collections(tmp_path: Path) -> None:
     groups = ("list", "set", "sorted-set", "stream")
     every = rows_to_compare()
@@ -50,7 +33,7 @@ def test_a_follower_answers_as_redis_for_collections(tmp_path: Path) -> None:
     assert not found, "\n\n".join(map(str, found))
 
 
-@needs_redis
+@pytest.mark.usefixtures("needs_redis")
 def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None:
     """One server lacks APPEND. The differing reply is accepted, but the differing data must be found."""
     rows = [row for row in rows_to_compare() if row.name in ("SET", "APPEND", "STRLEN", "DEL")]
@@ -63,7 +46,7 @@ def test_a_difference_is_found_and_its_sequence_is_short(tmp_path: Path) -> None
         assert len(finding.commands) <= 3, str(finding)  # A SET may be needed before the APPEND.
 
 
-@needs_redis
+@pytest.mark.usefixtures("needs_redis")
 def test_two_of_redis_do_not_differ(tmp_path: Path) -> None:
     """Randomness and timing cause no false positives, even for the types that kvnode does not have."""
     with redis_server(tmp_path) as theirs, redis_server(tmp_path) as ours:
@@ -72,7 +55,7 @@ def test_two_of_redis_do_not_differ(tmp_path: Path) -> None:
     assert not found, "\n\n".join(map(str, found))
 
 
-@needs_redis
+@pytest.mark.usefixtures("needs_redis")
 def test_the_commands_of_redis_are_those_that_it_tells(tmp_path: Path) -> None:
     with redis_server(tmp_path) as theirs:
         rows = rows_of_redis(theirs)

@@ -3,12 +3,12 @@
 from contextlib import ExitStack
 from random import Random
 
+import pytest
 from hiredis import pack_command
 
 from tests.cluster.wire import Wire
 from tests.differential.replies import read
 from tests.differential.servers import kvnode_server, redis_server
-from tests.differential.test_against_redis import needs_redis
 
 CHANNELS = (b"a", b"ab", b"b", b"*")
 PATTERNS = (b"a*", b"?", b"[^a]*", b"*")
@@ -51,7 +51,7 @@ def canonical(command, replies):
     return replies if len(replies) == 1 and "CHANNELS" not in repr(command) else sorted(parts, key=repr)
 
 
-@needs_redis
+@pytest.mark.usefixtures("needs_redis")
 def test_pubsub_answers_as_redis(tmp_path):
     with redis_server(tmp_path) as theirs, kvnode_server(tmp_path) as ours, ExitStack() as stack:
         servers = [[stack.enter_context(Wire(wire.socket.getpeername())) for _ in range(3)] for wire in (ours, theirs)]

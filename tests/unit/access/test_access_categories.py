@@ -1,14 +1,14 @@
-"""The ACL categories of commands, compared with those of a real redis-server."""
+"""The ACL categories of commands, compared with those of Redis 7.0."""
 
 from __future__ import annotations
+
+from functools import partial
 
 import pytest
 
 from kvnode.access.categories import CATEGORIES, OTHER_REDIS_COMMANDS, categories_of
 from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.spec import SESSION, declare
-from tests.differential.test_against_redis import redis_version
-from tests.evaluating import running_redis
 
 SPECS = {spec.name.lower(): spec for command in COMMANDS for spec in (command, *command.subcommands)}
 DISCOVERY = ("ckquorum", "get-master-addr-by-name", "master", "masters", "myid", "replicas", "sentinels", "slaves")
@@ -30,23 +30,27 @@ RELATIVES = {
 """For each command that Redis 7.0 lacks, the Redis command whose categories it has. A new command must be added."""
 
 
-@pytest.fixture(scope="module")
-def redis_categories(tmp_path_factory):
-    if redis_version() != "7.0":
-        pytest.skip("redis-server 7.0 is not installed (Debian 12: apt-get install redis-server)")
-    with running_redis(tmp_path_factory.mktemp("redis")) as redis:
-        assert [name.decode() for name in redis.ask("ACL", "CAT")] == list(CATEGORIES)
-        rows = [row for command in redis.ask("COMMAND") for row in (command, *command[9])]
-    return {row[0].decode(): {category.decode().lstrip("@") for category in row[6]} for row in rows}
+def command_names(server):
+    return sorted(row[0].decode() for command in server.ask("COMMAND") for row in (command, *command[9]))
 
 
-def test_categories_equal_those_of_redis(redis_categories):
+def categories_in_redis(server, name):
+    (row,) = server.ask("COMMAND", "INFO", name)
+    return [category.decode().lstrip("@") for category in row[6]]
+
+
+def test_categories_equal_those_of_redis(redis):
+    assert [name.decode() for name in redis.ask("ACL", "CAT")] == list(CATEGORIES)
+    redis_categories = {
+        name: set(redis.observe(name, partial(categories_in_redis, name=name)))
+        for name in redis.observe("COMMAND", command_names)
+    }
     expected = {name: redis_categories.get(RELATIVES.get(name, name)) for name in SPECS}
     assert {name: categories_of(spec) for name, spec in SPECS.items()} == expected
 
 
-def test_every_command_of_redis_is_known(redis_categories):
-    assert redis_categories.keys() - SPECS.keys() - OTHER_REDIS_COMMANDS == set()
+def test_every_command_of_redis_is_known(redis):
+    assert set(redis.observe("COMMAND", command_names)) - SPECS.keys() - OTHER_REDIS_COMMANDS == set()
 
 
 def test_other_commands_are_not_in_the_table():

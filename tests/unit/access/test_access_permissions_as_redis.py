@@ -10,14 +10,12 @@ import re
 from random import Random
 
 import pytest
-import redis
 
 from kvnode.access.rules import AclError, describe, parse_user, parse_users
 from kvnode.access.targets import NO_ACCESS, all_keys_access
 from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.table import resolve
 from tests.unit.access.random_rules import random_request, random_rules
-from tests.unit.store.conftest import redis_server  # noqa: F401 - This is a fixture.
 
 DIFFERENT = {
     *("XREADGROUP", "XCLAIM", "XAUTOCLAIM"),  # They need more access to their keys here.
@@ -37,15 +35,6 @@ WITH_KEY_SYNTAX = [
 ]
 
 
-@pytest.fixture(scope="module")
-def client(redis_server):  # noqa: F811
-    if not redis_server.info()["redis_version"].startswith("7.0."):
-        pytest.skip("the reference is redis-server 7.0")
-    plain = redis.Redis(connection_pool=redis_server.connection_pool)
-    plain.response_callbacks.clear()
-    return plain
-
-
 def dry_run(permissions, args):
     denial = permissions.check(resolve(args), args)
     if denial is None:
@@ -62,22 +51,21 @@ def random_requests(random):
     return random.sample(requests, 80) + [request.encode().split() for request in WITH_KEY_SYNTAX]
 
 
-def test_random_rules_allow_what_they_allow_in_redis(client):
+@pytest.mark.system
+def test_random_rules_allow_what_they_allow_in_redis(live_redis):
     random = Random(0)
     outcomes = []
     for _ in range(100):
         rules = random_rules(random)
-        client.execute_command("ACL", "SETUSER", "u", "reset", *rules)
+        live_redis.prepare("ACL", "SETUSER", "u", "reset", *rules)
         permissions = parse_user(b"u", rules).permissions
         # If `%R~*` and `%W~*` add up, Redis lists further patterns after `~*`, which neither it nor kvnode reads.
-        lines = re.sub(rb"(?<=[ (])~\*( %?[RW]?~\S+)+", b"~*", b"\n".join(client.execute_command("ACL", "LIST")))
+        lines = re.sub(rb"(?<=[ (])~\*( %?[RW]?~\S+)+", b"~*", b"\n".join(live_redis.ask("ACL", "LIST")))
         listed = parse_users(lines)[b"u"].permissions
         requests = random_requests(random)
-        pipeline = client.pipeline(transaction=False)
         for args in requests:
-            pipeline.execute_command("ACL", "DRYRUN", "u", *args)
-        for args, expected in zip(requests, pipeline.execute(raise_on_error=False), strict=True):
-            if isinstance(expected, redis.ResponseError):  # Redis lacks the command or this number of arguments.
+            expected = live_redis.ask("ACL", "DRYRUN", "u", *args)
+            if isinstance(expected, str):  # Redis lacks the command or this number of arguments.
                 continue
             assert dry_run(permissions, args) == expected, (rules, args)
             assert dry_run(listed, args) == expected, (listed.text, args)
@@ -85,17 +73,18 @@ def test_random_rules_allow_what_they_allow_in_redis(client):
     assert all(outcomes.count(each) > 30 for each in (b"OK", b"command", b"key", b"channel"))
 
 
-def test_redis_reads_our_description(client):
+@pytest.mark.system
+def test_redis_reads_our_description(live_redis):
     random = Random(1)
     for _ in range(50):
         line = describe(parse_user(b"u", [b"on", b">a", *random_rules(random)]))
         root, *selectors = line.split(b" (")
         rules = [*root.split()[2:], *[b"(" + selector for selector in selectors]]
-        assert client.execute_command("ACL", "SETUSER", "u", "reset", *rules) == b"OK"
+        assert live_redis.ask("ACL", "SETUSER", "u", "reset", *rules) == b"OK"
 
 
-def test_every_command_of_redis_may_be_named(client):
-    names = client.execute_command("COMMAND", "LIST")
+def test_every_command_of_redis_may_be_named(redis):
+    names = redis.observe("COMMAND LIST", lambda server: sorted(server.ask("COMMAND", "LIST")))
     rules = [b"-" + name for name in names]
     assert parse_user(b"u", rules).permissions.text.split()[2:] == rules
 
@@ -107,8 +96,7 @@ def test_every_command_of_redis_may_be_named(client):
         *("<a", "#abc", "(on)", "(+get", "((+get))", "(clearselectors)", "(reset)", "everything"),
     ],
 )
-def test_what_redis_refuses_is_refused(client, rules):
-    with pytest.raises(redis.ResponseError):
-        client.execute_command("ACL", "SETUSER", "u", "reset", *rules.split())
+def test_what_redis_refuses_is_refused(redis, rules):
+    assert redis.run("ACL", "SETUSER", "u", "reset", *rules.split()).startswith(b"-ERR")
     with pytest.raises(AclError):
         parse_user(b"u", rules.encode().split())

@@ -22,6 +22,7 @@ from kvnode.access.rules import (
     parse_users,
 )
 from kvnode.access.users import hash_password
+from tests.support.forms import size
 
 A, B = hash_password(b"a"), hash_password(b"b")
 NOTHING = "resetchannels -@all"
@@ -180,6 +181,7 @@ def test_words_that_would_change_the_layout_of_a_file_are_refused(name, rule):
         parse_user(name, [rule])
 
 
+@pytest.mark.system
 def test_an_incomplete_command_table_is_an_error():
     program = "from kvnode.access.rules import parse_permissions; parse_permissions(b'+@all -client')"
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
@@ -189,7 +191,7 @@ def test_an_incomplete_command_table_is_an_error():
 PIECES = [*'()~&%*>#"\\|+- ', " ", " ", " (", ") ", " ~", " &", " %R~", " %W~", " +get", " -@all", " on", " reset", "a"]
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=size(100, 400))
 @given(st.lists(st.sampled_from(PIECES), max_size=8))
 def test_any_line_is_refused_or_round_trips(pieces):
     try:

@@ -14,8 +14,6 @@ from kvnode.reply import CommandError
 from kvnode.store.commands.spec import READ, WRITE, declare
 from kvnode.store.commands.table import resolve
 from tests.checker.commands import ROWS, Speech
-from tests.differential.test_against_redis import redis_version
-from tests.evaluating import running_redis
 from tests.every_command import keys_used
 
 BOTH = READS | WRITES
@@ -107,20 +105,19 @@ def access_in_redis(flags):
     return READS * (b"access" in flags) | WRITES * any(flag in flags for flag in (b"insert", b"update", b"delete"))
 
 
-@pytest.mark.skipif(redis_version() != "7.0", reason="redis-server 7.0 is not installed")
-def test_keys_and_flags_equal_those_of_redis(tmp_path):
+@pytest.mark.system
+def test_keys_and_flags_equal_those_of_redis(live_redis):
     speech = Speech(Random(1), b"")
     requests = [speech.right(spec) for spec in ROWS if spec.name not in NOT_COMPARED for _ in range(10)]
     requests += [[name, b"script", b"2", b"k", b"l", b"arg"] for name in (b"EVAL", b"EVALSHA", b"EVAL_RO")]
-    with running_redis(tmp_path) as redis:
-        for args in requests:
-            spec, ours = resolve(args), keys_and_flags(args)
-            if spec.name in ("XREAD", "SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE") and not ours:
-                continue  # The request has more keys than ids, or Redis reports its shard channels as keys.
-            theirs = redis.ask("COMMAND", "GETKEYSANDFLAGS", *args)
-            theirs = [] if isinstance(theirs, str) else theirs
-            assert keys_used(spec, args) == [(key, access_in_redis(flags)) for key, flags in theirs], args
-            if spec.name != "SINTERSTORE":  # Redis 7.0 reports RW for the destination, which is overwritten.
-                assert ours == theirs, args
-            if ours:
-                assert command_docs.keys(None, None, [b"COMMAND", b"GETKEYS", *args]) == [key for key, _ in ours]
+    for args in requests:
+        spec, ours = resolve(args), keys_and_flags(args)
+        if spec.name in ("XREAD", "SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE") and not ours:
+            continue  # The request has more keys than ids, or Redis reports its shard channels as keys.
+        theirs = live_redis.ask("COMMAND", "GETKEYSANDFLAGS", *args)
+        theirs = [] if isinstance(theirs, str) else theirs
+        assert keys_used(spec, args) == [(key, access_in_redis(flags)) for key, flags in theirs], args
+        if spec.name != "SINTERSTORE":  # Redis 7.0 reports RW for the destination, which is overwritten.
+            assert ours == theirs, args
+        if ours:
+            assert command_docs.keys(None, None, [b"COMMAND", b"GETKEYS", *args]) == [key for key, _ in ours]

@@ -18,10 +18,9 @@ from kvnode.store.commands.table import resolve
 from kvnode.store.database import Database
 from kvnode.store.expiries import Expiries
 from tests.checker.commands import ROWS, Speech
-from tests.evaluating import Leader
 from tests.every_command import keys_used
 from tests.key_space import plain
-from tests.side_by_side import execute
+from tests.support.leader import Leader
 
 DATA_COMMANDS = [spec for spec in ROWS if spec.evaluate is not None and spec.group != "scripting"]
 KEYS = b"a b 1 2 STREAMS store GET BY WEIGHTS LEFT COUNT".split()
@@ -81,10 +80,10 @@ def populated(group):
         types = [group] if group in VALUES else ["list", "set", "counter", "string", "sorted-set", "hash", "stream"]
     for number, key in enumerate(KEYS):
         for line in VALUES[types[number % len(types)]]:
-            reply = execute(leader, *line.format(key=key.decode(), secret=secret_of(key).decode()).split())
+            reply = leader.execute(*line.format(key=key.decode(), secret=secret_of(key).decode()).split())
             assert not isinstance(reply, CommandError)
         if number % 2:
-            execute(leader, "EXPIRE", key, 1000)
+            leader.execute("EXPIRE", key, 1000)
     leader.commit()
     return leader
 
@@ -129,7 +128,7 @@ def looked_up(monkeypatch):
 def run(leader, args):
     """Return the encoded reply, and the keys that the request changed. The changes stay uncommitted."""
     leader.keyspace.random.seed(0)
-    reply = encode(execute(leader, *args), 3)
+    reply = encode(leader.execute(*args), 3)
     batch = leader.keyspace.journal.open
     return reply, set() if batch is None else set(KEYS) if batch.changes_all else set(batch.changed)
 
@@ -143,7 +142,7 @@ def values_of(leader, keys):
 def test_a_command_uses_only_the_keys_that_it_declares(spec, looked_up):
     full, bare = populated(spec.group), populated(spec.group)
     has_read = has_changed = False
-    for args in requests_of(spec, execute(populated("string"), "DUMP", "1")):
+    for args in requests_of(spec, populated("string").execute("DUMP", "1")):
         used, to_all = keys_used(spec, args), all_keys_access(spec, args)
         declared = {key for key, _ in used}
         readable = {key for key, access in used if access & READS}
@@ -167,7 +166,7 @@ def test_a_command_uses_only_the_keys_that_it_declares(spec, looked_up):
 
         # The same request must have the same result in a store that has only the declared keys.
         if to_all == NO_ACCESS:
-            execute(bare, "DEL", *(key for key in KEYS if key not in declared))
+            bare.execute("DEL", *(key for key in KEYS if key not in declared))
             bare.log()
             assert (*run(bare, args), values_of(bare, changed)) == (reply, changed, values), args
         else:

@@ -14,7 +14,7 @@ from kvnode.store.digest import digest
 from kvnode.store.keyspace import KEY_EFFECTS
 from kvnode.store.types.registry import TYPES
 from kvnode.store.view import View
-from tests.evaluating import Leader, drain
+from tests.support.leader import Leader, drain
 from tests.unit.cli.compacted_logs import compact, objects
 from tests.unit.cli.key_states import SOON, run, state
 from tests.unit.cli.small_logs import TIME, append, entries, inspect, open_or_make

@@ -11,7 +11,7 @@ from kvnode.node.checkpoints.fold import make_checkpoint
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.view import View
-from tests.evaluating import drain
+from tests.support.leader import drain
 from tests.unit.cli.compacted_logs import compact, objects
 from tests.unit.cli.key_states import SOON, run, state
 from tests.unit.cli.small_logs import TIME, append, entries, first_words, inspect, open_or_make

@@ -15,7 +15,7 @@ from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.view import View
 from tests.key_space import content, plain
-from tests.unit.store.test_store_scans import finish
+from tests.support.leader import drain as finish
 
 KEYS = st.sampled_from([b"", b"a", b"ab", b"b", b"\xff"])
 VALUES = st.binary(max_size=3)

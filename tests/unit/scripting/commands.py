@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.scripting.scripts import Scripts
 
@@ -62,6 +60,11 @@ class TickingClock:
         return self.now
 
 
+def scripts_with(memory_max: int) -> Scripts:
+    """Return an engine whose time limit ends only a script that would run for ever."""
+    return Scripts(10_000, memory_max, TickingClock(step_s=0.00001))
+
+
 def run(source: str, *keys: bytes, scripts: Scripts | None = None, call: Commands | None = None) -> Reply:
-    scripts = scripts or Scripts(10_000, 64 * MIB, time.process_time)
+    scripts = scripts or scripts_with(64 * MIB)
     return scripts.run(scripts.load(source.encode("latin-1")), list(keys), [], call or Commands())

@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from importlib.resources import files
 from pathlib import Path
@@ -22,9 +22,8 @@ from lupa import lua51
 
 from kvnode.net.replies import RESP2, encode
 from kvnode.reply import CommandError
-from kvnode.scripting.scripts import Scripts
-from tests.unit.scripting import real_redis
-from tests.unit.scripting.commands import MIB, Commands
+from tests.support.redis_server import Connection, running_redis
+from tests.unit.scripting.commands import MIB, Commands, scripts_with
 
 CASES_PER_SEED = 1_000
 
@@ -196,15 +195,15 @@ class Expressions:
         )
 
 
-def library_differences(redis: real_redis.RealRedis, seed: int) -> Iterator[str]:
+def library_differences(redis: Connection, seed: int) -> Iterator[str]:
     """Compare results, and whether a call fails. The wording of errors is not compared."""
     expressions = Expressions(seed)
-    scripts = Scripts(10_000, 16 * MIB, time.process_time)
-    redis.ask(b"SCRIPT", b"FLUSH")
+    scripts = scripts_with(16 * MIB)
+    redis.run(b"SCRIPT", b"FLUSH")
     for _ in range(CASES_PER_SEED):
         case = expressions.script()
         source = (SHOW + case).encode()
-        theirs = redis.ask(b"EVAL", source, b"0")
+        theirs = redis.run(b"EVAL", source, b"0")
         try:
             ours = encode(scripts.run(scripts.load(source), [], [], Commands()), RESP2)
         except CommandError as error:
@@ -218,7 +217,8 @@ def main(target: str, seconds: str, first_seed: str = "0") -> int:
         differences: Callable[[int], Iterator[str]] = pattern_differences
         if target == "libraries":
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            differences = partial(library_differences, stack.enter_context(real_redis.running(directory)))
+            path = stack.enter_context(running_redis(directory))
+            differences = partial(library_differences, stack.enter_context(closing(Connection(path))))
         seed, found, deadline = int(first_seed), 0, time.monotonic() + float(seconds)
         while time.monotonic() < deadline:
             for difference in differences(seed):

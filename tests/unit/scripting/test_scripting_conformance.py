@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Iterator
+import re
 from dataclasses import fields
-from pathlib import Path
+from functools import partial
 
 import pytest
 
@@ -15,9 +14,11 @@ from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.reply import CommandError
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.limits import DEFAULT_LIMITS, MIB
-from tests.unit.scripting import fuzzing, real_redis
+from tests.support.recorded_redis import abbreviated
+from tests.unit.scripting import fuzzing
 from tests.unit.scripting.cases import SAME
-from tests.unit.scripting.real_redis import RealRedis
+from tests.unit.scripting.commands import TickingClock
+from tests.unit.scripting.redis_calls import call_redis
 
 DATA = ["FLUSHALL", "MSET k v n 10", "HSET h f 1", "RPUSH l a b", "ZADD z 1.5 a"]
 DIFFERENT = {
@@ -34,49 +35,52 @@ DIFFERENT = {
 """Scripts whose replies differ from Redis's, each with the reason."""
 
 
-@pytest.fixture(scope="module")
-def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealRedis]:
-    if real_redis.PROGRAM is None:
-        pytest.skip("redis-server is not installed")
-    directory: Path = tmp_path_factory.mktemp("redis")
-    with real_redis.running(directory) as server:
-        if b"redis_version:7.0." not in server.ask(b"INFO", b"server"):
-            pytest.skip("the expected error messages are those of Redis 7.0")
-        yield server
+CASES = SAME.strip().splitlines()
+VARYING = [case for case in CASES if re.search(r"'time'|'ttl'|'keys', '\*'|'lolwut'", case)]
+"""These cannot be recorded. Their commands return the time, Redis's patch version, or keys in a random order."""
 
 
 @pytest.fixture(scope="module")
 def scripts() -> Scripts:
     (memory_max,) = [field.default for field in fields(Config) if field.name == "script_memory_bytes_max"]
-    return Scripts(60_000, memory_max, time.process_time)
+    return Scripts(60_000, memory_max, TickingClock(step_s=0.00001))
 
 
 def run_on_both(
-    redis: RealRedis, scripts: Scripts, case: str, protocol: int = RESP2, argument: bytes = b"arg"
+    redis, scripts: Scripts, case: str, protocol: int = RESP2, argument: bytes = b"arg", form=abbreviated
 ) -> tuple[bytes, bytes]:
-    """Return the replies of Redis and of kvnode's Lua, which uses the same Redis to execute commands."""
+    """Return the replies of Redis and of kvnode's Lua, which uses the same Redis to execute commands.
+
+    Both replies pass through `form`."""
     source = case.replace("¶", "\n").encode()
     reset(redis, protocol)
-    theirs = redis.ask(b"EVAL", source, b"1", b"key", argument, b"2")
+    theirs = redis.observe("EVAL", lambda server: form(server.run("EVAL", source, 1, "key", argument, 2)))
     reset(redis, RESP3 if "setresp(3)" in case else RESP2)
     try:
-        reply = scripts.run(scripts.load(source), [b"key"], [argument, b"2"], redis.call)
+        reply = scripts.run(scripts.load(source), [b"key"], [argument, b"2"], partial(call_redis, redis))
     except CommandError as error:
         reply = error
-    redis.ask(b"HELLO", b"2")
-    return theirs, encode(reply, protocol)
+    return theirs, form(encode(reply, protocol))
 
 
-def reset(redis: RealRedis, protocol: int) -> None:
+def reset(redis, protocol: int) -> None:
     """SCRIPT FLUSH resets cjson's options, which Redis keeps from one script to the next."""
     for line in (f"HELLO {protocol}", "SCRIPT FLUSH SYNC", *DATA):
-        redis.ask(*line.encode().split())
+        redis.prepare(*line.split())
 
 
 @pytest.mark.parametrize("protocol", [RESP2, RESP3])
-@pytest.mark.parametrize("case", SAME.strip().splitlines())
-def test_replies_match_redis(redis: RealRedis, scripts: Scripts, case: str, protocol: int) -> None:
+@pytest.mark.parametrize("case", [case for case in CASES if case not in VARYING])
+def test_replies_match_redis(redis, scripts: Scripts, case: str, protocol: int) -> None:
     theirs, ours = run_on_both(redis, scripts, case, protocol)
+    assert ours == theirs
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("protocol", [RESP2, RESP3])
+@pytest.mark.parametrize("case", VARYING)
+def test_replies_that_vary_match_redis(live_redis, scripts: Scripts, case: str, protocol: int) -> None:
+    theirs, ours = run_on_both(live_redis, scripts, case, protocol)
     assert ours == theirs
 
 
@@ -90,9 +94,10 @@ def test_replies_match_redis(redis: RealRedis, scripts: Scripts, case: str, prot
         "redis.call('set', 'k', ARGV[1] .. '!') local v = redis.call('get', 'k') for i = 1, 1000 do end return #v",
     ],
 )
-def test_large_arguments_match_redis(redis: RealRedis, scripts: Scripts, case: str, size: int) -> None:
-    theirs, ours = run_on_both(redis, scripts, case, argument=b"x" * size)
-    assert (ours[:200], hash(ours)) == (theirs[:200], hash(theirs))
+@pytest.mark.system
+def test_large_arguments_match_redis(live_redis, scripts: Scripts, case: str, size: int) -> None:
+    theirs, ours = run_on_both(live_redis, scripts, case, argument=b"x" * size)
+    assert ours == theirs
 
 
 LARGE_DOCUMENTS = {
@@ -112,13 +117,14 @@ LARGE_DOCUMENTS = {
     ["", pytest.param("t = cmsgpack.pack(t) t = cmsgpack.unpack(t)", marks=pytest.mark.long)],
     ids=["json", "msgpack"],
 )
+@pytest.mark.system
 def test_a_megabyte_of_json_fits_the_default_memory_limit(
-    redis: RealRedis, scripts: Scripts, shape: str, convert: str
+    live_redis, scripts: Scripts, shape: str, convert: str
 ) -> None:
     item = LARGE_DOCUMENTS[shape]
     document = b"[%b]" % b",".join([item] * (MIB // (len(item) + 1)))
     case = f"local t = cjson.decode(ARGV[1]) {convert} return cjson.encode(t)"
-    theirs, ours = run_on_both(redis, scripts, case, argument=document)
+    theirs, ours = run_on_both(live_redis, scripts, case, argument=document, form=bytes)
     assert ours.startswith(b"$")
     assert json.loads(ours.split(b"\r\n")[1].decode("latin-1")) == json.loads(
         theirs.split(b"\r\n")[1].decode("latin-1")
@@ -126,11 +132,12 @@ def test_a_megabyte_of_json_fits_the_default_memory_limit(
 
 
 @pytest.mark.parametrize("case", DIFFERENT)
-def test_the_known_differences_still_exist(redis: RealRedis, scripts: Scripts, case: str) -> None:
+def test_the_known_differences_still_exist(redis, scripts: Scripts, case: str) -> None:
     theirs, ours = run_on_both(redis, scripts, case)
     assert ours != theirs
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_fuzzed_library_calls_match_redis(redis: RealRedis, seed: int) -> None:
-    assert list(fuzzing.library_differences(redis, seed)) == []
+@pytest.mark.system
+def test_fuzzed_library_calls_match_redis(live_redis, seed: int) -> None:
+    assert list(fuzzing.library_differences(live_redis, seed)) == []

@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.reply import CommandError, Pairs, Reply
 from kvnode.scripting.scripts import Scripts
+from tests.support.forms import size
 from tests.unit.scripting.commands import MIB, Commands, TickingClock, run
 
 ENDLESS = r"""
@@ -133,6 +134,7 @@ def test_the_clock_is_checked_more_often_again_after_a_codec(item: str) -> None:
 
 
 @pytest.mark.parametrize("shape", ["strings", "integers", "arrays", "map"])
+@pytest.mark.system
 def test_converting_a_large_reply_obeys_the_limits(shape: str) -> None:
     strings: list[Reply] = [b"%d" % number for number in range(400_000)]
     replies: dict[str, Reply] = {
@@ -198,7 +200,7 @@ def test_input_that_would_crash_lua_is_refused(text: str, error: str) -> None:
         run(text)
 
 
-@pytest.mark.parametrize("megabytes", [1, 3, 6, 9, 12, 15])
+@pytest.mark.parametrize("megabytes", size([9], [1, 3, 6, 9, 12, 15]))
 def test_replies_and_arguments_either_fit_or_abort_the_script(megabytes: int) -> None:
     """Lua would exit the process if it ran out of memory while Python passes it a value."""
     scripts = Scripts(40, 16 * MIB, lambda: 0.0)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.forms import size
 from tests.unit.scripting.commands import run
 from tests.unit.scripting.fuzzing import pattern_differences
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(size(2, 10)))
 def test_fuzzed_patterns_match_lua(seed: int) -> None:
     assert list(pattern_differences(seed)) == []
 

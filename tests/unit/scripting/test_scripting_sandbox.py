@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 
 import pytest
 
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.scripting.scripts import Scripts
-from tests.unit.scripting.commands import MIB, Commands, Stop, TickingClock, run
+from tests.unit.scripting.commands import MIB, Commands, Stop, TickingClock, run, scripts_with
 
 MODIFICATIONS = r"""
 tostring = nil
@@ -32,7 +31,7 @@ getmetatable(redis).__index = nil
 
 @pytest.mark.parametrize("text", MODIFICATIONS)
 def test_globals_and_libraries_are_read_only(text: str) -> None:
-    scripts = Scripts(10_000, 16 * MIB, time.process_time)
+    scripts = scripts_with(16 * MIB)
     with pytest.raises(CommandError):
         run(text, scripts=scripts)
     after = "return {tostring(#KEYS), ('x'):rep(2), redis.call('GET', 'k'), type(rawget(_G, 'evil')), #string}"
@@ -41,7 +40,7 @@ def test_globals_and_libraries_are_read_only(text: str) -> None:
 
 def test_a_random_seed_lasts_for_one_script() -> None:
     def numbers(first: str) -> Reply:
-        scripts = Scripts(10_000, 16 * MIB, time.process_time)
+        scripts = scripts_with(16 * MIB)
         run(first, scripts=scripts)
         return run("return {math.random(1000), math.random(1000)}", scripts=scripts)
 
@@ -97,7 +96,7 @@ def test_scripts_cannot_reach_python_or_the_operating_system() -> None:
 def test_an_internal_exception_aborts_the_script_and_is_raised_unchanged(
     text: str, command: str, kind: type[Exception]
 ) -> None:
-    scripts = Scripts(10_000, 16 * MIB, time.process_time)
+    scripts = scripts_with(16 * MIB)
     call = Commands()
     with pytest.raises(kind):
         run(text.format(command), scripts=scripts, call=call)
@@ -120,7 +119,7 @@ def test_an_exception_from_the_clock_is_raised_unchanged() -> None:
 
 
 def test_a_script_cannot_run_another_script() -> None:
-    scripts = Scripts(10_000, 16 * MIB, time.process_time)
+    scripts = scripts_with(16 * MIB)
     inner = scripts.load(b"return 1")
     with pytest.raises(CommandError, match="This Redis command is not allowed from script"):
         scripts.run(
@@ -160,7 +159,7 @@ def test_line_breaks_in_statuses_and_errors_become_spaces() -> None:
 def test_command_arguments_arrive_unchanged() -> None:
     call = Commands()
     arguments = [b"%d" % number * (number % 7) for number in range(3_000)]
-    scripts = Scripts(10_000, 64 * MIB, time.process_time)
+    scripts = scripts_with(64 * MIB)
     text = scripts.load(
         b"redis.pcall('X', unpack(ARGV)) redis.pcall('Y', 1, 2.5, 1e20, '\\0\\255') return {#KEYS, #ARGV}"
     )

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import hashlib
-import time
 
 import pytest
 from redis.lock import Lock
 
 from kvnode.reply import CommandError
 from kvnode.scripting.scripts import SCRIPTS_MAX, Scripts
-from tests.unit.scripting.commands import MIB, Commands
+from tests.unit.scripting.commands import MIB, Commands, scripts_with
 
 RELEASE, EXTEND = Lock.LUA_RELEASE_SCRIPT.encode(), Lock.LUA_EXTEND_SCRIPT.encode()
 
 
 @pytest.fixture
 def scripts() -> Scripts:
-    return Scripts(10_000, 64 * MIB, time.process_time)
+    return scripts_with(64 * MIB)
 
 
 def test_a_script_is_cached_by_the_sha1_of_its_source(scripts: Scripts) -> None:

@@ -6,7 +6,6 @@ from itertools import product
 from random import Random
 
 import pytest
-import redis
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -15,8 +14,9 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.types.strings import IN_PLACE_BYTES
-from tests.beside_redis import answer, compare
 from tests.key_space import content
+from tests.support.comparison import compare_short_commands
+from tests.support.leader import answer
 
 EDGES = [0, 1, 2, IN_PLACE_BYTES - 1, IN_PLACE_BYTES, IN_PLACE_BYTES + 1, 64 * 1024 + 1]
 RUN = st.tuples(st.sampled_from([b"\0", b"\xff", b"\x12"]), st.sampled_from(EDGES))
@@ -111,21 +111,21 @@ def test_a_value_is_created_and_grows_as_one_change() -> None:
 def test_limits() -> None:
     evaluation = Evaluation(KeySpace(Limits(value_bytes_max=BITOP_BYTES_MAX)))
     last = 8 * BITOP_BYTES_MAX
-    too_long = f"ERR value is too long ({BITOP_BYTES_MAX + 1} bytes, the limit is {BITOP_BYTES_MAX}: value_bytes_max)"
+    too_long = f"-ERR value is too long ({BITOP_BYTES_MAX + 1} bytes, the limit is {BITOP_BYTES_MAX}: value_bytes_max)"
     assert ask(evaluation, b"SETBIT", b"k", last, 0) == too_long
     assert ask(evaluation, b"BITFIELD", b"k", b"SET", b"u1", last, 0) == too_long
     evaluation.set(b"k", bytes(BITOP_BYTES_MAX // 2))
     evaluation.set(b"short", b"1")
     assert ask(evaluation, b"BITOP", b"XOR", b"k", b"k", b"k") == BITOP_BYTES_MAX // 2
     assert ask(evaluation, b"BITOP", b"XOR", b"k", b"k", b"k", b"short") == (
-        f"ERR values are too long for BITOP ({BITOP_BYTES_MAX + 1} bytes, the limit is {BITOP_BYTES_MAX})"
+        f"-ERR values are too long for BITOP ({BITOP_BYTES_MAX + 1} bytes, the limit is {BITOP_BYTES_MAX})"
     )
     assert (
         ask(evaluation, b"BITOP", b"OR", b"k", *[b"short"] * 1_998)
-        == "ERR too many keys (the limit is 1997 source keys)"
+        == "-ERR too many keys (the limit is 1997 source keys)"
     )
     assert ask(evaluation, b"BITFIELD", b"k", *[b"GET", b"u1", b"0"] * 700) == (
-        "ERR too many operations (2102 arguments, the limit is 2000)"
+        "-ERR too many operations (2102 arguments, the limit is 2000)"
     )
 
 
@@ -139,7 +139,14 @@ def test_the_last_bit_that_a_value_may_have() -> None:
 
 # Beside Redis
 
-START = ["SET s 'hello world'", "SET e ''", "SETBIT b 30 1", "SETBIT ones 7 1", "BITFIELD ones SET u8 0 255"]
+START = [
+    "HSET h f v",
+    "SET s 'hello world'",
+    "SET e ''",
+    "SETBIT b 30 1",
+    "SETBIT ones 7 1",
+    "BITFIELD ones SET u8 0 255",
+]
 NUMBERS = ["0", "-1", "3", "-3", "-100", "9223372036854775808", "''"]
 UNITS = ["", "bit", "BYTE", "BITS"]
 FIELDS = ["u1", "i1", "u8", "i8", "i13", "i64", "u63"]
@@ -198,11 +205,12 @@ BAD = ["u0", "u64", "i65", "U8", "8", "''", "u08", "i-1"]
     ],
     ids=lambda requests: requests[0],
 )
-def test_as_redis_itself(redis_server: redis.Redis, requests: list[str]) -> None:
-    compare(redis_server, START + requests)
+def test_as_redis_itself(redis, requests: list[str]) -> None:
+    compare_short_commands(redis, START + requests)
 
 
-def test_thousands_of_bit_fields_as_redis_itself(redis_server: redis.Redis) -> None:
+@pytest.mark.system
+def test_thousands_of_bit_fields_as_redis_itself(live_redis) -> None:
     random = Random(1)
 
     def field() -> str:
@@ -214,4 +222,4 @@ def test_thousands_of_bit_fields_as_redis_itself(redis_server: redis.Redis) -> N
         )
 
     requests = [f"BITFIELD s {' '.join(field() for _ in range(5))}" for _ in range(2_000)]
-    compare(redis_server, [*requests, "GET s"])
+    compare_short_commands(live_redis, [*requests, "GET s"])

@@ -9,7 +9,7 @@ from kvnode.store.database import MERGE_SLICE
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.view import DETACHED, View
-from tests.evaluating import Leader, drain
+from tests.support.leader import Leader, drain
 
 VALUES = {
     "string": ["SET k v"],

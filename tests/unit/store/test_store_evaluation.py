@@ -2,76 +2,15 @@
 
 from __future__ import annotations
 
-import re
-from collections import deque
-from dataclasses import dataclass, field
-
-import msgpack
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.reply import CommandError, Reply, Status
-from kvnode.store.commands.table import resolve
-from kvnode.store.evaluation import Evaluation
+from kvnode.reply import Reply
 from kvnode.store.journal import OPEN
-from kvnode.store.keyspace import KeySpace
-from kvnode.store.limits import Limits
-from tests.key_space import committed_content, content
+from tests.unit.store.modeling import NUMBERS, Node, is_int64, request, request_on
 
-LIMITS = Limits(key_bytes_max=8, value_bytes_max=24)
-NUMBERS = [
-    b"0",
-    b"-1",
-    b"41",
-    b"9223372036854775807",
-    b"-9223372036854775808",
-    b"9223372036854775808",
-    b"01",
-    b" 1",
-    b"x",
-]
 KEY = st.sampled_from([b"a", b"b", b"c", b"too long a key"])
 VALUE = st.sampled_from([*NUMBERS, b"", b"text", b"a value of 24 bytes, yes", b"a value of 25 bytes, alas"])
-
-
-@dataclass
-class Node:
-    """A leader, and a follower that applies its records when the test says so."""
-
-    evaluation: Evaluation = field(default_factory=lambda: Evaluation(KeySpace(LIMITS)))
-    follower: KeySpace = field(default_factory=lambda: KeySpace(LIMITS))
-    records: deque[tuple[int, list]] = field(default_factory=deque)
-    last_seq: int = 0
-
-    def run(self, *args: bytes) -> Reply:
-        """Evaluate one command and say what the client would be told."""
-        command = resolve(list(args))
-        assert command.evaluate is not None
-        bookmark = len(self.evaluation.effects)
-        try:
-            reply = command.evaluate(self.evaluation, list(args))
-        except CommandError as error:
-            assert len(self.evaluation.effects) == bookmark, "refused after it had taken effect"
-            return repr(error)
-        self.evaluation.finish(bookmark)
-        assert len(self.evaluation.effects) - bookmark <= 1
-        return reply.text if isinstance(reply, Status) else reply
-
-    def seal(self) -> None:
-        if self.evaluation.effects:
-            self.last_seq += len(self.evaluation.effects)
-            self.records.append((self.last_seq, msgpack.packb(self.evaluation.mark_logged(self.last_seq))))
-
-    def apply_one(self) -> None:
-        if self.records:
-            seq, record = self.records.popleft()
-            self.follower.apply(msgpack.unpackb(record, use_list=False))
-            self.evaluation.journal.commit(seq)
-            assert committed_content(self.evaluation) == content(self.follower)
-
-
-def is_int64(text: bytes) -> bool:
-    return bool(re.fullmatch(rb"0|-?[1-9][0-9]*", text)) and -(2**63) <= int(text) < 2**63
 
 
 class Model:
@@ -185,18 +124,6 @@ class Model:
         if len(key) > 8:
             return f"-ERR key is too long ({len(key)} bytes, the limit is 8: key_bytes_max)"
         return None
-
-
-def request(name: bytes, *args: st.SearchStrategy[bytes]) -> st.SearchStrategy[list[bytes]]:
-    return st.tuples(st.just(name), *args).map(list)
-
-
-def request_on(name: bytes, *args: st.SearchStrategy[bytes]) -> st.SearchStrategy[list[bytes]]:
-    """A request on one key or several."""
-    several = st.lists(st.tuples(*args), min_size=1, max_size=3).map(
-        lambda groups: [arg for group in groups for arg in group]
-    )
-    return several.map(lambda args: [name, *args])
 
 
 OPTIONS = st.lists(st.sampled_from([b"NX", b"XX", b"GET"]), max_size=2)

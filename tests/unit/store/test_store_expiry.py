@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.evaluating import Leader
+from tests.support.leader import Leader
 
 NOW_MS = 1_000_000
 TIMES = st.integers(-2, 3)

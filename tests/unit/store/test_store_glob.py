@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from random import Random
 
 import pytest
-import redis
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -75,16 +74,15 @@ def test_as_redis(pattern: bytes, expected: list[bytes], others: list[bytes]) ->
     assert matching(pattern, expected + others) == expected
 
 
-def test_thousands_of_random_patterns_as_redis_itself(redis_server: redis.Redis) -> None:
+@pytest.mark.system
+def test_thousands_of_random_patterns_as_redis_itself(live_redis) -> None:
     random = Random(1)
     keys = [b"", *{bytes(random.choices(LETTERS, k=random.randrange(1, 7))) for _ in range(200)}]
     patterns = [bytes(random.choices(LETTERS, k=random.randrange(12))) for _ in range(2_000)]
-    redis_server.mset(dict.fromkeys(keys, b""))
-    pipeline = redis_server.pipeline(transaction=False)
+    for key in keys:
+        live_redis.prepare("SET", key, "")
     for pattern in patterns:
-        pipeline.keys(pattern)
-    for pattern, found in zip(patterns, pipeline.execute(), strict=True):
-        assert set(matching(pattern, keys)) == set(found), pattern
+        assert set(matching(pattern, keys)) == set(live_redis.ask("KEYS", pattern)), pattern
 
 
 @given(st.text("ab*?", max_size=8), st.text("ab", min_size=1, max_size=8))

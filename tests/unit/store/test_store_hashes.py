@@ -21,8 +21,9 @@ from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.tables import PACKED_COUNT_MAX
 from kvnode.store.view import View
 from tests.key_space import committed_content, content
-from tests.unit.store.test_store_evaluation import LIMITS, NUMBERS, Node, is_int64, request, request_on
-from tests.unit.store.test_store_scans import finish
+from tests.support import forms
+from tests.support.leader import drain
+from tests.unit.store.modeling import LIMITS, NUMBERS, Node, is_int64, request, request_on
 
 MANY = {b"%d" % number: b"v%d" % number for number in range(5 * SPREAD_MIN)}
 
@@ -43,7 +44,7 @@ def evaluate(view: Any, *args: bytes) -> Any:
 def ask(view: Any, *args: bytes) -> Any:
     """The reply, however long it takes."""
     reply = evaluate(view, *args)
-    return plain(finish(reply) if isinstance(reply, Generator) else reply)
+    return plain(drain(reply) if isinstance(reply, Generator) else reply)
 
 
 def plain(reply: Any) -> Any:
@@ -192,7 +193,7 @@ def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> 
             case args:
                 reply = node.run(*args)
                 if isinstance(reply, Generator):
-                    reply = finish(evaluate(node.evaluation, *args))
+                    reply = drain(evaluate(node.evaluation, *args))
                 assert plain(reply) == model.run(*args)
         for key in (b"a", b"large"):
             there = logged[0].get(key, {})
@@ -246,7 +247,7 @@ def test_the_order_in_which_fields_came_does_not_matter() -> None:
     one, other = store_of(MANY), store_of(dict(reversed(MANY.items())))
     assert ask(one, b"HGETALL", b"h") == ask(other, b"HGETALL", b"h") == MANY
     assert scan_all(one, b"h", b"COUNT", b"100") == scan_all(other, b"h", b"COUNT", b"100")
-    assert finish(digest(one)) == finish(digest(other))
+    assert drain(digest(one)) == drain(digest(other))
 
 
 @pytest.mark.parametrize("count", [2, PACKED_COUNT_MAX, PACKED_COUNT_MAX + 1, SPREAD_MIN, SPREAD_MIN + 1, len(MANY)])
@@ -270,7 +271,7 @@ def test_a_large_hash_is_read_in_slices_as_of_one_moment(name: bytes) -> None:
     next(reading)
     view.keyspace.apply([("DEL", b"h"), ("HSET", b"h", b"later", b"")])
     expected = {b"HGETALL": words(MANY), b"HKEYS": [*MANY], b"HVALS": [*MANY.values()]}
-    reply = finish(reading)
+    reply = drain(reading)
     assert sorted(reply.flat if isinstance(reply, Pairs) else reply) == sorted(expected[name])
     assert not view.keyspace.db.snapshots
     assert isinstance(evaluate(view, name, b"h"), Pairs | list), "a small one is read at once"
@@ -282,7 +283,7 @@ def test_requests_with_very_many_words_go_in_slices() -> None:
     def run(*args: bytes) -> Reply:
         command = resolve(list(args))
         assert command.is_wide(list(args))
-        return finish(command.in_slices(evaluation, list(args)))
+        return drain(command.in_slices(evaluation, list(args)))
 
     assert run(b"HSET", b"h", *words(MANY), b"0", b"again") == len(MANY)
     assert run(b"HMGET", b"h", *MANY) == [b"again", *list(MANY.values())[1:]]
@@ -301,7 +302,7 @@ def test_replies_have_a_size_limit(name: bytes, fields: dict[bytes, bytes]) -> N
 # HSCAN
 
 
-@settings(max_examples=20)
+@settings(max_examples=forms.size(3, 20))
 @given(st.sets(st.sampled_from(list(MANY)), max_size=20), st.integers(300, 3_000), st.booleans())
 def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], count: int, moves: bool) -> None:
     """While others come and go, also by thousands, and are not committed; and if it goes on at another node."""

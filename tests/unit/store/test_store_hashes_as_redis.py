@@ -2,20 +2,9 @@
 
 from __future__ import annotations
 
-import shlex
-import socket
-from collections.abc import Generator
-from contextlib import closing
-
-import hiredis
 import pytest
-import redis
 
-from kvnode.net.replies import encode
-from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.table import resolve
-from kvnode.store.evaluation import Evaluation
-from kvnode.store.keyspace import KeySpace
+from tests.support.comparison import compare_short_commands
 
 UNORDERED = ("HGETALL", "HKEYS", "HVALS", "HSCAN", "HRANDFIELD")
 
@@ -201,53 +190,6 @@ HLEN h
 """
 
 
-class Server:
-    """One connection, which tells the bytes of each reply."""
-
-    def __init__(self, path: str, protocol: int) -> None:
-        self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.connect(path)
-        self.run([b"HELLO", b"%d" % protocol])
-        self.run([b"FLUSHALL"])
-
-    def close(self) -> None:
-        self._socket.close()
-
-    def run(self, args: list[bytes]) -> bytes:
-        self._socket.sendall(hiredis.pack_command(tuple(args)))
-        reader = hiredis.Reader(notEnoughData=self)
-        data = b""
-        while reader.gets() is self:
-            received = self._socket.recv(65536)
-            assert received
-            reader.feed(received)
-            data += received
-        return data
-
-
-def run(evaluation: Evaluation, args: list[bytes]) -> Reply:
-    try:
-        command = resolve(args)
-        assert command.evaluate is not None
-        reply = command.evaluate(evaluation, args)
-    except CommandError as error:
-        return error
-    assert not isinstance(reply, Generator)
-    return reply
-
-
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_the_bytes_are_those_of_redis(redis_server: redis.Redis, protocol: int) -> None:
-    path = redis_server.connection_pool.connection_kwargs["path"]
-    evaluation = Evaluation(KeySpace())
-    different = []
-    with closing(Server(path, protocol)) as server:
-        for request in REQUESTS.strip().splitlines():
-            args = [word.encode() for word in shlex.split(request)]
-            expected, reply = server.run(args), encode(run(evaluation, args), protocol)
-            is_equal = reply == expected
-            if args[0].decode() in UNORDERED:
-                is_equal = sorted(reply.split(b"\r\n")) == sorted(expected.split(b"\r\n"))
-            if not is_equal:
-                different.append((request, expected, reply))
-    assert different == []
+def test_the_bytes_are_those_of_redis(redis, protocol):
+    compare_short_commands(redis, REQUESTS, protocol, UNORDERED)

@@ -17,8 +17,9 @@ from kvnode.store.types.registry import TYPES, effects_of, type_name
 from kvnode.store.types.strings import IN_PLACE_BYTES, STRING
 from kvnode.store.types.tables import PACKED_BYTES_MAX, PACKED_COUNT_MAX
 from kvnode.store.view import View, indexed
-from tests.evaluating import drain
 from tests.key_space import content
+from tests.support.forms import size
+from tests.support.leader import drain
 
 KEYS = [b"a", b"b", b"c"]
 NUMBERS = [0, 1, 15]
@@ -100,7 +101,7 @@ def run_command(random: Random, evaluation: Evaluation) -> None:
     evaluation.finish(first)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(size(4, 20)))
 def test_a_rollback_restores_the_state_of_the_remaining_log(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
     monkeypatch.setattr("kvnode.store.evaluation.UNDO_SLICE", 7)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from itertools import product
 from typing import Any
 
@@ -23,8 +22,11 @@ from kvnode.store.types.hashes import HASH
 from kvnode.store.types.registry import effects_of
 from kvnode.store.types.strings import IN_PLACE_BYTES
 from kvnode.store.view import View
-from tests.evaluating import Leader, Redis, drain, running_redis
 from tests.key_space import content
+from tests.support.comparison import NOW_MS
+from tests.support.leader import Leader, drain
+from tests.support.recorded_redis import label_of
+from tests.support.redis_server import Connection
 
 NOT_OURS = "-ERR DUMP payload version or checksum are wrong"
 REPLACING = ("RENAME", "COPY REPLACE", "RESTORE")
@@ -76,42 +78,51 @@ REQUESTS = [
     *(line.split() for line in ON_KEYS.strip().replace("\n", "|").split("|")),
 ]  # fmt: skip
 NEAR = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
+IDLE_TIME = ["OBJECT", "IDLETIME", "string"]
 VALUES = {"string": b"text", "number": b"12", "long": b"x" * 45, "goes": b"soon"}
 
 
-@pytest.fixture(scope="module")
-def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Redis]:
-    with running_redis(tmp_path_factory.mktemp("redis")) as found:
-        yield found
+def reply_from(server: Connection | Leader, request: list[str], now_ms: int) -> Any:
+    """Create the keys, and send the request. `$key` stands for the server's own dump of that key."""
+    for key, value in VALUES.items():
+        assert server.ask("SET", key, value) == b"OK"
+    assert server.ask("HSET", "hash", "b", "2", "a", "1") == 2
+    assert server.ask("PEXPIREAT", "goes", now_ms + SOON_MS) == 1
+    return server.ask(*(server.ask("DUMP", word[1:]) if word[0:1] == "$" else word for word in request))
 
 
-def test_hundreds_of_requests_as_redis_itself(redis: Redis) -> None:
+def reset(redis: Connection) -> int:
+    """Delete all keys, and return the server's time in milliseconds."""
+    redis.prepare("FLUSHALL")
+    seconds, microseconds = map(int, redis.ask("TIME"))
+    return seconds * 1000 + microseconds // 1000
+
+
+def test_replies_without_a_time_equal_those_of_redis(redis) -> None:
+    for request in REQUESTS:
+        if request != IDLE_TIME and not (request[0] in NEAR and "goes" in request):
+            leader = Leader()
+            leader.keyspace.now_ms = NOW_MS
+            theirs = redis.observe(label_of(*request), lambda server, it=request: reply_from(server, it, reset(server)))
+            assert reply_from(leader, request, NOW_MS) == theirs, request
+
+
+@pytest.mark.system
+def test_hundreds_of_requests_as_redis_itself(live_redis: Connection) -> None:
     """Replies, and what the keys are afterwards."""
     assert len(REQUESTS) > 250
     for request in REQUESTS:
         leader = Leader()
-        seconds, microseconds = map(int, redis.ask("TIME"))
-        now_ms = leader.keyspace.now_ms = seconds * 1000 + microseconds // 1000
-        redis.ask("FLUSHALL")
-        for key, value in VALUES.items():
-            assert redis.ask("SET", key, value) == leader.ask("SET", key, value) == b"OK"
-        redis.ask("HSET", "hash", "b", "2", "a", "1")
-        leader.evaluation.do("HSET", b"hash", b"b", b"2", b"a", b"1")
-        for asked in (redis, leader):
-            assert asked.ask("PEXPIREAT", "goes", b"%d" % (now_ms + SOON_MS)) == 1
-        replies = [
-            asked.ask(*(asked.ask("DUMP", word[1:]) if word[0:1] == "$" else word for word in request))
-            for asked in (redis, leader)
-        ]
-        theirs, ours = replies
+        now_ms = leader.keyspace.now_ms = reset(live_redis)
+        theirs, ours = (reply_from(server, request, now_ms) for server in (live_redis, leader))
         if request[0] in NEAR:
             assert is_near(theirs, ours, NEAR[request[0]]), request
-        elif request == ["OBJECT", "IDLETIME", "string"]:  # Redis counts whole seconds, and one may just have ended.
+        elif request == IDLE_TIME:  # Redis counts whole seconds, and one may just have ended.
             assert (ours, type(theirs)) == (0, int)
         else:
             assert theirs == ours, request
         leader.commit()
-        assert contents_differ(redis, leader) == [], request
+        assert contents_differ(live_redis, leader) == [], request
 
 
 def is_near(theirs: Any, ours: Any, tolerance: int) -> bool:
@@ -120,7 +131,7 @@ def is_near(theirs: Any, ours: Any, tolerance: int) -> bool:
     return bool(theirs == ours)
 
 
-def contents_differ(redis: Redis, leader: Leader) -> list[Any]:
+def contents_differ(redis: Connection, leader: Leader) -> list[Any]:
     found = []
     for number in (1, 0):
         redis.ask("SELECT", number)
@@ -129,7 +140,7 @@ def contents_differ(redis: Redis, leader: Leader) -> list[Any]:
     return found
 
 
-def database_differs(redis: Redis, ours: dict[bytes, Any]) -> list[Any]:
+def database_differs(redis: Connection, ours: dict[bytes, Any]) -> list[Any]:
     found = [] if sorted(redis.ask("KEYS", "*")) == sorted(ours) else [(redis.ask("KEYS", "*"), ours)]
     for key, (value, deadline) in ours.items():
         if isinstance(value, dict):
@@ -144,16 +155,15 @@ def database_differs(redis: Redis, ours: dict[bytes, Any]) -> list[Any]:
 
 @pytest.mark.parametrize("count", [1, 512, 513])
 @pytest.mark.parametrize("field_bytes", [64, 65])
-def test_encoding_of_hashes_as_redis(redis: Redis, count: int, field_bytes: int) -> None:
+def test_encoding_of_hashes_as_redis(redis, count: int, field_bytes: int) -> None:
     fields = [field for n in range(count) for field in (b"%d" % n, b"v" * field_bytes)]
     leader = Leader()
     leader.evaluation.do("HSET", b"h", *fields)
-    redis.ask("DEL", "h")
-    redis.ask("HSET", "h", *fields)
+    redis.prepare("HSET", "h", *fields)
     assert leader.ask("OBJECT", "ENCODING", "h") == redis.ask("OBJECT", "ENCODING", "h")
 
 
-def test_redis_and_we_refuse_each_others_dumps(redis: Redis) -> None:
+def test_redis_and_we_refuse_each_others_dumps(redis) -> None:
     leader = Leader()
     for asked, other in ((redis, leader), (leader, redis)):
         asked.ask("SET", "dumped", "text")
@@ -317,6 +327,7 @@ def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
 # Limits
 
 
+@pytest.mark.system
 def test_what_is_too_much_for_one_command() -> None:
     leader = with_hash(ELEMENTS_MAX + 1)
     text = f"-ERR value has too many elements ({ELEMENTS_MAX + 1}, the limit for this command is {ELEMENTS_MAX})"

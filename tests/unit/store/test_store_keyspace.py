@@ -15,7 +15,7 @@ from kvnode.store.database import MERGE_SLICE_BYTES, UNMERGED_SPARE
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import FREE_BYTES_SHIFT, FREE_SLICE, SPREAD_MIN, free_some
 from kvnode.store.view import Snapshot, View, indexed
-from tests.evaluating import drain
+from tests.support.leader import drain
 
 FREE_SLICE_BYTES = FREE_SLICE << FREE_BYTES_SHIFT
 NAMES = [b"", b"a", b"b", b"c", b"c\0", b"\xff"]

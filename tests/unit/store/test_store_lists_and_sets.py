@@ -16,21 +16,20 @@ from kvnode.store.limits import Limits
 from kvnode.store.sequence import Deque
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.view import DETACHED
-from tests.evaluating import Leader, drain
-from tests.side_by_side import assert_state_is_reproducible, execute, start, words
+from tests.support.leader import Leader, drain, words
 
 
 def after(*requests, limits=None):
     leader = Leader(limits or Limits())
     for request in requests:
-        reply = execute(leader, *(request.split() if isinstance(request, str) else request))
+        reply = leader.execute(*(request.split() if isinstance(request, str) else request))
         assert not isinstance(reply, CommandError), reply
     leader.log()
     return leader
 
 
 def effects_of(leader, request):
-    execute(leader, *request.split())
+    leader.execute(*request.split())
     return [effect for entry in leader.log() for effect in (entry[1] if entry[0] == "TX" else [entry])]
 
 
@@ -61,14 +60,14 @@ def test_effects_record_the_result(request_, effects):
 @pytest.mark.parametrize("request_", ["RPOPLPUSH l l", "LMOVE l l LEFT LEFT", "BLMOVE l l LEFT RIGHT 0"])
 def test_rotating_one_element_keeps_the_expiry_time(request_):
     leader = after("RPUSH l a", "PEXPIRE l 5000", request_)
-    assert execute(leader, "PTTL", "l") == 5000
-    assert_state_is_reproducible(leader)
+    assert leader.execute("PTTL", "l") == 5000
+    leader.assert_state_is_reproducible()
 
 
 @pytest.mark.parametrize("request_", ["RPOPLPUSH l s", "SMOVE s l a"])
 def test_a_move_to_another_type_changes_nothing(request_):
     leader = after("RPUSH l a", "SADD s a")
-    assert execute(leader, *request_.split()).text.startswith("WRONGTYPE")
+    assert leader.execute(*request_.split()).text.startswith("WRONGTYPE")
     assert leader.log() == []
 
 
@@ -77,15 +76,15 @@ def test_a_move_to_another_type_changes_nothing(request_):
 )
 def test_dump_and_restore_reproduce_the_value(create):
     leader = after(create)
-    execute(leader, "RESTORE", "r", 0, execute(leader, "DUMP", "k"))
+    leader.execute("RESTORE", "r", 0, leader.execute("DUMP", "k"))
     assert leader.content()[b"r"] == leader.content()[b"k"]
-    assert execute(leader, "MEMORY", "USAGE", "r") == execute(leader, "MEMORY", "USAGE", "k")
-    assert_state_is_reproducible(leader)
+    assert leader.execute("MEMORY", "USAGE", "r") == leader.execute("MEMORY", "USAGE", "k")
+    leader.assert_state_is_reproducible()
 
 
 def test_the_order_of_members_depends_on_the_members_alone():
-    assert execute(after("SADD s b c a"), "SMEMBERS", "s").items == [b"a", b"b", b"c"]
-    assert execute(after("SADD s 10 -1 9"), "SMEMBERS", "s").items == [b"-1", b"9", b"10"]
+    assert after("SADD s b c a").execute("SMEMBERS", "s").items == [b"a", b"b", b"c"]
+    assert after("SADD s 10 -1 9").execute("SMEMBERS", "s").items == [b"-1", b"9", b"10"]
 
 
 def test_a_blocking_command_waits_for_its_source_keys():
@@ -131,12 +130,12 @@ def test_a_request_over_a_limit_changes_nothing(request_):
     large = " ".join(letter * 50 for letter in "xyz")
     limits = Limits(key_bytes_max=7, value_bytes_max=50, reply_bytes_max=99)
     leader = after(f"RPUSH l a {large}", f"SADD s a {large}", "RPUSH numbers 1 2 3 4 5 6 7", limits=limits)
-    assert "the limit" in execute(leader, *request_.split()).text
+    assert "the limit" in leader.execute(*request_.split()).text
     assert leader.log() == []
 
 
 def test_a_huge_negative_count_is_refused():
-    assert "must be at least" in execute(after("SADD s a"), "SRANDMEMBER", "s", -(10**12)).text
+    assert "must be at least" in after("SADD s a").execute("SRANDMEMBER", "s", -(10**12)).text
 
 
 # Slices
@@ -150,47 +149,47 @@ def long_list():
 def test_commands_near_the_ends_of_a_long_list_run_at_once(long_list):
     near_tail = SEARCH_SLICE + 90
     for request in ("LREM l 1 5", f"LREM l -1 {near_tail}", "LRANGE l -100 -1", "LTRIM l 2 -3", "LPOS l 7"):
-        assert not isinstance(start(long_list, *request.split()), Generator), request
-    assert execute(long_list, "LLEN", "l") == SEARCH_SLICE + 94
+        assert not isinstance(long_list.start(*request.split()), Generator), request
+    assert long_list.execute("LLEN", "l") == SEARCH_SLICE + 94
 
 
 def test_a_long_search_is_not_affected_by_later_writes(long_list):
-    reading = start(long_list, "LPOS", "l", SEARCH_SLICE + 50)
+    reading = long_list.start("LPOS", "l", SEARCH_SLICE + 50)
     assert next(reading) == DETACHED
-    execute(long_list, "LPOP", "l", 10)
+    long_list.execute("LPOP", "l", 10)
     assert drain(reading) == SEARCH_SLICE + 50
 
 
 @pytest.mark.parametrize("request_", ["SMEMBERS a", "SUNION a b", "SINTER a b", "SDIFF a b", "SORT_RO a GET w*"])
 def test_a_long_read_of_several_keys_sees_one_moment(request_):
     leader = after(["SADD", "a", *range(3 * WORK_SLICE)], ["SADD", "b", *range(100, 2 * WORK_SLICE)], "SET w1 old")
-    expected = repr(execute(leader, *request_.split()))
-    reading = start(leader, *request_.split())
+    expected = repr(leader.execute(*request_.split()))
+    reading = leader.start(*request_.split())
     assert next(reading) == DETACHED
-    execute(leader, "SPOP", "a", 1_000)
-    execute(leader, "SADD", "b", *range(-100, 100))
-    execute(leader, "SET", "w1", "new")
+    leader.execute("SPOP", "a", 1_000)
+    leader.execute("SADD", "b", *range(-100, 100))
+    leader.execute("SET", "w1", "new")
     is_same = repr(drain(reading)) == expected  # pytest would take long to show the difference
     assert is_same
 
 
 def test_a_store_of_few_large_members_changes_nothing_before_it_runs_in_slices():
     leader = after(["SADD", "s", *(letter * 600_000 for letter in "ab")], "SET target old")
-    reading = start(leader, "SUNIONSTORE", "target", "s")
+    reading = leader.start("SUNIONSTORE", "target", "s")
     assert leader.log() == []
     assert drain(reading) == 2
 
 
 def test_a_large_pop_returns_distinct_members_and_removes_exactly_those():
     leader = after(["SADD", "s", *range(3_000)])
-    popped = execute(leader, "SPOP", "s", 2_990).items
-    assert sorted(popped + execute(leader, "SMEMBERS", "s").items, key=int) == words(*range(3_000))
-    assert_state_is_reproducible(leader)
+    popped = leader.execute("SPOP", "s", 2_990).items
+    assert sorted(popped + leader.execute("SMEMBERS", "s").items, key=int) == words(*range(3_000))
+    leader.assert_state_is_reproducible()
 
 
 @pytest.mark.parametrize("count", [900, -900, 1_400, -1_400, 2_900])
 def test_random_members_are_distinct_unless_the_count_is_negative(count):
-    picked = execute(after(["SADD", "s", *range(3_000)]), "SRANDMEMBER", "s", count)
+    picked = after(["SADD", "s", *range(3_000)]).execute("SRANDMEMBER", "s", count)
     assert len(picked) == abs(count)
     assert set(picked) <= set(words(*range(3_000)))
     assert (len(set(picked)) == len(picked)) == (count > 0)
@@ -198,13 +197,13 @@ def test_random_members_are_distinct_unless_the_count_is_negative(count):
 
 def test_a_difference_that_shrinks_a_large_set_to_a_few_members():
     leader = after(["SADD", "a", *range(3_000)], ["SADD", "b", *range(5, 4_000)])
-    assert execute(leader, "SDIFF", "a", "b").items == words(*range(5))
+    assert leader.execute("SDIFF", "a", "b").items == words(*range(5))
 
 
 def test_a_scan_of_a_large_set_returns_each_member_once():
     leader, cursor, found = after(["SADD", "s", *range(2_500)]), None, []
     while cursor != b"0":
-        cursor, page = execute(leader, "SSCAN", "s", cursor or 0, "COUNT", 300)
+        cursor, page = leader.execute("SSCAN", "s", cursor or 0, "COUNT", 300)
         assert len(page) <= 300
         found += page
     assert sorted(found, key=int) == words(*range(2_500))

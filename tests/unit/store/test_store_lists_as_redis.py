@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import pytest
 
-from tests.side_by_side import SideBySide, assert_state_is_reproducible
-from tests.unit.store.test_store_hashes_as_redis import Server
+from tests.support.comparison import Comparison
 
 # Redis would block on a missing key, so the blocking commands here all find an element or fail.
 REQUESTS = """
@@ -68,12 +65,6 @@ LRANGE n 0 -1
 EXTREMES = [2**63 - 1, 1 - 2**63, -(2**63), 2**63, "x", "01", ""]
 
 
-@pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
-def both(redis_server, request):
-    with closing(Server(redis_server.connection_pool.connection_kwargs["path"], request.param)) as server:
-        yield SideBySide(server, request.param)
-
-
 def random_request(random):
     def key():
         return random.choice(["a"] * 6 + ["b"] * 3 + ["text"])
@@ -109,17 +100,22 @@ def random_request(random):
     )
 
 
-def test_listed_requests(both):
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_listed_requests(redis, protocol):
+    both = Comparison(redis, protocol)
     both.compare_lines(REQUESTS)
 
 
-def test_random_requests(both):
+@pytest.mark.system
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_random_requests(live_redis, protocol):
+    both = Comparison(live_redis, protocol)
     both.compare("SET", "text", "abc")
     both.compare_random(random_request, 3_000)
 
 
-@pytest.mark.parametrize("both", [2], indirect=True)
-def test_commands_that_run_in_slices(both):
+def test_commands_that_run_in_slices(redis):
+    both = Comparison(redis)
     both.compare("RPUSH", "l", *(i % 7 if i % 1_000 else f"mark{i}" for i in range(60_000)))
     both.compare("LPUSHX", "l", *range(2_500))
     both.compare("RPUSHX", "none", *range(2_500))
@@ -147,4 +143,4 @@ def test_commands_that_run_in_slices(both):
     both.compare("LREM", "same", 0, "x")
     both.compare("LPOP", "l", 10**9)
     both.compare("EXISTS", "l", "same")
-    assert_state_is_reproducible(both.leader)
+    both.leader.assert_state_is_reproducible()

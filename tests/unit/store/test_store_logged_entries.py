@@ -3,7 +3,7 @@
 import pytest
 
 from kvnode.store.types.strings import IN_PLACE_BYTES
-from tests.evaluating import Leader
+from tests.support.leader import Leader
 
 
 @pytest.mark.parametrize("old_value", [b"a", b"a" * 2 * IN_PLACE_BYTES], ids=["short", "long"])

@@ -15,7 +15,7 @@ from kvnode.store.journal import OPEN
 from kvnode.store.table import FREE_SLICE, SPREAD_MIN
 from kvnode.store.types.registry import effects_of
 from kvnode.store.view import DETACHED, READ_SLICE, Snapshot, View
-from tests.evaluating import Leader, drain
+from tests.support.leader import Leader, drain
 
 
 def hset(count: int) -> tuple[Any, ...]:

@@ -16,7 +16,8 @@ from kvnode.store.limits import Limits
 from kvnode.store.scan_order import PLACES, UPDATE_SLICE, place_of
 from kvnode.store.table import SPREAD_MIN, free_some
 from kvnode.store.view import DETACHED, View
-from tests.unit.store.test_store_scans import begin, finish, refusal, run, view_of
+from tests.support.leader import drain
+from tests.unit.store.whole_reads import begin, refusal, run, view_of
 
 MANY = [b"%06d" % number for number in range(7_000)]  # several slices
 
@@ -176,7 +177,7 @@ def test_a_scan_does_not_wait_for_other_long_reads() -> None:
         pass  # The index is being updated.
     view.keyspace.apply([("SET", b"new", b""), ("DEL", MANY[0])])
     assert sorted(scan_all(view, b"COUNT", b"1000")) == [*MANY[1:], b"new"]
-    assert finish(keys) == MANY
+    assert drain(keys) == MANY
 
 
 def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None:
@@ -185,7 +186,7 @@ def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None
     for _ in range(len(MANY) // UPDATE_SLICE - 1):
         assert next(scanning) != DETACHED, "the scan still reads the live keys"
     view.keyspace.apply([("SET", b"new", b"")])
-    assert b"new" in finish(scanning)[1]
+    assert b"new" in drain(scanning)[1]
 
 
 def test_before_its_time_is_up_a_scan_answers_with_nothing_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -226,7 +227,7 @@ def test_when_nobody_scans_any_more_the_order_is_given_up() -> None:
     for number in range(SPREAD_MIN + len(MANY)):
         view.keyspace.apply([("SET", b"other", b""), ("DEL", b"other")])
         if number % 1000 == 0:
-            finish(begin(view, b"RANGE", b"-", b"+", b"LIMIT", b"0"))
+            drain(begin(view, b"RANGE", b"-", b"+", b"LIMIT", b"0"))
     assert view.keyspace.db._order is None
     assert sorted(scan_all(view, b"COUNT", b"1000")) == MANY
 

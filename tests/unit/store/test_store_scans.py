@@ -2,53 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from hashlib import blake2b
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import Reply
 from kvnode.store.commands.table import resolve
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.types.interface import DIGEST_SLICE_BYTES
 from kvnode.store.view import View
-
-
-def view_of(*keys: bytes, limits: Limits | None = None) -> View:
-    view = View(KeySpace(limits) if limits else KeySpace())
-    view.keyspace.apply([("SET", key, b"value of " + key) for key in keys])
-    return view
-
-
-def begin(view: View, *args: bytes) -> Generator[None, None, Reply]:
-    command = resolve(list(args))
-    assert command.whole
-    assert command.evaluate is not None
-    reading = command.evaluate(view, list(args))
-    assert isinstance(reading, Generator)
-    return reading
-
-
-def run(view: View, *args: bytes) -> Reply:
-    return finish(begin(view, *args))
-
-
-def finish(reading: Generator[None, None, Reply]) -> Reply:
-    while True:
-        try:
-            next(reading)
-        except StopIteration as stop:
-            return stop.value
-
-
-def refusal(view: View, *args: bytes) -> str:
-    with pytest.raises(CommandError) as error:
-        run(view, *args)
-    return error.value.text
+from tests.support.leader import drain
+from tests.unit.store.whole_reads import begin, refusal, run, view_of
 
 
 def has_snapshot(view: View) -> bool:
@@ -124,7 +92,7 @@ def test_a_long_read_shows_one_moment(args: tuple[bytes, ...]) -> None:
     next(reading)
     view.keyspace.apply([("FLUSHALL",), ("SET", b"000", b"later")])
     view.keyspace.free_some()
-    assert finish(reading) == expected
+    assert drain(reading) == expected
     assert run(view, b"KEYS", b"*") == [b"000"]
 
 
@@ -147,7 +115,7 @@ def test_replies_have_a_size_limit(args: tuple[bytes, ...]) -> None:
 
 
 def digest_of(keyspace: KeySpace) -> Reply:
-    return finish(digest(View(keyspace)))
+    return drain(digest(View(keyspace)))
 
 
 def test_the_digest_knows_content_not_history() -> None:

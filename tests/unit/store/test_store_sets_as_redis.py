@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import pytest
 
-from tests.side_by_side import SideBySide, assert_state_is_reproducible
-from tests.unit.store.test_store_hashes_as_redis import Server
+from tests.support.comparison import Comparison
 
 UNORDERED = ("SMEMBERS", "SUNION", "SINTER", "SDIFF", "SPOP", "SRANDMEMBER", "SSCAN")
 
@@ -118,12 +115,6 @@ SORT nan
 """
 
 
-@pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
-def both(redis_server, request):
-    with closing(Server(redis_server.connection_pool.connection_kwargs["path"], request.param)) as server:
-        yield SideBySide(server, request.param, UNORDERED)
-
-
 def random_set_request(random):
     def keys(count=0):
         return random.choices(["a", "b", "c"] * 6 + ["none", "text"], k=count or random.randint(1, 3))
@@ -168,22 +159,36 @@ def random_sort_request(random):
     )
 
 
-def test_listed_set_requests(both):
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_listed_set_requests(redis, protocol):
+    both = Comparison(redis, protocol, UNORDERED)
     both.compare_lines(SET_REQUESTS)
 
 
-def test_random_set_requests(both):
+@pytest.mark.system
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_random_set_requests(live_redis, protocol):
+    both = Comparison(live_redis, protocol, UNORDERED)
     both.compare("SET", "text", "abc")
     both.compare_random(random_set_request, 2_000)
 
 
-def test_sort(both):
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_sort(redis, protocol):
+    both = Comparison(redis, protocol, UNORDERED)
+    both.compare_lines(SORT_REQUESTS)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_random_sort_requests(live_redis, protocol):
+    both = Comparison(live_redis, protocol, UNORDERED)
     both.compare_lines(SORT_REQUESTS)
     both.compare_random(random_sort_request, 1_500)
 
 
-@pytest.mark.parametrize("both", [2], indirect=True)
-def test_commands_that_run_in_slices(both):
+def test_commands_that_run_in_slices(redis):
+    both = Comparison(redis, unordered=UNORDERED)
     both.compare("SADD", "a", *range(12_000))
     both.compare("SADD", "b", *range(5_000, 20_000, 2))
     both.compare("SMISMEMBER", "b", *range(4_000, 7_000))
@@ -205,4 +210,4 @@ def test_commands_that_run_in_slices(both):
         SPOP b 100000
         EXISTS b
     """)
-    assert_state_is_reproducible(both.leader)
+    both.leader.assert_state_is_reproducible()

@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.invariant import InvariantError
 from kvnode.net.replies import encode
-from kvnode.store.commands.running import evaluation_of, run
+from kvnode.store.commands.running import run
 from kvnode.store.commands.table import resolve
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
@@ -18,8 +18,9 @@ from kvnode.store.table import free_some
 from kvnode.store.types.registry import effects_of
 from kvnode.store.types.sorted_sets import SORTED_SET, SortedSet
 from kvnode.store.view import DETACHED
-from tests.evaluating import Leader, drain
-from tests.unit.store.test_store_hashes_as_redis import Server
+from tests.support.forms import size
+from tests.support.leader import Leader, drain
+from tests.support.recorded_redis import abbreviated, label_of
 
 LARGE = 5_000
 
@@ -37,8 +38,7 @@ def filled(count=LARGE):
 
 
 def start(leader, request):
-    args = request.encode().split()
-    reading = resolve(args).evaluate(leader.evaluation, args)
+    reading = leader.start(*request.split())
     assert isinstance(reading, Generator)
     return reading
 
@@ -109,7 +109,7 @@ def test_copies_change_and_are_freed_independently():
     pairs = [(SortedSet(garbage), model)]
     for name, score in model.items():
         pairs[0][0].put(name, score)
-    for round_ in range(30):
+    for round_ in range(size(8, 30)):
         zset, model = random.choice(pairs)
         pairs.append((zset.copy(), model.copy()))
         zset, model = random.choice(pairs)
@@ -214,9 +214,8 @@ ZUNION 5 a b c y z WITHSCORES
 """
 
 
-def test_wide_and_long_commands_reply_as_redis(redis_server):
+def test_wide_and_long_commands_reply_as_redis(redis):
     random, leader = Random(2), Leader()
-    leader.evaluation = evaluation_of(leader.keyspace)
 
     def pairs(count):
         return [word for _ in range(count) for word in (b"%d" % random.randrange(100), b"%d" % random.randrange(9_000))]
@@ -230,12 +229,11 @@ def test_wide_and_long_commands_reply_as_redis(redis_server):
         [b"SADD", b"set", *pairs(3_000)],
         *[line.encode().split() for line in LONG_REQUESTS.strip().splitlines()],
     ]
-    server = Server(redis_server.connection_pool.connection_kwargs["path"], 3)
+    redis.prepare("HELLO", 3)
     for args in requests:
         reply = run(leader.evaluation, args, False, True)
-        is_equal = encode(drain(reply) if isinstance(reply, Generator) else reply, 3) == server.run(args)
-        assert is_equal, args[:8]
-    server.close()
+        expected = redis.observe(label_of(*args), lambda server, args=args: abbreviated(server.run(*args)))
+        assert abbreviated(encode(drain(reply) if isinstance(reply, Generator) else reply, 3)) == expected, args[:8]
     leader.commit()
     assert leader.keyspace.db.memory == leader.follower.db.memory
 

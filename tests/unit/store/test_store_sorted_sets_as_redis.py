@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Generator
-from contextlib import closing
+from functools import partial
 from random import Random
 
 import pytest
 
 from kvnode.net.replies import encode
-from kvnode.reply import CommandError
-from kvnode.store.commands.table import resolve
-from tests.evaluating import Leader, drain
-from tests.unit.store.test_store_hashes_as_redis import Server
+from tests.support.leader import Leader
+from tests.support.recorded_redis import label_of
+from tests.support.redis_server import Connection
 
 WORDS = {
     "key": "a a a a b b c none text",
@@ -103,41 +101,38 @@ def random_request(random: Random) -> list[bytes]:
     return [word.encode() for word in words]
 
 
-def ask_without_blocking(server: Server, args: list[bytes]) -> bytes:
+def ask_without_blocking(server: Connection, args: list[bytes]) -> bytes:
     if not args[0].startswith(b"B"):
-        return server.run(args)
-    server.run([b"MULTI"])
-    queued, replies = server.run(args), server.run([b"EXEC"])
+        return server.run(*args)
+    server.run(b"MULTI")
+    queued, replies = server.run(*args), server.run(b"EXEC")
     return replies.removeprefix(b"*1\r\n") if queued == b"+QUEUED\r\n" else queued
 
 
-def evaluate(leader: Leader, args: list[bytes], protocol: int) -> bytes:
-    effects = len(leader.evaluation.effects)
-    try:
-        reply = resolve(args).evaluate(leader.evaluation, args)
-        return encode(drain(reply) if isinstance(reply, Generator) else reply, protocol)
-    except CommandError as error:
-        assert len(leader.evaluation.effects) == effects
-        return encode(error, protocol)
-
-
-def compare(path: str, protocol: int, seed: int, steps: int) -> None:
-    random, leader = Random(seed), Leader()
-    with closing(Server(path, protocol)) as server:
-        for request in ("SET text abc", "ZADD one 0.1 m"):
-            server.run(request.encode().split())
-            leader.ask(*request.split())
-        for step in range(steps):
-            args = random_request(random)
-            assert evaluate(leader, args, protocol) == ask_without_blocking(server, args), args
-            if step % 20 == 0:
-                leader.commit()
-                for _ in range(5):
-                    evaluate(leader, random_request(random), protocol)
-                leader.roll_back()
-                assert leader.keyspace.db.memory == leader.follower.db.memory
+def compare(redis, protocol: int, steps: int) -> None:
+    random, leader = Random(protocol), Leader()
+    redis.prepare("HELLO", protocol)
+    for request in ("SET text abc", "ZADD one 0.1 m"):
+        redis.prepare(*request.split())
+        leader.ask(*request.split())
+    for step in range(steps):
+        args = random_request(random)
+        expected = redis.observe(label_of(*args), partial(ask_without_blocking, args=args))
+        assert encode(leader.execute(*args), protocol) == expected, args
+        if step % 20 == 0:
+            leader.commit()
+            for _ in range(5):
+                leader.execute(*random_request(random))
+            leader.roll_back()
+            assert leader.keyspace.db.memory == leader.follower.db.memory
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_random_commands_reply_as_redis_and_survive_rollback_and_replay(redis_server, protocol):
-    compare(redis_server.connection_pool.connection_kwargs["path"], protocol, seed=protocol, steps=5_000)
+def test_the_first_random_commands_reply_as_recorded(redis, protocol):
+    compare(redis, protocol, steps=400)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_random_commands_reply_as_redis_and_survive_rollback_and_replay(live_redis, protocol):
+    compare(live_redis, protocol, steps=5_000)

@@ -20,8 +20,7 @@ from kvnode.store.limits import Limits
 from kvnode.store.types.stream_value import FIELDS_MAX, NAME_BYTES_MAX, pack_fields
 from kvnode.store.types.streams import STREAM
 from kvnode.store.view import DETACHED
-from tests.evaluating import Leader, drain
-from tests.unit.store.test_store_streams_as_redis import check_dumps, run
+from tests.support.leader import Leader, drain
 
 TOP = 2**64 - 1
 BAD_PAYLOAD = "-ERR DUMP payload version or checksum are wrong"
@@ -35,7 +34,7 @@ def parsed(reply):
 
 
 def ask(leader, request, *more):
-    return parsed(run(leader, [*request.encode().split(), *more]))
+    return parsed(leader.execute(*request.split(), *more, may_fail_late=True))
 
 
 def ids(entries):
@@ -98,10 +97,10 @@ def test_a_large_trim_is_one_step_that_can_be_rolled_back():
     assert len(leader.evaluation.journal.open.steps) == 3
     ask(leader, "XADD s 3000 f v")
     leader.roll_back()
-    check_dumps(leader)
+    leader.assert_state_is_reproducible()
     assert ask(leader, "XTRIM s MINID 2000") == 1_999
     leader.commit()
-    check_dumps(leader)
+    leader.assert_state_is_reproducible()
 
 
 def test_an_idle_consumer_is_created_and_then_rarely_logged():
@@ -141,7 +140,7 @@ def test_a_claim_needs_enough_idle_time_and_takes_the_entry_from_its_owner():
 def test_pending_entries_are_deleted_with_their_consumer(deletion):
     leader = with_entries(2_000, "XREADGROUP GROUP g a STREAMS s >", deletion, "XGROUP CREATE s g 0")
     assert ask(leader, "XPENDING s g")[0] == 0
-    check_dumps(leader)
+    leader.assert_state_is_reproducible()
 
 
 def test_counters_stop_at_the_largest_integer():
@@ -153,7 +152,7 @@ def test_counters_stop_at_the_largest_integer():
     ask(leader, "XREADGROUP GROUP g c STREAMS s 0")
     assert ask(leader, "XPENDING s g - + 1") == [[b"1-0", b"c", 0, most]]
     leader.commit()
-    check_dumps(leader)
+    leader.assert_state_is_reproducible()
 
 
 @pytest.mark.parametrize(
@@ -205,12 +204,12 @@ def test_a_long_read_does_not_see_later_changes(request_):
 def test_xread_resolves_the_last_id_once():
     leader = with_entries(2)
     wait = wait_of("XREAD BLOCK 5 STREAMS s missing s $ $ 7")
-    wait.resolve(run(leader, wait.question))
+    wait.resolve(leader.execute(*wait.question))
     assert (wait.timeout_ms, wait.attempt[-3:]) == (5, [b"2-0", b"0-0", b"7"])
     assert [demand.supply(leader.keyspace.lookup(demand.key)) for demand in wait.demands] == [0, 0, 0]
     ask(leader, "XADD s 3 f v")
     assert [demand.supply(leader.keyspace.lookup(demand.key)) for demand in wait.demands] == [EVERYONE, 0, 0]
-    assert parsed(run(leader, wait.attempt)) == [[b"s", [[b"3-0", [b"f", b"v"]]]]]
+    assert parsed(leader.execute(*wait.attempt)) == [[b"s", [[b"3-0", [b"f", b"v"]]]]]
 
 
 def test_xreadgroup_waits_for_undelivered_entries_or_the_end_of_its_group():

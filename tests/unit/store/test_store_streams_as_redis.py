@@ -2,23 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from contextlib import closing
 from random import Random
 
 import hiredis
 import pytest
 
 from kvnode.net.replies import encode
-from kvnode.reply import CommandError
 from kvnode.store.commands import stream_slices
-from kvnode.store.commands.table import resolve
-from kvnode.store.keyspace import KeySpace
 from kvnode.store.types import sorted_table, streams
-from kvnode.store.types.registry import effects_of
-from tests.evaluating import Leader, drain
-from tests.key_space import plain
-from tests.unit.store.test_store_hashes_as_redis import Server
+from tests.support.comparison import NOW_MS, Comparison
+from tests.support.leader import Leader
 
 TOP = 2**64 - 1
 ODD_WORDS = [
@@ -99,26 +92,6 @@ class Words:
         return [word.encode() for word in words]
 
 
-def run(leader, args):
-    evaluation = leader.evaluation
-    first = len(evaluation.effects)
-    try:
-        reply = resolve(args).evaluate(evaluation, args)
-    except CommandError as error:
-        assert len(evaluation.effects) == first
-        return error
-    if isinstance(reply, Generator):
-        assert len(evaluation.effects) == first
-        savepoint = evaluation.savepoint()
-        try:
-            reply = drain(reply)
-        except CommandError as error:
-            evaluation.roll_back_to(savepoint)
-            return error
-    evaluation.finish(first)
-    return reply
-
-
 def comparable(args, data):
     """Parse a reply without what depends on the clock or on Redis's radix tree. Other replies are compared as bytes."""
     if args[0] not in (b"XINFO", b"XPENDING") or data.startswith(b"-"):
@@ -144,44 +117,36 @@ def create_consumers(server, args, reply):
     if args[0] == b"XREADGROUP" and not reply.startswith(b"-"):
         at = args.index(b"STREAMS", 4) + 1
         for key in args[at : (at + len(args)) // 2]:
-            server.run([b"XGROUP", b"CREATECONSUMER", key, args[2], args[3]])
-
-
-def check_dumps(leader):
-    loaded = KeySpace()
-    for key in leader.content():
-        value = leader.keyspace.lookup(key)
-        loaded.apply(list(effects_of(key, value)))
-        assert plain(loaded.lookup(key)) == plain(value)
-    assert loaded.memory == leader.keyspace.memory == leader.follower.memory
+            server.run("XGROUP", "CREATECONSUMER", key, args[2], args[3])
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_random_commands_reply_as_in_redis(redis_server, monkeypatch, seed):
+@pytest.mark.system
+def test_random_commands_reply_as_in_redis(live_redis, monkeypatch, seed):
     if seed >= 2:
         monkeypatch.setattr(sorted_table, "CHUNK_MAX", 4)
         monkeypatch.setattr(stream_slices, "SLICE_ROWS", 5)
         monkeypatch.setattr(streams, "TRIMMED_SINGLY_MAX", 1)
     random, leader, protocol = Random(seed), Leader(), 2 + seed % 2
     words = Words(random)
-    leader.keyspace.now_ms = 1_700_000_000_000
+    leader.keyspace.now_ms = NOW_MS
     leader.ask("SET", "text", "abc")
-    with closing(Server(redis_server.connection_pool.connection_kwargs["path"], protocol)) as server:
-        server.run([b"SET", b"text", b"abc"])
-        for number in range(1_200):
-            args = words.request()
-            expected, reply = server.run(args), encode(run(leader, args), protocol)
-            assert comparable(args, reply) == comparable(args, expected), args
-            create_consumers(server, args, expected)
-            if number % 40 == 0:
-                leader.commit()
-                for _ in range(10):
-                    run(leader, words.request())
-                leader.roll_back()
-                check_dumps(leader)
-            if number % 400 == 399:
-                server.run([b"DEL", b"a", b"b"])
-                leader.ask("DEL", "a", "b")
+    live_redis.prepare("HELLO", protocol)
+    live_redis.prepare("SET", "text", "abc")
+    for number in range(1_200):
+        args = words.request()
+        expected, reply = live_redis.run(*args), encode(leader.execute(*args, may_fail_late=True), protocol)
+        assert comparable(args, reply) == comparable(args, expected), args
+        create_consumers(live_redis, args, expected)
+        if number % 40 == 0:
+            leader.commit()
+            for _ in range(10):
+                leader.execute(*words.request(), may_fail_late=True)
+            leader.roll_back()
+            leader.assert_state_is_reproducible()
+        if number % 400 == 399:
+            live_redis.prepare("DEL", "a", "b")
+            leader.ask("DEL", "a", "b")
 
 
 EDGE_CASES = f"""
@@ -214,10 +179,5 @@ XREADGROUP GROUP g c STREAMS e 0
 """
 
 
-def test_edge_cases_reply_as_in_redis(redis_server):
-    leader = Leader()
-    with closing(Server(redis_server.connection_pool.connection_kwargs["path"], 2)) as server:
-        requests = [request.encode().split() for request in EDGE_CASES.strip().splitlines()]
-        assert [(args, encode(run(leader, args), 2)) for args in requests] == [
-            (args, server.run(args)) for args in requests
-        ]
+def test_edge_cases_reply_as_in_redis(redis):
+    Comparison(redis).compare_lines(EDGE_CASES)

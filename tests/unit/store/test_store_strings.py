@@ -8,7 +8,6 @@ from itertools import product
 from random import Random
 
 import pytest
-import redis
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,8 +17,9 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.types.strings import IN_PLACE_BYTES
-from tests.beside_redis import answer, compare
 from tests.key_space import content
+from tests.support.comparison import compare_short_commands
+from tests.support.leader import answer
 
 
 def run(evaluation: Evaluation, request: str) -> Reply:
@@ -308,14 +308,14 @@ def test_lcs_has_a_limit() -> None:
     answer(evaluation, b"SET", b"c", bytes(65_537))
     limit = "the limit is 65536 for each length and 16777216 for their product"
     for key, size in ((b"b", 4_097), (b"c", 65_537)):
-        text = f"ERR values are too long for LCS (4096 and {size} bytes, {limit})"
+        text = f"-ERR values are too long for LCS (4096 and {size} bytes, {limit})"
         assert answer(evaluation, b"LCS", b"a", key) == text
-    assert answer(evaluation, b"LCS", b"none", b"c") == f"ERR values are too long for LCS (0 and 65537 bytes, {limit})"
+    assert answer(evaluation, b"LCS", b"none", b"c") == f"-ERR values are too long for LCS (0 and 65537 bytes, {limit})"
 
 
 # Beside Redis
 
-START = ["SET s 'hello world'", "SET t 'low word'", "SET e ''", "SET n 41", "SET f 3.0e3"]
+START = ["HSET h f v", "SET s 'hello world'", "SET t 'low word'", "SET e ''", "SET n 41", "SET f 3.0e3"]
 NUMBERS = ["0", "-1", "5", "-100", "9223372036854775808", "1.5", "+1", "01", "''"]
 OPTIONS = [
     "nx",
@@ -385,17 +385,18 @@ FLOATS = ["1.5", "-1e2", "0", "5.0e3", "inf", "nan", "x", "''", "' 1'"]
     ],
     ids=lambda requests: requests[0],
 )
-def test_as_redis_itself(redis_server: redis.Redis, requests: list[str]) -> None:
-    compare(redis_server, START + requests)
+def test_as_redis_itself(redis, requests: list[str]) -> None:
+    compare_short_commands(redis, START + requests)
 
 
-def test_lcs_finds_the_one_that_redis_finds(redis_server: redis.Redis) -> None:
+@pytest.mark.system
+def test_lcs_finds_the_one_that_redis_finds(live_redis) -> None:
     random = Random(1)
     requests = []
     for _ in range(200):
         one, other = ("".join(random.choices("abcd", k=random.randrange(1, 30))) for _ in range(2))
         requests += [f"MSET a {one} b {other}", "LCS a b", "LCS a b IDX WITHMATCHLEN", "LCS a b IDX MINMATCHLEN 3"]
-    compare(redis_server, requests)
+    compare_short_commands(live_redis, requests)
 
 
 def test_a_string_that_is_padded_with_megabytes_is_read_whole() -> None:

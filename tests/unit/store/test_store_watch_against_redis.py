@@ -1,14 +1,15 @@
 """Every write command aborts a watching transaction exactly when it does so in Redis, even if it changes nothing."""
 
 import shlex
-import time
-from itertools import product
+from functools import partial
 
 import pytest
 
 from kvnode.node.commands.table import COMMANDS
 from kvnode.store.commands.spec import Kind
-from tests.evaluating import Leader, running_redis
+from tests.support.comparison import NOW_MS
+from tests.support.leader import Leader
+from tests.support.recorded_redis import label_of
 
 FUTURE = 4_000_000_000
 STATES = (
@@ -102,7 +103,7 @@ def aborts_in_redis(redis, state, command, key):
 
 def aborts_in_kvnode(state, command, key):
     leader = Leader()
-    leader.keyspace.now_ms = int(time.time() * 1000)
+    leader.keyspace.now_ms = NOW_MS
     command = prepare(leader, state, command)
     leader.evaluation.watches.add(b"watch", [(0, key.encode())], is_first=True)
     leader.ask(*command)
@@ -122,17 +123,24 @@ def test_a_change_to_a_consumer_group_aborts_watchers(command):
     assert aborts_in_kvnode(COLLECTION_STATES[-1], command, "k")
 
 
-def test_writes_abort_watchers_as_in_redis(tmp_path):
+def aborted_watchers(aborts, states, command):
+    """Return, for each state, the keys whose watchers the command aborts."""
+    return [" ".join(key for key in ("k", "other") if aborts(state, command, key)) for state in states]
+
+
+def aborted_in_redis(server, states, command):
+    return aborted_watchers(partial(aborts_in_redis, server), states, command)
+
+
+def test_writes_abort_watchers_as_in_redis(redis):
     differences = []
-    with running_redis(tmp_path) as redis:
-        if b"redis_version:7.0." not in redis.ask("INFO", "server"):
-            pytest.skip("the installed redis-server is not version 7.0")
-        redis.ask("CONFIG", "SET", "hz", "500")  # Blocking commands time out at this frequency.
-        cases = [*product(STATES, parse(WRITES)), *product(COLLECTION_STATES, parse(COLLECTION_WRITES))]
-        for (state, command), key in product(cases, ("k", "other")):
-            expected = aborts_in_redis(redis, state, command, key)
-            if aborts_in_kvnode(state, command, key) != expected:
-                differences.append(f"{state}; WATCH {key}; {shlex.join(command)}: Redis aborts: {expected}")
+    for states, writes in ((STATES, WRITES), (COLLECTION_STATES, COLLECTION_WRITES)):
+        for command in parse(writes):
+            expected = redis.observe(label_of(*command), partial(aborted_in_redis, states=states, command=command))
+            found = aborted_watchers(aborts_in_kvnode, states, command)
+            for state, theirs, ours in zip(states, expected, found, strict=True):
+                if ours != theirs:
+                    differences.append(f"{state}; {shlex.join(command)}: Redis aborts {theirs!r}, kvnode {ours!r}")
     assert not differences, "\n".join(differences)
 
 
