@@ -27,6 +27,8 @@ def _restore_the_collector() -> Iterator[None]:
     thresholds = gc.get_threshold()
     yield
     gc.unfreeze()
+    gc.collect()
+    gc.freeze()  # As conftest.py does.
     gc.set_threshold(*thresholds)
 
 
