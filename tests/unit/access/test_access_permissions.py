@@ -13,6 +13,7 @@ from kvnode.node.commands.table import COMMANDS
 from kvnode.reply import CommandError
 from kvnode.store.commands.table import resolve
 from kvnode.store.glob import matcher
+from tests.support.forms import size
 from tests.unit.access.random_rules import random_request, random_rules
 
 TYPICAL = b"~app:* ~cache:* +@all -@dangerous"
@@ -141,7 +142,7 @@ def test_the_spelling_of_names_does_not_grow_the_table():
 def test_the_hot_path_never_allows_what_check_denies():
     random = Random(1)
     allowed = 0
-    for _ in range(150):
+    for _ in range(size(30, 150)):
         permissions = parse_permissions(b" ".join(random_rules(random)))
         for spec in COMMANDS:
             args = random_request(random, spec)
@@ -152,7 +153,7 @@ def test_the_hot_path_never_allows_what_check_denies():
                     continue
                 assert permissions.check(resolved, args) is None, (permissions.text, args)
                 allowed += 1
-    assert allowed > 1000
+    assert allowed > size(200, 1000)
 
 
 def test_a_pattern_set_matches_like_its_globs():

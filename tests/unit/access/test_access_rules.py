@@ -151,6 +151,7 @@ def test_the_size_and_the_encoding_are_checked():
         parse_users(CLEAN.encode("utf-16")[:-1])
 
 
+@pytest.mark.system
 def test_the_number_of_users_and_selectors_is_limited():
     data = b"".join(b"user u%d ()\n" % number for number in range(SELECTORS_MAX // 2))
     assert len(parse_users(data)) == SELECTORS_MAX // 2

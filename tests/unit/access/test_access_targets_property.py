@@ -20,6 +20,7 @@ from kvnode.store.expiries import Expiries
 from tests.checker.commands import ROWS, Speech
 from tests.every_command import keys_used
 from tests.key_space import plain
+from tests.support.forms import size
 from tests.support.leader import Leader
 
 DATA_COMMANDS = [spec for spec in ROWS if spec.evaluate is not None and spec.group != "scripting"]
@@ -98,7 +99,7 @@ def requests_of(spec, dump):
     yield from examples
     start = 1 + spec.name.count("|")
     has_variable_targets = spec.more_keys is not None or spec.name in ("SET", "BITFIELD", "SORT_RO")
-    for _ in range(300 if has_variable_targets else 50):
+    for _ in range(size(60, 300) if has_variable_targets else size(25, 50)):
         args = list(random.choice(examples)) if examples and random.random() < 0.5 else speech.right(spec)
         args[0] = random.choice((args[0], args[0].lower()))
         for _ in range(random.choice((0, 0, 1, 1, 2))):
@@ -138,11 +139,16 @@ def values_of(leader, keys):
     return [(key, plain(db.get(key))) for key in sorted(keys) for db in databases if db.get(key) is not None]
 
 
+@pytest.fixture(scope="module")
+def dump():
+    return populated("string").execute("DUMP", "1")
+
+
 @pytest.mark.parametrize("spec", DATA_COMMANDS, ids=lambda spec: spec.name)
-def test_a_command_uses_only_the_keys_that_it_declares(spec, looked_up):
+def test_a_command_uses_only_the_keys_that_it_declares(spec, looked_up, dump):
     full, bare = populated(spec.group), populated(spec.group)
     has_read = has_changed = False
-    for args in requests_of(spec, populated("string").execute("DUMP", "1")):
+    for args in requests_of(spec, dump):
         used, to_all = keys_used(spec, args), all_keys_access(spec, args)
         declared = {key for key, _ in used}
         readable = {key for key, access in used if access & READS}

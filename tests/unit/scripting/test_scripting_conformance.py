@@ -36,7 +36,7 @@ DIFFERENT = {
 
 
 CASES = SAME.strip().splitlines()
-VARYING = [case for case in CASES if re.search(r"'time'|'ttl'|'keys', '\*'|'lolwut'", case)]
+VARYING = [case for case in CASES if re.search(r"'time'|'ttl'|'keys', '\*'|'scan', 0, 'COUNT'|'lolwut'", case)]
 """These cannot be recorded. Their commands return the time, Redis's patch version, or keys in a random order."""
 
 

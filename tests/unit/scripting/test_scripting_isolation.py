@@ -45,6 +45,7 @@ def test_the_next_script_gets_all_its_memory(source: str) -> None:
     assert run(NEEDS_MEMORY, scripts=scripts) == 65
 
 
+@pytest.mark.system
 def test_compiled_scripts_take_no_memory_from_the_running_one() -> None:
     machine = Machine(40, 16 * MIB, ScriptClock(lambda: 0.0))
     scripts = [Script(b"%d" % n, b"return %d, {%b}" % (n, b"function() end," * 10_000)) for n in range(20)]

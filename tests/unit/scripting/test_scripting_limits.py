@@ -87,7 +87,7 @@ def test_a_script_is_aborted_at_the_time_limit(text: str) -> None:
     assert next_script_works(scripts)
 
 
-@pytest.mark.parametrize("text", MEMORY_HOGS)
+@pytest.mark.parametrize("text", size(MEMORY_HOGS[::2], MEMORY_HOGS))
 def test_a_script_is_aborted_at_the_memory_limit(text: str) -> None:
     scripts = Scripts(40, 16 * MIB, lambda: 0.0)
     call = Commands()
@@ -207,7 +207,7 @@ def test_replies_and_arguments_either_fit_or_abort_the_script(megabytes: int) ->
     call = Commands()
     call.data[b"big"] = bytes(megabytes * MIB)
     outcomes = set()
-    for held in range(0, 16_000_000, 1_900_000):
+    for held in range(0, 16_000_000, size(7_600_000, 1_900_000)):
         for item in ("('x'):rep(1e5) .. i", "{i}"):
             text = f"local t, i = {{}}, 0 while collectgarbage('count') < {held / 1024} do i = i + 1 t[i] = {item} end"
             try:
@@ -239,6 +239,7 @@ def test_ordinary_use_of_limited_functions_works() -> None:
     assert run(text) == [2, b"a b c d", 50_000, 150_000, 0, 999, 100_000]
 
 
+@pytest.mark.system
 def test_the_most_arguments_that_a_request_may_have_reach_the_script() -> None:
     """The clock advances at each reading, so this fails if passing the arguments reads it for every few of them."""
     scripts = Scripts(250, 16 * MIB, TickingClock(step_s=0.00001))

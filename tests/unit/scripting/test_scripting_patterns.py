@@ -9,7 +9,7 @@ from tests.unit.scripting.commands import run
 from tests.unit.scripting.fuzzing import pattern_differences
 
 
-@pytest.mark.parametrize("seed", range(size(2, 10)))
+@pytest.mark.parametrize("seed", range(size(1, 10)))
 def test_fuzzed_patterns_match_lua(seed: int) -> None:
     assert list(pattern_differences(seed)) == []
 

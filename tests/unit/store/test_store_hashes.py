@@ -167,6 +167,7 @@ REQUEST = st.one_of(
 STEPS = st.lists(st.one_of(REQUEST, REQUEST, REQUEST, st.sampled_from(["seal", "apply one", "lose"])), max_size=30)
 
 
+@settings(max_examples=forms.size(10, 100))
 @given(STEPS)
 def test_replies_and_what_is_committed_are_those_of_plain_dicts(steps: list) -> None:
     node, model = Node(), Model()
@@ -302,7 +303,7 @@ def test_replies_have_a_size_limit(name: bytes, fields: dict[bytes, bytes]) -> N
 # HSCAN
 
 
-@settings(max_examples=forms.size(3, 20))
+@settings(max_examples=forms.size(2, 20))
 @given(st.sets(st.sampled_from(list(MANY)), max_size=20), st.integers(300, 3_000), st.booleans())
 def test_a_scan_returns_every_field_that_is_there_throughout(gone: set[bytes], count: int, moves: bool) -> None:
     """While others come and go, also by thousands, and are not committed; and if it goes on at another node."""

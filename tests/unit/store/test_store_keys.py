@@ -403,6 +403,7 @@ def test_random_keys_exist_and_have_not_expired() -> None:
 # MEMORY USAGE
 
 
+@pytest.mark.system
 def test_memory_of_values_with_many_elements() -> None:
     small, large = (with_hash(count, 100).ask("MEMORY", "USAGE", "h") for count in (500, 50_000))
     assert 500 * 150 < small < 500 * 350

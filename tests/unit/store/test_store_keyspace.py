@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
 
@@ -15,6 +15,7 @@ from kvnode.store.database import MERGE_SLICE_BYTES, UNMERGED_SPARE
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import FREE_BYTES_SHIFT, FREE_SLICE, SPREAD_MIN, free_some
 from kvnode.store.view import Snapshot, View, indexed
+from tests.support.forms import size
 from tests.support.leader import drain
 
 FREE_SLICE_BYTES = FREE_SLICE << FREE_BYTES_SHIFT
@@ -113,6 +114,7 @@ class KeySpaceMachine(RuleBasedStateMachine):
 
 
 TestKeySpace = KeySpaceMachine.TestCase
+TestKeySpace.settings = settings(TestKeySpace.settings, max_examples=size(10, 100))
 
 
 @given(

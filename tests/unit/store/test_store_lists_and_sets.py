@@ -16,6 +16,7 @@ from kvnode.store.limits import Limits
 from kvnode.store.sequence import Deque
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.view import DETACHED
+from tests.support.forms import size
 from tests.support.leader import Leader, drain, words
 
 
@@ -160,7 +161,10 @@ def test_a_long_search_is_not_affected_by_later_writes(long_list):
     assert drain(reading) == SEARCH_SLICE + 50
 
 
-@pytest.mark.parametrize("request_", ["SMEMBERS a", "SUNION a b", "SINTER a b", "SDIFF a b", "SORT_RO a GET w*"])
+LONG_READS = ["SMEMBERS a", "SUNION a b", "SINTER a b", "SDIFF a b", "SORT_RO a GET w*"]
+
+
+@pytest.mark.parametrize("request_", size(LONG_READS[1::3], LONG_READS))
 def test_a_long_read_of_several_keys_sees_one_moment(request_):
     leader = after(["SADD", "a", *range(3 * WORK_SLICE)], ["SADD", "b", *range(100, 2 * WORK_SLICE)], "SET w1 old")
     expected = repr(leader.execute(*request_.split()))
@@ -226,6 +230,7 @@ def test_a_deque_behaves_like_a_list():
     assert (list(deque.copy().items), deque.count, deque.size) == (model, len(model), sum(map(len, model)))
 
 
+@pytest.mark.system
 def test_picks_stay_uniform_while_a_large_table_changes():
     random, table = Random(0), Table([])
     names = words(*range(3 * SPREAD_MIN))

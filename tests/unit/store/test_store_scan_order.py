@@ -6,7 +6,7 @@ import zlib
 from collections.abc import Callable
 
 import pytest
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kvnode.store import scan_order
@@ -16,6 +16,7 @@ from kvnode.store.limits import Limits
 from kvnode.store.scan_order import PLACES, UPDATE_SLICE, place_of
 from kvnode.store.table import SPREAD_MIN, free_some
 from kvnode.store.view import DETACHED, View
+from tests.support.forms import size
 from tests.support.leader import drain
 from tests.unit.store.whole_reads import begin, refusal, run, view_of
 
@@ -117,6 +118,7 @@ STEPS = st.lists(
 
 
 @pytest.mark.parametrize("place", [place_of, lambda key: zlib.crc32(key) % 4, lambda key: PLACES - 1])
+@settings(max_examples=size(10, 100))
 @given(steps=STEPS)
 @example(steps=[("SET", 0), ("look", 40), ("merge", 40), ("SET", 1), ("SET", 3), ("scan", 1)])
 @example(steps=[*(("SET", number) for number in range(40)), ("scan", 3), *(("DEL", number) for number in range(20))])

@@ -15,6 +15,7 @@ from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.types.interface import DIGEST_SLICE_BYTES
 from kvnode.store.view import View
+from tests.support import forms
 from tests.support.leader import drain
 from tests.unit.store.whole_reads import begin, refusal, run, view_of
 
@@ -172,7 +173,7 @@ def test_a_digest_is_sliced_by_bytes_too() -> None:
     assert len(list(digest(View(keyspace)))) >= 4 + 8
 
 
-@pytest.mark.parametrize("effect", ["HSET", "SADD", "RPUSH"])
+@pytest.mark.parametrize("effect", forms.size(["HSET"], ["HSET", "SADD", "RPUSH"]))
 @pytest.mark.parametrize("size", [24, 500])  # The smallest hashes and sets are stored in packed form.
 def test_a_digest_pauses_between_small_collections(effect: str, size: int) -> None:
     keyspace = KeySpace()

@@ -187,8 +187,9 @@ def test_random_sort_requests(live_redis, protocol):
     both.compare_random(random_sort_request, 1_500)
 
 
-def test_commands_that_run_in_slices(redis):
-    both = Comparison(redis, unordered=UNORDERED)
+@pytest.mark.system
+def test_commands_that_run_in_slices(live_redis):
+    both = Comparison(live_redis, unordered=UNORDERED)
     both.compare("SADD", "a", *range(12_000))
     both.compare("SADD", "b", *range(5_000, 20_000, 2))
     both.compare("SMISMEMBER", "b", *range(4_000, 7_000))

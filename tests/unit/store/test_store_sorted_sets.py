@@ -20,7 +20,6 @@ from kvnode.store.types.sorted_sets import SORTED_SET, SortedSet
 from kvnode.store.view import DETACHED
 from tests.support.forms import size
 from tests.support.leader import Leader, drain
-from tests.support.recorded_redis import abbreviated, label_of
 
 LARGE = 5_000
 
@@ -171,7 +170,10 @@ def test_a_scan_and_random_picks_of_a_large_set_return_the_scores():
         assert len(flat[::2] if count < 0 else set(flat[::2])) == abs(count)
 
 
-@pytest.mark.parametrize("request_", ["ZRANGE z 0 -1", "ZUNION 2 z z", "ZINTER 2 z z", "ZDIFF 2 z none"])
+LONG_READS = ["ZRANGE z 0 -1", "ZUNION 2 z z", "ZINTER 2 z z", "ZDIFF 2 z none"]
+
+
+@pytest.mark.parametrize("request_", size(LONG_READS[:1], LONG_READS))
 def test_a_long_read_sees_the_moment_of_its_first_slice(request_):
     leader = filled()
     reading = start(leader, request_)
@@ -214,7 +216,8 @@ ZUNION 5 a b c y z WITHSCORES
 """
 
 
-def test_wide_and_long_commands_reply_as_redis(redis):
+@pytest.mark.system
+def test_wide_and_long_commands_reply_as_redis(live_redis):
     random, leader = Random(2), Leader()
 
     def pairs(count):
@@ -229,16 +232,19 @@ def test_wide_and_long_commands_reply_as_redis(redis):
         [b"SADD", b"set", *pairs(3_000)],
         *[line.encode().split() for line in LONG_REQUESTS.strip().splitlines()],
     ]
-    redis.prepare("HELLO", 3)
+    live_redis.prepare("HELLO", 3)
     for args in requests:
         reply = run(leader.evaluation, args, False, True)
-        expected = redis.observe(label_of(*args), lambda server, args=args: abbreviated(server.run(*args)))
-        assert abbreviated(encode(drain(reply) if isinstance(reply, Generator) else reply, 3)) == expected, args[:8]
+        is_equal = encode(drain(reply) if isinstance(reply, Generator) else reply, 3) == live_redis.run(*args)
+        assert is_equal, args[:8]
     leader.commit()
     assert leader.keyspace.db.memory == leader.follower.db.memory
 
 
-@pytest.mark.parametrize("request_", ["ZREMRANGEBYRANK z 1 -1", "ZPOPMIN z 4000", "ZUNIONSTORE z 2 z z"])
+LONG_WRITES = ["ZREMRANGEBYRANK z 1 -1", "ZPOPMIN z 4000", "ZUNIONSTORE z 2 z z"]
+
+
+@pytest.mark.parametrize("request_", size(LONG_WRITES[:1], LONG_WRITES))
 def test_a_long_write_can_be_rolled_back(request_):
     leader = filled()
     reading = start(leader, request_)

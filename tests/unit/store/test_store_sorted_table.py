@@ -7,6 +7,7 @@ import pytest
 from kvnode.store.table import free_some
 from kvnode.store.types import sorted_table
 from kvnode.store.types.sorted_table import SortedTable
+from tests.support.forms import size
 
 
 def check(table, model, random):
@@ -21,7 +22,7 @@ def check(table, model, random):
     assert table.get(start) == model.get(start)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(size(1, 3)))
 def test_a_table_and_its_copies_change_independently(monkeypatch, seed):
     monkeypatch.setattr(sorted_table, "CHUNK_MAX", 6)
     monkeypatch.setattr(sorted_table, "FREED_AT_ONCE_MAX", 0)

@@ -20,6 +20,7 @@ from kvnode.store.limits import Limits
 from kvnode.store.types.stream_value import FIELDS_MAX, NAME_BYTES_MAX, pack_fields
 from kvnode.store.types.streams import STREAM
 from kvnode.store.view import DETACHED
+from tests.support.forms import size
 from tests.support.leader import Leader, drain
 
 TOP = 2**64 - 1
@@ -136,7 +137,10 @@ def test_a_claim_needs_enough_idle_time_and_takes_the_entry_from_its_owner():
     assert ask(leader, "XPENDING s g") == [1, b"1-0", b"1-0", [[b"b", b"1"]]]
 
 
-@pytest.mark.parametrize("deletion", ["XGROUP DELCONSUMER s g a", "XGROUP DESTROY s g"])
+DELETIONS = ["XGROUP DELCONSUMER s g a", "XGROUP DESTROY s g"]
+
+
+@pytest.mark.parametrize("deletion", size(DELETIONS[:1], DELETIONS))
 def test_pending_entries_are_deleted_with_their_consumer(deletion):
     leader = with_entries(2_000, "XREADGROUP GROUP g a STREAMS s >", deletion, "XGROUP CREATE s g 0")
     assert ask(leader, "XPENDING s g")[0] == 0
@@ -180,16 +184,16 @@ def test_a_request_beyond_a_limit_changes_nothing(request_, more):
     assert (leader.content(), leader.commit()) == (before, [])
 
 
-@pytest.mark.parametrize(
-    "request_",
-    [
-        "XRANGE s - +",
-        "XREVRANGE s + -",
-        "XREAD STREAMS s s 0 5",
-        "XPENDING s g - + 9999",
-        "XINFO STREAM s FULL COUNT 0",
-    ],
-)
+LONG_READS = [
+    "XRANGE s - +",
+    "XREVRANGE s + -",
+    "XREAD STREAMS s s 0 5",
+    "XPENDING s g - + 9999",
+    "XINFO STREAM s FULL COUNT 0",
+]
+
+
+@pytest.mark.parametrize("request_", size(LONG_READS[::3], LONG_READS))
 def test_a_long_read_does_not_see_later_changes(request_):
     leader = with_entries(2_100, "XREADGROUP GROUP g c STREAMS s >")
     expected, args = ask(leader, request_), request_.encode().split()
@@ -233,8 +237,8 @@ def test_other_reads_do_not_wait(request_):
 
 def test_restore_accepts_the_largest_dump(monkeypatch):
     leader = with_entries(3, "XREADGROUP GROUP g c STREAMS s >")
-    count, size = STREAM.extent(leader.keyspace.lookup(b"s"))
-    assert size == sum(map(len, chain.from_iterable(STREAM.dump(leader.keyspace.lookup(b"s")))))
+    count, size_bytes = STREAM.extent(leader.keyspace.lookup(b"s"))
+    assert size_bytes == sum(map(len, chain.from_iterable(STREAM.dump(leader.keyspace.lookup(b"s")))))
     monkeypatch.setattr(dumps, "ELEMENTS_MAX", count)
     assert ask(leader, "RESTORE t 0", ask(leader, "DUMP s")) == b"OK"
     assert ask(leader, "XINFO STREAM t FULL") == ask(leader, "XINFO STREAM s FULL")
