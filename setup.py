@@ -7,13 +7,19 @@ KVNODE_PURE=0 makes a failure fatal. An editable installation is never compiled.
 
 from __future__ import annotations
 
+import ctypes
+import errno
 import multiprocessing
 import os
 import pickle
 import re
+import shlex
 import shutil
+import signal
+import subprocess
 import sys
 import sysconfig
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -57,51 +63,77 @@ BUILD = Path("build/kvnode")
 """Every build starts with this directory empty, so that no file of an earlier build gets into the wheel."""
 UNIT_BYTES_MAX = 2_500_000
 """The C code that one compiler process gets. Its memory grows with this size."""
-COMPILER_MEMORY_BYTES = 300 << 20
+COMPILER_MEMORY_BYTES = 350_000_000
+"""The memory of one compiler process, with a share of pip's."""
+MYPYC_MEMORY_BYTES = 600_000_000
+"""The memory of the translation to C, with pip's."""
+
+FLAGS = [
+    # The compiled modules call each other directly, and call Python without a detour through the linker's stubs.
+    "-fvisibility=hidden",
+    "-fno-plt",
+    # Only a missing declaration is fatal in generated code. The warning about indentation makes gcc reread the source.
+    "-Wno-error",
+    "-Werror=implicit-function-declaration",
+    "-Wno-misleading-indentation",
+]
+GCC_FLAGS = [
+    f"-fno-{name}" for name in ("code-hoisting", "gcse", "ipa-icf", "schedule-insns2", "tree-pre", "tree-vectorize")
+]
+"""These passes of -O2 take a sixth of gcc's time and gain little on generated code. Clang rejects the options."""
 
 
 class CannotCompile(Exception):
     """The message gives the cause."""
 
 
-def translate() -> list[Extension]:
-    """Translate the modules to C. A child process does this, so that mypyc's memory is free before compiling starts."""
-    compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()[0]
-    if shutil.which(compiler) is None:
-        raise CannotCompile(f"the C compiler {compiler} is not installed")
+def compiler_flags() -> list[str]:
+    """Check that the compiler and the headers are there, and return the flags for this compiler."""
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    if shutil.which(compiler[0]) is None:
+        raise CannotCompile(f"the C compiler {compiler[0]} is not installed")
     if not (Path(sysconfig.get_path("include")) / "Python.h").is_file():
         raise CannotCompile("the Python headers are not installed (Debian: python3-dev)")
+    version = subprocess.run([*compiler, "--version"], capture_output=True, check=False).stdout
+    return FLAGS + GCC_FLAGS if b"Free Software Foundation" in version else FLAGS
+
+
+def translate() -> list[Extension]:
+    """Translate the modules to C. A child process does this, so that mypyc's memory is free before compiling starts."""
     result = BUILD / "extensions.pickle"
-    child = multiprocessing.get_context("fork").Process(target=run_mypyc, args=[result])
+    child = multiprocessing.get_context("fork").Process(target=run_mypyc, args=[compiler_flags(), result])
     child.start()
     child.join()
+    if child.exitcode == -signal.SIGKILL:
+        raise CannotCompile("mypyc was killed, probably for lack of memory")
+    if child.exitcode == errno.ENOMEM:
+        raise CannotCompile("mypyc ran out of memory")
     if child.exitcode:
-        ending = "was killed, probably for lack of memory" if child.exitcode < 0 else "failed"
-        raise CannotCompile(f"mypyc {ending}")
+        raise CannotCompile("mypyc failed (`pip install -v` shows its errors)")
     extensions: list[Extension] = pickle.loads(result.read_bytes())
     return extensions
 
 
-def run_mypyc(result: Path) -> None:
+def run_mypyc(flags: list[str], result: Path) -> None:
     from mypyc.build import mypycify
 
     paths = [f"{package}/{name}.py" for package, names in COMPILED.items() for name in names.split()]
-    # -O2 produces faster code than -O1, at the cost of a longer build. -O3 brings no further gain.
-    extensions = mypycify(
-        [f"--cache-dir={BUILD / 'cache'}", *paths],
-        opt_level="2",
-        debug_level="0",
-        multi_file=True,
-        include_runtime_files=True,
-        target_dir=str(BUILD),
-    )
-    library = extensions[0]  # The others are small stubs that load their module from this one.
+    try:
+        extensions = mypycify(
+            [f"--cache-dir={BUILD / 'cache'}", *paths],
+            opt_level="2",  # -O2 produces faster code than -O1, at the cost of a longer build. -O3 gains nothing more.
+            debug_level="0",
+            multi_file=True,
+            include_runtime_files=True,
+            target_dir=str(BUILD),
+        )
+    except MemoryError:
+        os._exit(errno.ENOMEM)
+    library, *stubs = extensions  # Each module is a small stub that loads its code from the library.
     library.sources = join_into_units([Path(source) for source in library.sources])
-    # Hidden symbols let the compiled modules call each other directly. Warnings about generated code help nobody, and
-    # the one about indentation makes gcc reread the source, even with -w.
-    flags = [*library.extra_compile_args, "-fvisibility=hidden", "-w", "-Wno-misleading-indentation"]
-    for extension in extensions:
-        extension.extra_compile_args = flags
+    library.extra_compile_args = [*library.extra_compile_args, *flags]
+    for stub in stubs:
+        stub.extra_compile_args = ["-O0", "-g0", "-w"]
     result.write_bytes(pickle.dumps(extensions))
 
 
@@ -110,8 +142,12 @@ def join_into_units(sources: list[Path]) -> list[str]:
     (header,) = BUILD.glob("__native_internal_*.h")
     # Code that runs once, at import, is a sixth of the whole and needs no optimization.
     top_levels = re.findall(r"^extern .*___top_level__\(void\);$", header.read_text(), re.MULTILINE)
+    # mypyc includes its optional helpers only in the main file, although the modules call their inline functions.
+    (main_file,) = (source for source in sources if not source.name.startswith("__native_kvnode"))
+    helpers = re.findall(r"^#include <(\w+_extra_ops)\.c>$", main_file.read_text(), re.MULTILINE)
     prelude = [
         '#include "CPy.h"',
+        *(f'#include "{name}.h"' for name in helpers),
         "#pragma GCC visibility push(hidden)",
         f'#include "{header.name}"',
         "#pragma GCC visibility pop",
@@ -129,36 +165,56 @@ def join_into_units(sources: list[Path]) -> list[str]:
     return [str(source) for source in [*units, *sources] if source not in modules]
 
 
+def memory_limits(root: Path = Path("/")) -> Iterator[int]:
+    """Yield the machine's available memory, and the limits of this process's cgroup and its ancestors, in bytes."""
+    with suppress(OSError):
+        for kib in re.findall(r"MemAvailable: +(\d+)", (root / "proc/meminfo").read_text()):
+            yield int(kib) * 1024
+        groups = (root / "proc/self/cgroup").read_text()
+        for controller, group in re.findall(r"^\d+:(memory|):/(.*)", groups, re.MULTILINE):
+            name = "memory.limit_in_bytes" if controller else "memory.max"  # cgroup v1 and v2
+            for directory in (Path(group), *Path(group).parents):
+                with suppress(OSError, ValueError):  # The file is missing or says "max".
+                    yield int((root / "sys/fs/cgroup" / controller / directory / name).read_text())
+
+
 def compiler_jobs() -> int:
-    """Run one compiler per CPU, as far as the memory of the machine and of the container allows."""
-    jobs = len(os.sched_getaffinity(0))
-    for path, pattern, unit in (
-        ("/proc/meminfo", r"MemAvailable: +(\d+)", 1024),
-        ("/sys/fs/cgroup/memory.max", r"(\d+)", 1),
-    ):
-        with suppress(OSError):
-            if found := re.search(pattern, Path(path).read_text()):
-                jobs = min(jobs, int(found[1]) * unit // COMPILER_MEMORY_BYTES)
-    return max(1, jobs)
+    """Run one compiler per CPU, as far as the memory allows."""
+    cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return max(1, min([cpus, *(limit // COMPILER_MEMORY_BYTES for limit in memory_limits())]))
+
+
+def check_memory() -> None:
+    """Do not start what cannot finish. The kernel might kill another process, or the whole container with pip."""
+    available = min(memory_limits(), default=MYPYC_MEMORY_BYTES)
+    if available < MYPYC_MEMORY_BYTES:
+        needed_mb, available_mb = MYPYC_MEMORY_BYTES // 10**6, available // 10**6
+        raise CannotCompile(f"compiling needs {needed_mb} MB of memory, and {available_mb} MB are available")
 
 
 class BuildInParallel(build_ext):
-    """setuptools builds extensions in parallel, but the sources of one extension only one after the other."""
+    """setuptools can build extensions in parallel, but the sources of one extension only one after the other."""
 
     def build_extensions(self) -> None:
-        self.parallel = compiler_jobs()
+        library, *stubs = self.extensions
         compile_serially = self.compiler.compile
-        with ThreadPoolExecutor(self.parallel) as pool:
+        with ThreadPoolExecutor(compiler_jobs()) as pool:
 
             def compile_in_parallel(sources: list[str], **options: Any) -> list[str]:
                 return list(pool.map(lambda source: compile_serially([source], **options)[0], sources))
 
-            self.compiler.compile = compile_in_parallel
             try:
-                super().build_extensions()
+                self.compiler.compile = compile_in_parallel
+                self.build_extension(library)
+                self.compiler.compile = compile_serially
+                list(pool.map(self.build_extension, stubs))
             except Exception as error:
-                cause = str(error).rpartition("]")[2].strip("' ")  # The start of the text is the whole command.
+                cause = str(error).rpartition("]")[2].strip("'. ")  # The start of the text is the whole command.
                 raise CannotCompile(f"the C compiler failed or ran out of memory ({cause})") from error
+        try:  # The linker accepts an undefined symbol, with which no node could start.
+            ctypes.PyDLL(str(Path(self.get_ext_fullpath(library.name)).resolve()))
+        except OSError as error:
+            raise CannotCompile(f"the compiled library cannot be loaded ({error})") from error
 
 
 def build(*, compiled: bool) -> None:
@@ -170,21 +226,37 @@ def build(*, compiled: bool) -> None:
     )
 
 
+def warn(text: str) -> None:
+    """pip shows the output of a successful build only with -v, so write to the user's terminal too."""
+    print(text, file=sys.stderr)
+    if not sys.stderr.isatty():
+        with suppress(OSError):
+            terminal = os.open("/dev/tty", os.O_WRONLY)
+            os.write(terminal, f"\n{text}\n".encode())
+            os.close(terminal)
+
+
 def main() -> None:
     pure = os.environ.get("KVNODE_PURE", "")
     # pip also runs this file to collect the package's metadata.
     if not {"egg_info", "dist_info", "sdist", "editable_wheel", "develop"}.isdisjoint(sys.argv):
         setup()
-        return
-    if pure in ("", "0"):
+    elif pure == "0":
         try:
             build(compiled=True)
-            return
         except CannotCompile as error:
-            if pure == "0":
-                sys.exit(f"error: kvnode cannot be compiled: {error}.")
-            print(f"warning: kvnode is built as pure Python, which is slower: {error}.", file=sys.stderr)
-    build(compiled=False)
+            sys.exit(f"error: kvnode cannot be compiled: {error}.")
+    elif pure:
+        build(compiled=False)
+    else:
+        try:
+            check_memory()
+            build(compiled=True)
+        except (Exception, SystemExit) as error:  # setuptools exits on some errors, such as a full disk.
+            cause = str(error) if isinstance(error, CannotCompile) else repr(error)
+            warn(f"warning: kvnode is built as pure Python, which is slower: {cause}.")
+            build(compiled=False)
 
 
-main()
+if __name__ == "__main__":
+    main()

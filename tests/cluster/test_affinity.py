@@ -29,6 +29,7 @@ def bound_to(cluster: Cluster, id: str) -> list[int]:
     return bound
 
 
+@pytest.mark.timing
 def test_loop_and_writer_stay_on_one_cpu_while_records_are_written(make_cluster: MakeCluster) -> None:
     cluster = started(make_cluster())
     leader = cluster.wait_for_leader()

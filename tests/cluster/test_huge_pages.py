@@ -21,7 +21,7 @@ def fill(cluster: Cluster, prefix: str) -> int:
     return KEYS * 100
 
 
-@pytest.mark.long
+@pytest.mark.timing
 def test_memory_is_in_huge_pages_as_it_grows(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     cluster.start("A", "B")

@@ -17,6 +17,10 @@ COMPILERS = {
     "missing": (None, "is not installed"),
     "failing": ("exit 1", "the C compiler failed"),
     "killed": ('case "$*" in *unit0.c*) kill -9 $$;; esac; exec cc "$@"', "ran out of memory"),
+    "wrong": (
+        'case "$*" in *unit0.c*) exec cc -DCPy_AddTraceback=missing "$@";; esac; exec cc "$@"',
+        "cannot be loaded",
+    ),
 }
 """The text of a script that replaces the compiler, and the cause that the build must give."""
 
@@ -27,7 +31,7 @@ def source(tmp_path):
     (source / "kvnode").mkdir(parents=True)
     for name in ("pyproject.toml", "README.md", "LICENSE", "kvnode/__init__.py", "kvnode/invariant.py"):
         shutil.copy(ROOT / name, source / name)
-    (source / "kvnode" / "second.py").write_text("NUMBER: int = 2\n")
+    (source / "kvnode" / "second.py").write_text("def first(data: bytes) -> int:\n    return data[0]\n")
     table = 'COMPILED = {"kvnode": "invariant second"}'
     text, count = re.subn(r"^COMPILED = \{.*?^\}", table, (ROOT / "setup.py").read_text(), flags=re.M | re.S)
     assert count == 1
