@@ -49,9 +49,9 @@ def suite(item: pytest.Item) -> str:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if ROOT_FIXTURES.intersection(getattr(item, "fixturenames", ())):
         item.add_marker(pytest.mark.root)
+    if item.get_closest_marker("root"):
         item.add_marker(pytest.mark.system)
-    if item.get_closest_marker("root") and os.geteuid() != 0:
-        item.add_marker(pytest.mark.skip(reason="needs root"))
+        item.add_marker(pytest.mark.skipif(os.geteuid() != 0, reason="needs root"))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

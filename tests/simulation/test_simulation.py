@@ -102,7 +102,7 @@ def test_the_queue_checks_reject_altered_histories() -> None:
 
 
 def test_a_seed_runs_the_same_way_each_time() -> None:
-    one, other = run(7), run(7)
+    one, other = run(size(16, 7)), run(size(16, 7))
     assert one.events == other.events
     assert one.trace == other.trace
 
@@ -126,5 +126,5 @@ def _claim(simulation: Simulation, host: object) -> None:
 
 def test_a_run_leaves_the_limits_of_the_node_as_they_were() -> None:
     before = (batches.RECORDS_IN_FLIGHT_MAX, tail.TAIL_BYTES_MAX, applying.ENTRIES_PER_TURN)
-    assert run(7).violation is None
+    assert run(size(16, 7)).violation is None
     assert before == (batches.RECORDS_IN_FLIGHT_MAX, tail.TAIL_BYTES_MAX, applying.ENTRIES_PER_TURN)

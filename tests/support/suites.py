@@ -46,7 +46,7 @@ SUITES = {
         ("tests/cluster/test_acceptance.py", "tests/cluster/test_crash_replay.py", "tests/crash/test_wal_replay.py"),
     ),
     "system": Suite(
-        "uses real processes, sockets, threads or time",
+        "uses real processes, sockets, threads or time, or is too large for `make test`",
         (
             "tests/cluster/",
             "tests/costs/test_system_calls.py",

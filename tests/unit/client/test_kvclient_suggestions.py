@@ -62,6 +62,7 @@ def test_an_unsupported_redis_command_is_not_corrected() -> None:
     assert [name for name in REDIS - COMMANDS if did_you_mean(name.lower(), COMMANDS)] == []
 
 
+@pytest.mark.system
 def test_no_typo_leads_to_a_destructive_command() -> None:
     suggestions = {did_you_mean(typo, COMMANDS) for name in REDIS | COMMANDS for typo in typos(name)}
     suggested = {text.removeprefix("did you mean ").removesuffix("?") for text in suggestions}

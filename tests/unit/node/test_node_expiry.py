@@ -7,6 +7,7 @@ import pytest
 from kvnode.node import wire
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
+from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by
 
 
@@ -67,7 +68,7 @@ def with_expired_keys() -> Cluster:
     return cluster
 
 
-@pytest.mark.parametrize("at", ["A", "B"])
+@pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
 @pytest.mark.parametrize("command", LISTINGS)
 def test_listing_keys_waits_until_expired_keys_are_deleted(command: str, at: str) -> None:
     cluster = with_expired_keys()

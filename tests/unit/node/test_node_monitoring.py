@@ -141,6 +141,7 @@ def test_bytes_and_rates() -> None:
 # What took long
 
 
+@pytest.mark.system
 def test_slow_commands() -> None:
     """A slice takes a millisecond here."""
     cluster = led_by("A")
