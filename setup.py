@@ -108,8 +108,8 @@ def translate() -> list[Extension]:
         raise CannotCompile("mypyc was killed, probably for lack of memory")
     if child.exitcode == errno.ENOMEM:
         raise CannotCompile("mypyc ran out of memory")
-    if child.exitcode:
-        raise CannotCompile("mypyc failed (`pip install -v` shows its errors)")
+    if child.exitcode:  # mypy reports some MemoryErrors as internal errors.
+        raise CannotCompile("mypyc failed or ran out of memory (`pip install -v` shows its errors)")
     extensions: list[Extension] = pickle.loads(result.read_bytes())
     return extensions
 
