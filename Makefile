@@ -91,6 +91,7 @@ $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
 
 run: $(RUNTIME)  ## start three local nodes, their live page and a client shell; exiting the shell stops them
 	@$(LINK_UNLESS_BUILT)
+	@echo "Starting three nodes." 1>&2
 	@$(BIN)/kvnode cluster --shell --http "$${KVNODE_HTTP:-:8080}"
 
 example-celery: $(VENV)/example-celery/.python  ## run Celery on three local nodes and kill the leader
@@ -126,7 +127,7 @@ test-smoke: $(READY)  ## kill and restart real nodes
 	$(PYTEST) --suite smoke $(SMOKE)
 
 test-crash: $(READY)  ## all crash and log replay tests, in full: SIGKILL, power loss and torn writes
-	$(PYTEST) --full tests/crash tests/cluster/test_crash_replay.py tests/faults/test_crashes.py
+	$(PYTEST) --full -n 2 --dist loadfile tests/crash tests/cluster/test_crash_replay.py tests/faults/test_crashes.py
 
 test-compiled: $(BUILT) $(READY)  ## the smoke tests, the simulator and the comparison with Redis on the compiled build
 	$(PYTEST) --suite smoke --suite system $(SMOKE) tests/simulation/test_compiled.py tests/differential

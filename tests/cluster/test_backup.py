@@ -142,6 +142,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
     cluster.client("A").set("key", "value")
     digest = cluster.wait_until_equal()
     cluster.kill("A", "B")
+    cluster.wait_for_info("C", leader="")
     cluster.client("C").config_set("request_timeout_ms", 1000)  # The node must give up before the tool does.
     run = kvnode("backup", address(cluster, "C"), tmp_path / "last")
     assert run.returncode == 0, run.stderr

@@ -53,8 +53,8 @@ class RedisCluster(Cluster):
             self.data(id).mkdir(exist_ok=True)
         super().launch(*ids, **options)
 
-    def info(self, id: str, section: str = "replication") -> Info:
-        text: Any = self._probe(id).execute_command("INFO", section)
+    def info(self, id: str, section: str = "raft") -> Info:
+        text: Any = self._probe(id).execute_command("INFO", "replication" if section == "raft" else section)
         info = parse_info(text.decode())
         return {**info, "node": id, "role": "leader" if info["role"] == "master" else "follower", "term": 0}
 
