@@ -181,6 +181,7 @@ def is_cached(fd: int, offset: int) -> bool:
     return True
 
 
+@pytest.mark.system
 def test_a_file_can_be_dropped_from_the_cache(tmp_path: Path) -> None:
     data = os.urandom(100_000)
     (tmp_path / "file").write_bytes(data)
