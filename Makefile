@@ -56,7 +56,7 @@ $(WHEEL)/.done: $(RUNTIME) requirements.lock pyproject.toml setup.py $(SOURCE)
 	@echo "Compiling kvnode. This takes a few minutes." 1>&2
 	@rm -rf build $(WHEEL)
 	@sed -e '/^ /d' -e 's/ *\\$$//' requirements.lock > $(VENV)/constraints.txt
-	@KVNODE_PURE=0 PIP_CONSTRAINT=$(VENV)/constraints.txt PIP_BUILD_CONSTRAINT=$(VENV)/constraints.txt \
+	@KVNODE_PURE=never PIP_CONSTRAINT=$(VENV)/constraints.txt PIP_BUILD_CONSTRAINT=$(VENV)/constraints.txt \
 	  $(PIP) wheel --no-deps --wheel-dir $(WHEEL) . 1>&2
 	@touch $@
 

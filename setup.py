@@ -2,7 +2,7 @@
 
 Other modules, such as dialing, log repair and the command line, stay interpreted. If compiling fails for any reason,
 such as a missing C compiler or a lack of memory, kvnode is built as pure Python. KVNODE_PURE=1 skips compiling, and
-KVNODE_PURE=0 makes a failure fatal. An editable installation is never compiled.
+KVNODE_PURE=never makes a failure fatal. An editable installation is never compiled.
 """
 
 from __future__ import annotations
@@ -241,7 +241,7 @@ def main() -> None:
     # pip also runs this file to collect the package's metadata.
     if not {"egg_info", "dist_info", "sdist", "editable_wheel", "develop"}.isdisjoint(sys.argv):
         setup()
-    elif pure == "0":
+    elif pure == "never":
         try:
             build(compiled=True)
         except CannotCompile as error:

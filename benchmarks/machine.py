@@ -58,9 +58,9 @@ def _revision() -> str:
 
 def _is_compiled() -> bool:
     """Return whether the installed package, which the nodes run, was compiled with mypyc."""
-    code = "import kvnode.node.node as module; print(module.__file__)"
+    code = "from kvnode.runtime.installation import build_name; print(build_name())"
     done = subprocess.run([sys.executable, "-I", "-c", code], cwd="/", capture_output=True, text=True, check=True)
-    return done.stdout.strip().endswith(".so")
+    return done.stdout.strip() == "compiled"
 
 
 def busy_cores() -> float:

@@ -31,7 +31,7 @@ EXCLUDED_TESTS = (
     "tests/fault_matrix/test_network.py::test_n03_",
     "tests/fault_matrix/test_one_fault.py",
     "tests/torture/test_torture.py::test_every_fault_happens_and_heals",
-    # These compare Redis and etcd with their own guarantees, under faults whose timing is left to chance.
+    # These compare Redis and etcd with their own guarantees, under faults whose timing is random.
     "tests/benchmarks/",
     "tests/torture/control/",
 )
@@ -43,7 +43,7 @@ IN_PROCESS_TESTS = (
     "tests/simulation/",
     *(f"tests/unit/{package}/" for package in ("access", "log", "net", "node", "raft", "store")),
 )
-"""A mutant is eligible if all its tests are here. A test with threads or real time could miss it by chance."""
+"""A mutant is eligible if all its tests are here. A test with threads or real time does not always detect it."""
 
 
 def collect(*suites: str) -> list[str]:

@@ -9,7 +9,7 @@ COPY requirements.lock ./
 RUN python -m pip wheel --require-hashes --requirement requirements.lock --wheel-dir /wheels
 
 # Compiling takes a few minutes. `--build-arg KVNODE_PURE=1` skips it.
-ARG KVNODE_PURE=0
+ARG KVNODE_PURE=never
 COPY . ./
 RUN python -m venv --without-pip /opt/kvnode \
  && python -m pip --python /opt/kvnode/bin/python install --no-index --find-links /wheels . \

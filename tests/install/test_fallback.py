@@ -73,7 +73,7 @@ def test_a_compiler_failure_gives_a_pure_wheel_unless_compiling_is_required(sour
     assert done.returncode == 0, done.stderr
     assert re.search(f"warning: kvnode is built as pure Python.*{cause}", done.stderr)
     assert_is_pure(wheel)
-    done, wheel = build(source, CC=str(path), KVNODE_PURE="0")
+    done, wheel = build(source, CC=str(path), KVNODE_PURE="never")
     assert (done.returncode, wheel) == (1, None)
     assert re.search(f"error: kvnode cannot be compiled.*{cause}", done.stderr)
 
@@ -86,7 +86,7 @@ def test_a_type_error_gives_a_pure_wheel(source):
 
 
 def test_a_pure_wheel_has_nothing_from_an_earlier_compiled_build(source):
-    done, wheel = build(source, KVNODE_PURE="0")
+    done, wheel = build(source, KVNODE_PURE="never")
     assert done.returncode == 0, done.stderr
     assert [name for name in names_in(wheel) if re.fullmatch(r"kvnode/invariant\..*\.so", name)]
     done, wheel = build(source, KVNODE_PURE="1")
@@ -134,13 +134,13 @@ def test_the_warning_reaches_the_terminal_although_pip_hides_the_output(source):
         os.close(terminal)
 
 
-def test_any_value_but_0_skips_compiling(source):
-    done, wheel = build(source, CC="false", KVNODE_PURE="yes")
+def test_any_value_but_never_skips_compiling(source):
+    done, wheel = build(source, CC="false", KVNODE_PURE="0")
     assert "warning: kvnode" not in done.stderr
     assert_is_pure(wheel)
 
 
-@pytest.mark.parametrize("pure", ["", "0"])
+@pytest.mark.parametrize("pure", ["", "never"])
 def test_an_editable_installation_is_never_compiled(source, pure):
     done, wheel = build(source, "build_editable", KVNODE_PURE=pure)
     assert wheel is not None, done.stderr
@@ -150,7 +150,7 @@ def test_an_editable_installation_is_never_compiled(source, pure):
 def test_the_sdist_compiles(source, tmp_path):
     build(source, "build_sdist")
     subprocess.run(["tar", "-xf", *source.glob("dist/*.tar.gz")], cwd=tmp_path, check=True)
-    done, wheel = build(*tmp_path.glob("kvnode-*"), KVNODE_PURE="0")
+    done, wheel = build(*tmp_path.glob("kvnode-*"), KVNODE_PURE="never")
     assert wheel is not None, done.stderr
 
 

@@ -12,8 +12,11 @@ from functools import wraps
 import pytest
 import uvloop
 
+from tests.cluster import harness
+
 FORBIDDEN = (
     (time, "sleep"),
+    (harness, "eventually"),  # On an idle machine, it may return without sleeping.
     (os, "fork"),
     (subprocess.Popen, "__init__"),
     (threading.Thread, "start"),
