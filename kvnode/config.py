@@ -49,6 +49,7 @@ from kvnode.settings import (
     TLS_CLIENT_MODES,
     TLS_PEER_MODES,
     WITHOUT_EFFECT,
+    WORK_LIMITS,
     Config,
 )
 
@@ -118,12 +119,11 @@ CHANGEABLE: Final = (
     "maxmemory_policy",
     "partial_request_ms",
     "partial_requests_bytes_max",
-    "request_timeout_ms",
     "retain_bytes",
-    "script_time_max_ms",
     "unread_replies_bytes_max",
+    *WORK_LIMITS,
 )
-"""The settings that CONFIG SET may change. Code must read them from the Config on each use."""
+"""The settings that CONFIG SET may change. Code reads them on each use, or `apply_settings` passes them on."""
 
 
 def change(config: Config, values: Mapping[str, str]) -> None:
@@ -375,6 +375,7 @@ _BOUNDS = (
     ("request_bytes_max", "at least", "value_bytes_max", "because a request contains a value"),
     ("uncommitted_bytes_max", "at least", "request_bytes_max", "or the largest request could never be written"),
     ("output_bytes_max", "at least", "value_bytes_max", "or the largest value could never be read"),
+    ("transaction_bytes_max", "at least twice", "batch_bytes_max", "because earlier writes of the batch count too"),
 )
 
 

@@ -199,9 +199,6 @@ class LoadingClient(Host):
         if session is not self.session:
             self.all[session.id].transport.abort()  # close() would wait for a client that does not read.
 
-    def apply_settings(self) -> None:
-        """The node reads the settings when it starts."""
-
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
         if wanted & UNAVAILABLE_SECTIONS:
             raise _refusal()

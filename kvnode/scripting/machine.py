@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from lupa import lua51  # lupa's default may be LuaJIT, whose compiled loops never call the hook.
 
-from kvnode.reply import CommandAborted, CommandError, Reply, Status
+from kvnode.reply import CommandAborted, CommandError, Reply, Status, over_limit
 from kvnode.scripting import functions, values
 from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
@@ -82,7 +82,7 @@ class Machine:
     """Compiles and runs scripts under the time and memory limits. The runtime is created when it is first needed."""
 
     def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock) -> None:
-        self.time_max_ms = time_max_ms
+        self._time_max_ms = time_max_ms
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
         self._runtime: _Runtime | None = None
@@ -93,6 +93,13 @@ class Machine:
         self._deadline = 0.0
         self._exception: BaseException | None = None
         self._is_resp3 = False
+
+    def set_limits(self, time_max_ms: float, memory_max: int) -> None:
+        """Change the limits between two scripts. A runtime has a fixed memory limit, so a new limit replaces it."""
+        self._time_max_ms = time_max_ms
+        if max(memory_max, MEMORY_MIN) != self._memory_max:
+            self._memory_max = max(memory_max, MEMORY_MIN)
+            self._runtime = None
 
     def compile(self, script: Script) -> int:
         """Compile a script and return its number in Lua. Raises CommandError if it does not compile."""
@@ -148,11 +155,11 @@ class Machine:
         self._call = call
         try:
             if count <= ARGUMENTS_PER_CALL_MAX and count * size <= INTERNING_MAX:
-                self._deadline = self._clock.start(self.time_max_ms)
+                self._deadline = self._clock.start(self._time_max_ms)
                 result = runtime.run(number, self._deadline, size, len(keys), *keys, *args)
             else:
                 self._pass_in_pieces(runtime, keys, args, size)
-                self._deadline = self._clock.start(self.time_max_ms)
+                self._deadline = self._clock.start(self._time_max_ms)
                 result = runtime.run(number, self._deadline, size)
         except lua51.LuaError:  # A limit was hit just before or after the script, outside Lua's protected call.
             reason = self._discard_runtime(runtime)
@@ -170,7 +177,7 @@ class Machine:
     def _pass_in_pieces(self, runtime: _Runtime, keys: list[bytes], args: list[bytes], size: int) -> None:
         """Set KEYS and ARGV in several calls. Raises CommandAborted if that takes too much time or memory."""
         step = max(1, min(ARGUMENTS_PER_CALL_MAX, PIECE_INTERNING_MAX // size))
-        limit_ms = max(float(ARGUMENTS_MS), self.time_max_ms)
+        limit_ms = max(float(ARGUMENTS_MS), self._time_max_ms)
         deadline = self._clock.start(limit_ms)
         runtime.reset_arguments()
         try:
@@ -181,7 +188,8 @@ class Machine:
                         raise self._limit_error(MEMORY)
                     if self._clock.now() > deadline:
                         what = f"passing its {len(keys) + len(args)} keys and arguments"
-                        raise CommandAborted(f"ERR script aborted: {what} took more than {limit_ms:g} ms")
+                        text = f"ERR script aborted: {what} took more than {limit_ms:g} ms"
+                        raise CommandAborted(over_limit(text, "script_time_max_ms"))
                     runtime.add_arguments(name, offset, *piece)
         except CommandAborted:
             runtime.reset_arguments()
@@ -207,13 +215,10 @@ class Machine:
 
     def _limit_error(self, reason: int) -> CommandAborted:
         if reason == TIME:
-            return CommandAborted(
-                f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)"
-            )
-        return CommandAborted(
-            f"ERR script aborted: it needed more than {self._memory_max // 2} bytes of memory "
-            "(half of script_memory_bytes_max)"
-        )
+            text = f"ERR script aborted: it ran for more than {self._time_max_ms:g} ms"
+            return CommandAborted(over_limit(text, "script_time_max_ms"))
+        text = f"ERR script aborted: it needed more than {self._memory_max // 2} bytes of memory (half of the limit)"
+        return CommandAborted(over_limit(text, "script_memory_bytes_max"))
 
     def _get_runtime(self) -> _Runtime:
         if self._runtime is None:

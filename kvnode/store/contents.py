@@ -12,6 +12,7 @@ Safety: database 0 is selected at rest. Code that selects another one goes back 
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
@@ -34,7 +35,7 @@ class Contents:
     `scripts` maps SHA1 to source for SCRIPT LOAD. `now_ms` is this turn's cluster time."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
-        self.limits = limits
+        self.limits = replace(limits)
         self.now_ms = 0
         self.random = Random(0)  # A fixed seed keeps simulations repeatable.
         self.garbage: Garbage = []

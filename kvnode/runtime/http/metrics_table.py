@@ -104,6 +104,7 @@ DEFINITIONS: Final = {
     "commands_received_total": D("Commands received from this node's clients.", "total_commands_processed"),
     "commands_total": D("Commands executed on this node, which is the leader for writes.", label="command"),
     "command_errors_total": D("Commands that failed or were rejected on this node.", label="command"),
+    "limit_errors_total": D("Errors that this node's clients got for exceeding a setting.", label="setting"),
     "client_received_bytes_total": D("Bytes received from clients.", "total_net_input_bytes"),
     "client_sent_bytes_total": D("Bytes sent to clients.", "total_net_output_bytes"),
     # Security

@@ -6,7 +6,6 @@ import pytest
 
 from kvnode.node import applying
 from kvnode.store import evaluation
-from kvnode.store.commands.running import CHANGED_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.commands.transactions import ANSWERED, pack
 from tests.support.small_cluster import Client, led_by
@@ -278,7 +277,7 @@ def test_a_careless_script_is_answered(script: bytes, reply: bytes | str) -> Non
 def test_keys_count_for_what_a_transaction_changes_and_a_refused_one_for_nothing() -> None:
     client = led_by("A", "A").client("A")
     key = "k" * 64_000
-    client.ask([b"SET", b"large", bytes(CHANGED_BYTES_MAX // 4 - 64_000)])
+    client.ask([b"SET", b"large", bytes(client.host.up.config.transaction_bytes_max // 4 - 64_000)])
     commands = ["COPY large copy REPLACE"] * 4 + [f"SET {key} 1 EX 100"] * 3
     assert str(execute(client, *commands)).startswith("-ERR the command, transaction or script writes too much data")
     assert execute(client, "EXISTS copy") == [0]

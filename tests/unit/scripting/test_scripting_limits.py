@@ -83,7 +83,7 @@ def test_a_script_is_aborted_at_the_time_limit(text: str) -> None:
     scripts = Scripts(40, 64 * MIB, TickingClock())
     with pytest.raises(CommandError) as caught:
         run(text, scripts=scripts)
-    assert caught.value.text == "ERR script aborted: it ran for more than 40 ms (script_time_max_ms)"
+    assert caught.value.text.startswith("ERR script aborted: it ran for more than 40 ms; raise script_time_max_ms")
     assert next_script_works(scripts)
 
 
