@@ -95,7 +95,7 @@ class Evaluation(View):
     def take(self, effect: Entry) -> Any:
         """Apply an effect, add it to the open batch and return its result.
 
-        Safety: an effect of cluster version 2 is refused until the log has that version."""
+        Safety: an effect of cluster version 2 or later is refused until the log has that version."""
         if self.keyspace.level < versions.SUPPORTED and EFFECTS[effect[0]].level > versions.HASHES_AND_EXPIRY:
             self.require_version(EFFECTS[effect[0]].level)
         entry, size = effect, EFFECT_BYTES

@@ -8,6 +8,7 @@ from kvnode.node import applying
 from kvnode.store import evaluation
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.commands.transactions import ANSWERED, pack
+from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Client, led_by
 
 
@@ -122,7 +123,7 @@ def test_a_script_that_ran_over_its_time_has_done_nothing(at: str) -> None:
     script = b"redis.call('SET', KEYS[1], 'half') while true do end"
     assert client.ask([b"EVAL", script, b"1", b"k"]).startswith("-ERR script aborted: it ran for more than")
     assert client.ask("GET k") is None
-    assert cluster.log("A") == [("VERSION", 2)]
+    assert cluster.log("A") == [("VERSION", SUPPORTED)]
 
 
 # MULTI to EXEC in one write, as pipelines of client libraries send it
