@@ -163,6 +163,14 @@ class Contents:
         self.db.size += table.footprint() - before
         return old
 
+    def cut(self, key: bytes, table: Table, start: Any, count: int) -> None:
+        """Like `put_element` with None for consecutive elements (see `Table.cut`), but faster."""
+        self._will_change(key)
+        before = table.footprint()
+        for pair in table.cut(start, count):
+            self._record(table, pair[1], pair[0])
+        self.db.size += table.footprint() - before
+
     def splice(self, key: bytes, sequence: bytearray | Deque, at: int, count: int, items: Any) -> Any:
         """Replace `count` items from position `at` of `sequence`, which is the value of `key`. Return those items."""
         self._will_change(key)
