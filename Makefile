@@ -28,10 +28,11 @@ unexport PYTHONDONTWRITEBYTECODE
 help:            ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 19
 
+# --clear removes what an interrupted run has left.
 $(BIN)/pip:
 	@echo "Creating a virtual environment in $(VENV)." 1>&2
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("kvnode needs Python 3.11 or newer. Try: make PYTHON=python3.11")'
-	@$(PYTHON) -m venv $(VENV)
+	@$(PYTHON) -m venv --clear $(VENV)
 
 # --no-compile speeds up the installation. Python compiles each module on first import instead.
 $(RUNTIME): requirements-run.lock | $(BIN)/pip
@@ -89,8 +90,9 @@ $(PROGRAMS)/.node: tests/programs/package.json | $(PROGRAMS)/.python
 	@ln -sfn ../../$(PROGRAMS)/node_modules tests/programs/node_modules
 	@touch $@
 
-run: $(RUNTIME)  ## start three local nodes, their live page and a client shell; exiting the shell stops them
-	@$(LINK_UNLESS_BUILT)
+# The lock keeps a second `make run` from installing at the same time.
+run:             ## start three local nodes, their live page and a client shell; exiting the shell stops them
+	@flock Makefile sh -c '$(LINK_UNLESS_BUILT)'
 	@echo "Starting three nodes." 1>&2
 	@$(BIN)/kvnode cluster --shell --http "$${KVNODE_HTTP:-:8080}"
 

@@ -9,6 +9,7 @@ standard error, and the server logs go to files next to the data directories.
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
 import shutil
@@ -218,12 +219,12 @@ def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) ->
         denied = None
         for node in nodes:
             if node.process.poll() is not None:
-                raise Refusal(f"{node.id} did not start: {node.last_output()}")
+                raise Refusal(f"{node.id} did not start: {_with_remedy(node.last_output())}")
             try:
                 if _is_leader(connector, node, data):
                     leader = node.id
             except NoAnswer as error:
-                reasons.append(f"{node.id}: {error}")
+                reasons.append(f"{node.id} is still starting" if "LOADING" in str(error) else f"{node.id}: {error}")
             except Denied as error:
                 denied = error
         if denied and not reasons:
@@ -234,6 +235,15 @@ def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) ->
             last_report_s = time.monotonic()
             say(f"not ready after {last_report_s - started:.0f} s: {', '.join(reasons) or 'there is no leader'}")
         time.sleep(POLL_SECONDS)
+
+
+def _with_remedy(failure: str) -> str:
+    if not failure.endswith(os.strerror(errno.EADDRINUSE)):
+        return failure
+    return (
+        f"{failure}. If a node from an earlier run still has the port, stop it; its process ID is in the file `lock` "
+        "of its data directory. Otherwise choose other ports with --cluster or KVNODE_CLUSTER."
+    )
 
 
 def _is_leader(connector: Connector, node: Node, data: Path) -> bool:
