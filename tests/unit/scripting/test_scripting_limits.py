@@ -124,7 +124,7 @@ def test_the_clock_is_checked_more_often_with_large_arguments() -> None:
 def test_the_clock_is_checked_more_often_again_after_a_codec(item: str) -> None:
     """The final loop is shorter than a codec's interval between hooks."""
     clock = TickingClock(step_s=1.0)
-    scripts = Scripts(10**9, 64 * MIB, clock)
+    scripts = Scripts(1_000, 64 * MIB, clock)
     source = (
         f"pcall(cjson.encode, {{'a', 'b', {item}}}) local t = os.clock() for i = 1, 500 do end return os.clock() - t"
     )
