@@ -104,12 +104,14 @@ class Config:
     catch_up_window_bytes: int = _setting(
         4 * MIB, "maximum unacknowledged data in flight to a follower", KIB, 1024 * MIB
     )
-    script_time_max_ms: int = _setting(800, "CPU time after which a Lua script is aborted and rolled back", 1, 10_000)
+    script_time_max_ms: int = _setting(
+        20_000, "CPU time after which a Lua script is aborted and rolled back", 1, 600_000
+    )
     script_memory_bytes_max: int = _setting(
-        64 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 16 * 1024 * MIB
+        256 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 16 * 1024 * MIB
     )
     transaction_time_max_ms: int = _setting(
-        2_000, "time after which a transaction or a write of many elements is rolled back", 10, 600_000
+        20_000, "time after which a transaction or a write of many elements is rolled back", 10, 600_000
     )
     transaction_bytes_max: int = _setting(
         64 * MIB, "maximum size of the changes of a transaction, script or write", 2 * KIB, TRANSACTION_BYTES_MAX

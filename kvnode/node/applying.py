@@ -18,6 +18,8 @@ from kvnode.store.keyspace import KeySpace
 
 ENTRIES_PER_TURN = 20_000
 """About 10 ms of work."""
+PULSE_EFFECTS: Final = 2_000
+"""More effects of one record may outlast a heartbeat interval in pure Python, if each frees a large value."""
 WIDE_RECORD_BYTES: Final = 4 * 1024
 """Records below this size (a few hundred effects at most) and records of many short entries are applied in one step,
 unless they remove many elements."""
@@ -140,6 +142,8 @@ class Applier:
             is_wide = record.size >= WIDE_RECORD_BYTES and len(entries) < record.size >> WIDE_ENTRY_SHIFT
             if is_wide or self._rest or (cost := _removal_cost(entries)) > self.budget:
                 entries = self._next_effects(record)
+                if len(entries) > PULSE_EFFECTS:
+                    self.evaluation.pulse()
             else:
                 self.budget -= cost
             memory = keyspace.size

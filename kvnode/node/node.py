@@ -112,8 +112,8 @@ class Node:
         self.peers = Peers(
             config, cluster_id, compatibility, turn, raft, self.tail, clocks, self._on_message, self._on_link_lost
         )
-        self.long_turns = LongTurns(config, turn, self.peers, stopwatch, resend)
-        applier.evaluation.pulse = self.long_turns.pulse
+        self.long_turns = LongTurns(self.sessions, self.peers, stopwatch, resend)
+        applier.evaluation.pulse = self.peers.links.on_large_frame = self.long_turns.pulse
         self.time = ClusterTime(
             turn, self.peers, clocks, applier.keyspace, recovered.time_ms, first_request, self.sessions.retry_waiting
         )
@@ -149,7 +149,7 @@ class Node:
 
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
         linked = self.peers.sweep, self.clients.sweep
-        self._sweeps = self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
+        self._sweeps = self.long_turns.sweep, self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
         self._deferred_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
@@ -187,6 +187,7 @@ class Node:
             forwarding.LoggedForward: self._on_forward,
             **self.admission.message_handlers(),
             **dict.fromkeys(get_args(wire.ComparingMessage), self.divergence_detector.on_message),
+            wire.Busy: self.long_turns.on_busy,
             wire.Behind: self.restart.on_behind,
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
@@ -207,6 +208,7 @@ class Node:
         self.applier.budget = applying.ENTRIES_PER_TURN
         input_left = INPUT_BYTES_PER_TURN
         if not self.restart.is_over:
+            self.long_turns.begin_turn()
             self.time.begin_turn()
             self.sessions.begin_turn()
         if self._deferred_events:

@@ -20,7 +20,7 @@ class Limits:
     reply_bytes_max: int = 64 * MIB  # all keys and values in one reply; MGET, KEYS and RANGE can return any number
     pattern_bytes_max: int = KIB
     transaction_bytes_max: int = 64 * MIB
-    transaction_time_max_ms: int = 2_000
+    transaction_time_max_ms: int = 20_000
 
     def check(self, key: bytes, value: bytes) -> None:
         self.check_value_bytes(len(value))

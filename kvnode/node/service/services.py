@@ -71,6 +71,7 @@ class Services:
         return {
             forwarding.Fence: self.receiver.on_fence,
             forwarding.ForwardReplies: self.sender.on_replies,
+            forwarding.ReplyPart: self.sender.on_reply_part,
             forwarding.ForwardScripts: self.sender.on_scripts,
             SubscriberCounts: self.counts.on_counts,
             **self.transfer.message_handlers(),

@@ -156,6 +156,16 @@ class Sessions:
         for session in waiting.values():
             self.enqueue(session)
 
+    def extend_deadlines(self, ms: float) -> None:
+        """Give all requests `ms` more time, which they have spent waiting for one long command (see long_turns.py)."""
+        latest_ms = self.turn.now_ms + self.config.request_timeout_ms  # A request may have arrived during that time.
+        self.had_leader_ms = min(self.had_leader_ms + ms, self.turn.now_ms)
+        for session in self.all():
+            for batch in session.batches + session.unchecked:
+                batch.deadline_ms = max(batch.deadline_ms, min(batch.deadline_ms + ms, latest_ms))
+            for pending in session.pending_replies:
+                pending.deadline_ms = max(pending.deadline_ms, min(pending.deadline_ms + ms, latest_ms))
+
     def should_yield(self, session: Session) -> bool:
         """Whether the session must pause because the turn's budget or its own reply limit is used up."""
         if self.turn.budget <= 0:

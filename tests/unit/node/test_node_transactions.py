@@ -308,7 +308,7 @@ def test_a_long_transaction_pauses_for_others_and_is_done_once() -> None:
 
 
 def test_one_that_takes_too_long_has_done_nothing() -> None:
-    client = led_by("A").client("A")
+    client = led_by("A", transaction_time_max_ms=2_000).client("A")
     client.host.work_ms = 10
     assert str(execute(client, *["INCR n"] * 300)).startswith("-ERR transaction took too long")
     assert client.ask("INCR n") == 1
