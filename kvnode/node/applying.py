@@ -18,6 +18,8 @@ from kvnode.store.keyspace import KeySpace
 
 ENTRIES_PER_TURN = 20_000
 """About 10 ms of work."""
+FREEING_COST: Final = 3
+"""The extra cost of each DEL in a large record. A queue's script deletes whole jobs, each a hash of a dozen fields."""
 PULSE_EFFECTS: Final = 2_000
 """More effects of one record may outlast a heartbeat interval in pure Python, if each frees a large value."""
 WIDE_RECORD_BYTES: Final = 4 * 1024
@@ -173,6 +175,8 @@ class Applier:
             # Hash fields cost more than the same number of keys.
             effect = unwrap(effects[count])[1]
             self.budget -= max(0, len(effect) - 3) + _removal_cost((effect,))
+            if effect[0] == "DEL":
+                self.budget -= FREEING_COST
             count += 1
         self._rest = effects[count:]
         return effects[:count]

@@ -9,8 +9,8 @@ confirmed, or after an election timeout. Without it, the delay would look like a
 each step of a write would have to wait for another script.
 
 Requests do not time out while they wait for one long command. A node extends their deadlines by the duration of a long
-turn, and of a transaction, rollback or record that it works on over many turns. The leader tells its followers of that
-time with `Busy` messages, and they extend their deadlines too.
+turn, and of a transaction, rollback or record that it works on over many turns. The leader reports that time to its
+followers with `Busy` messages, and a follower to its leader. The receiver extends its deadlines too.
 """
 
 from __future__ import annotations
@@ -78,18 +78,22 @@ class LongTurns:
             if elapsed_ms <= SCRIPT_PHASES * elapsed_limit_ms(config.script_time_max_ms):
                 busy = wire.encode(wire.Busy(max(0, elapsed_ms - self._told_ms)))
                 self._told_ms = elapsed_ms
-                listeners = self._followers_links()
+                listeners = self._waiting_links()
                 self._resend({id: data + busy if id in listeners else data for id, data in self._heartbeats.items()})
 
-    def _followers_links(self) -> list[int]:
-        """Return the control links to the followers that understand `Busy`. Only a leader has any."""
-        if self._raft.leading is None:
-            return []
+    def _waiting_links(self) -> list[int]:
+        """Return the control links to the members that wait for this one and understand `Busy`."""
         return [
             link.id
             for link in list(self._peers.links.dialed.values())  # The pulse thread needs a copy.
-            if link.channel == wire.CONTROL and link.info.supported >= versions.LONG_WORK_MESSAGES
+            if link.channel == wire.CONTROL
+            and self._depends_on(link.peer)
+            and link.info.supported >= versions.LONG_WORK_MESSAGES
         ]
+
+    def _depends_on(self, peer: str) -> bool:
+        """Whether one of the two is the leader. Each then needs the other to finish a request."""
+        return self._raft.leader in (peer, self._raft.id)
 
     def begin_turn(self) -> None:
         """Extend the deadlines if the last turn was long. Call this before anything can time out."""
@@ -109,12 +113,13 @@ class LongTurns:
         ms = self._turn.now_ms - since_ms
         self._sessions.extend_deadlines(ms)
         if ms > told_ms:
-            for link_id in self._followers_links():
+            for link_id in self._waiting_links():
                 self._turn.outputs.link_writes.append((link_id, wire.encode(wire.Busy(int(ms) - told_ms))))
 
     def on_busy(self, peer: str, busy: wire.Busy) -> None:
         if peer == self._raft.leader:
             self._leader_busy_ms = self._turn.now_ms
+        if self._depends_on(peer):
             self._sessions.extend_deadlines(float(busy.duration_ms))
 
     @property

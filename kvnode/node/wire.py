@@ -229,7 +229,7 @@ class ShuttingDown:
 
 @dataclass(frozen=True, slots=True)
 class Busy:
-    """The leader has spent another `duration_ms` on one script or transaction, which requests must wait for.
+    """The sender has spent another `duration_ms` on one script, transaction or record, which requests wait for.
 
     It is sent only to members that support cluster version 3."""
 

@@ -83,9 +83,9 @@ def test_a_follower_resends_its_last_reply(cluster: Cluster) -> None:
     cluster.hold("B>A")
     cluster.run(100)
     last = cluster.messages("B>A", m.HeartbeatReply)[-1]
-    before = len(cluster.messages("B>A"))
+    before = len(cluster.messages("B>A", m.HeartbeatReply))
     pulse(cluster, "B", 300)
-    assert cluster.messages("B>A")[before:] == [last] * 3
+    assert cluster.messages("B>A", m.HeartbeatReply)[before:] == [last] * 3
 
 
 def test_a_leader_that_has_stepped_down_resends_no_heartbeat(cluster: Cluster) -> None:
@@ -261,6 +261,19 @@ def test_a_request_gets_only_the_time_that_the_leader_was_busy() -> None:
     assert client.take() == []
     cluster.run(200)
     assert client.take()[0].startswith("-UNKNOWN")
+
+
+def test_a_write_at_the_leader_waits_for_a_follower_that_is_busy_with_a_large_record() -> None:
+    cluster = led_by("A")
+    cluster.run(300)
+    cluster.stop_disk("B", "C")
+    client = cluster.client("A").send("SET k v")
+    for _ in range(6):
+        cluster.run(1_000)
+        pulse(cluster, "B", 1_000)
+    cluster.start_disk("B")
+    cluster.settle()
+    assert client.take() == [b"OK"]
 
 
 def test_a_follower_of_an_earlier_release_gets_no_busy_message(cluster: Cluster) -> None:
