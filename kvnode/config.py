@@ -119,6 +119,7 @@ CHANGEABLE: Final = (
     "maxmemory_policy",
     "partial_request_ms",
     "partial_requests_bytes_max",
+    "redeliver_keys",
     "retain_bytes",
     "unread_replies_bytes_max",
     *WORK_LIMITS,
@@ -203,7 +204,7 @@ class _Sources:
                 self._add(name, value, f"{name} in {file}")
         for variable, text in sorted(environment.items()):
             name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-            is_set = bool(clean(text)) or name in ACCESS_FILES
+            is_set = bool(clean(text)) or name in (*ACCESS_FILES, "redeliver_keys")
             if variable.startswith(ENVIRONMENT_PREFIX) and variable not in _OTHER_VARIABLES and is_set:
                 self._add(name, text, variable)
         for name, value in options.items():
@@ -358,6 +359,7 @@ _TEXTS: dict[str, Callable[[object], str]] = {
     "cluster_name": parsing.parse_cluster_name,
     "http": parse_http,
     "listen": _listen,
+    "redeliver_keys": parsing.parse_key_patterns,
     "sentinel_service_name": parsing.parse_service_name,
     "log_level": partial(parsing.parse_choice, LOG_LEVELS),
     "log_format": partial(parsing.parse_choice, LOG_FORMATS),

@@ -26,6 +26,9 @@ TRANSACTION_BYTES_MAX = RECORD_BYTES_MAX - 24 * MIB
 SLOW_US = 10_000
 """The default threshold for a SLOWLOG entry, which is the same as Redis's."""
 
+QUEUE_KEYS = r"*\x06\x16* queue:* rq:queue:* huey.redis.*"
+"""The queues of Celery, Sidekiq, RQ and huey. Celery's BRPOP always names keys that contain these two bytes."""
+
 WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
 
 
@@ -78,6 +81,12 @@ class Config:
     election_timeout_max_ms: int = _setting(1_000, "upper bound of the randomized election timeout", 11, 600_000)
     trail_ms: int = _setting(20, WITHOUT_EFFECT, 0, 1_000)
     request_timeout_ms: int = _setting(4_000, "time after which a pending command gets an error reply", 50, 600_000)
+    close_when_unavailable: int = _setting(
+        0, "close a client's connection instead of answering -CLUSTERDOWN or -UNKNOWN", 0, 1
+    )
+    redeliver_keys: str = _setting(
+        QUEUE_KEYS, "patterns of the keys whose blocking pops are delivered again if they may have been lost"
+    )
     cpu_stay_ms: int = _setting(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)

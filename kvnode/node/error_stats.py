@@ -20,6 +20,7 @@ _OWN_CODES: Final = """
 """
 OWN_CODES: Final = frozenset(_OWN_CODES.split())
 """These are counted under their own names even beyond CODES_MAX, because alerts depend on them."""
+TEMPORARY_CODES: Final = ("CLUSTERDOWN", "LOADING", "UNKNOWN")
 ELEMENTS_MAX: Final = 100_000
 """Errors behind this many elements of one reply are not counted, because finding them would stall the node."""
 
@@ -47,18 +48,22 @@ class ErrorStats:
         self.counts: dict[str, int] = {}
         self.limits: dict[str, int] = dict.fromkeys(WORK_LIMITS, 0)
         self.unlogged: dict[str, str] = {}
+        self._has_temporary = False
 
     @property
     def total(self) -> int:
         return sum(self.counts.values())
 
-    def count(self, commands: list[list[bytes]], replies: list[bytes], scans_all: bool) -> None:
-        """Count the errors in the replies to `commands`, without searching an array that can only hold data.
+    def count(self, commands: list[list[bytes]], replies: list[bytes], scans_all: bool) -> bool:
+        """Count the errors in the replies to `commands`, without searching an array that can only hold data. Return
+        whether any of them has one of TEMPORARY_CODES.
 
         `scans_all`: the replies are joined or wrapped, so their first bytes say nothing."""
+        self._has_temporary = False
         for command, data in zip(commands, replies):  # noqa: B905 (mypyc inlines zip only without `strict`)
             if scans_all or data.startswith(b"-") or _may_nest_errors(command[0]):
                 self.scan(data)
+        return self._has_temporary
 
     def scan(self, data: bytes) -> None:
         """Count the errors, at any depth, in a sequence of encoded replies. A string that looks like one is skipped."""
@@ -81,6 +86,7 @@ class ErrorStats:
             at = end + 2
 
     def _add(self, code: str, count: int) -> None:
+        self._has_temporary |= code in TEMPORARY_CODES
         if code not in self.counts and len(self.counts) >= CODES_MAX and code not in OWN_CODES:
             code = "OTHER"
         self.counts[code] = self.counts.get(code, 0) + count

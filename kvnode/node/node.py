@@ -281,7 +281,7 @@ class Node:
             self.leader_service.lose_leadership()
             self._led_term = 0
             self.sessions.lost_leadership_ms = self.present.now_ms
-        self.reads.void()
+        self.services.void_reads()
         self.admission.void()
         self.services.on_leader_change()
         self.peers.on_change()
@@ -311,10 +311,12 @@ class Node:
         for ticket, seq in output.reads_ready:
             self.admission.on_read_ready(ticket)
             self.reads.on_ready(ticket, seq)
+            if self.services.subscriptions.barriers.queue:
+                self.services.subscriptions.barriers.on_read_ready(ticket, seq)
         if output.disk_space_changed:
             self._check_disk()
         if output.reads_void and self._is_leader_change_handled():
-            self.reads.void()  # The reads were canceled without a change of term or leader.
+            self.services.void_reads()  # The reads were canceled without a change of term or leader.
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:

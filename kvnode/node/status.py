@@ -148,6 +148,7 @@ class NodeStatus:
         yield "total_net_output_bytes", self._sessions.bytes_sent
         yield "rejected_connections", clients.connections_rejected
         yield "expired_keys", self._applier.evaluation.expired_keys
+        yield "redelivered_elements", self._sessions.redelivered
         yield "evicted_keys", 0
         yield "keyspace_hits", self._stats.hits
         yield "keyspace_misses", self._stats.misses

@@ -198,6 +198,8 @@ class ForwardSender:
         """Fail the requests that have timed out, and ask for the fence that the others wait for."""
         raft = self._raft
         for request_id, request in list(self._requests.items()):
+            if request.is_logged and self._sessions.awaits_outcome(request.pending):
+                continue
             if request.pending.deadline_ms <= self._turn.now_ms:
                 self._give_up(request_id)
         fence, oldest_id = self._fence, next(iter(self._requests), self._request_id + 1)

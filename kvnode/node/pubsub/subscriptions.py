@@ -12,6 +12,7 @@ from typing import Final
 from kvnode import versions
 from kvnode.log.record import Record
 from kvnode.net.replies import RESP3, encode
+from kvnode.node.pubsub.barriers import NO_LIMIT, Barriers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL
 from kvnode.node.sessions.session import Session, Subscriber
@@ -64,6 +65,8 @@ class Subscriptions:
         self._patterns_left: list[bytes] = []  # the patterns that have yet to get the backlog's first message
         self._outboxes: dict[Session, list[bytes]] = {}
         self._delivered_turn = self._delivered_bytes = 0
+        self.barriers = Barriers(sessions)
+        self._seqs: deque[int] = deque()  # for each message in the backlog, the last seq of its record
 
     # Subscribing
 
@@ -93,12 +96,11 @@ class Subscriptions:
             self._patterns_bytes += by * (len(name) + NAME_BYTES)
 
     def subscribe(self, session: Session, kind: int, name: bytes) -> None:
-        """Safety: A subscription starts at once, without asking the leader.
-
-        Celery subscribes and then reads the result on another connection, without waiting for the confirmation."""
+        """A connection's first subscription starts without asking the leader."""
         if session.subscriber is None:
             session.subscriber = Subscriber()
             self.count += 1
+            self.barriers.exempt(session)
         session.subscriber.names[kind][name] = None
         if name not in self.by_name[kind]:
             self.by_name[kind][name] = {}
@@ -131,17 +133,18 @@ class Subscriptions:
     # Delivering
 
     def on_applied(self, record: Record) -> None:
-        self._collect(record.entries)
+        self._collect(record.entries, record.last_seq)
         if self._backlog_bytes > BACKLOG_BYTES_MAX:
             self.close_all("messages are published faster than this node can deliver them")
 
-    def _collect(self, entries: Sequence[Entry]) -> None:
+    def _collect(self, entries: Sequence[Entry], seq: int) -> None:
         for entry in entries:
             verb: str = entry[0]
             if verb == "TX":
-                self._collect(entry[1])
+                self._collect(entry[1], seq)
             elif verb == "PUBLISH" or verb == "SPUBLISH":
                 self.backlog.append(entry)
+                self._seqs.append(seq)
                 self._backlog_bytes += MESSAGE_BYTES + len(entry[2])
 
     def deliver(self) -> None:
@@ -149,7 +152,7 @@ class Subscriptions:
         turn = self._turn
         if self._delivered_turn != turn.number:
             self._delivered_turn, self._delivered_bytes = turn.number, 0
-        while self.backlog and self._delivered_bytes < DELIVERY_BYTES_PER_TURN and turn.has_time():
+        while self._may_deliver() and self._delivered_bytes < DELIVERY_BYTES_PER_TURN and turn.has_time():
             verb, channel, message = self.backlog[0]
             if self._patterns_left:
                 pattern = self._patterns_left.pop()
@@ -162,10 +165,19 @@ class Subscriptions:
                     self._patterns_left = self.counts.patterns.matching(channel)[::-1]
             if not self._patterns_left:
                 self.backlog.popleft()
+                self._seqs.popleft()
                 self._backlog_bytes -= MESSAGE_BYTES + len(message)
         self._flush()
-        if self.backlog:
+        if self._may_deliver():
             turn.outputs.wants_turn = True
+
+    def _may_deliver(self) -> bool:
+        return len(self._seqs) > 0 and self._seqs[0] <= self.barriers.deliverable_seq
+
+    def advance_barriers(self) -> None:
+        self.barriers.advance(self._seqs[0] if self._seqs else NO_LIMIT)
+        if self._may_deliver():
+            self._turn.outputs.wants_turn = True
 
     def announce(self, channel: bytes, message_for: Callable[[Session], bytes]) -> None:
         """Send a message that is not in the log to this node's subscribers.
@@ -206,12 +218,18 @@ class Subscriptions:
     # Closing
 
     def sweep(self) -> None:
-        """Close all subscriptions if this node is cut off, so that their clients can go elsewhere."""
+        """Close all subscriptions if this node is cut off, so that their clients can go elsewhere.
+
+        Also close those whose command has timed out behind a barrier, because this node lags too far."""
+        for session in self.barriers.take_overdue():
+            self.unsubscribe_all(session)
+            self._sessions.close_when_answered(session)
         if self._sessions.is_cut_off:
             self.is_current = False
             self.close_all("this node has no leader or cannot write to its disk")
 
     def close_all(self, reason: str) -> None:
+        self._seqs.clear()
         self.backlog.clear()
         self._patterns_left = []
         self._backlog_bytes = 0

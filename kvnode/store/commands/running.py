@@ -202,7 +202,7 @@ def _resolve_for_script(store: Evaluation, command: list[bytes], may_write: bool
     except CommandError:
         known = "Wrong number of args calling Redis command from script"
         raise CommandError(f"ERR {known if find(command[0]) else 'Unknown Redis command called from script'}") from None
-    if spec.name not in SIMPLE and (spec.evaluate is None or spec.group in ("", "scripting")):
+    if spec.name not in SIMPLE and (spec.evaluate is None or spec.internal_name or spec.group == "scripting"):
         raise CommandError("ERR This Redis command is not allowed from script")
     store.check_script_call(spec, command)
     if spec.kind is WRITE and not may_write:

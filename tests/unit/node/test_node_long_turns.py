@@ -202,6 +202,19 @@ def test_requests_wait_for_a_script_that_outlasts_their_timeout(node: str) -> No
     assert (cluster.leaders, cluster["A"].raft.term) == (["A"], term)
 
 
+@pytest.mark.parametrize("node", "AB")
+def test_a_long_script_repeats_no_popped_job(node: str) -> None:
+    cluster = led_by("A")
+    worker = cluster.client(node)
+    worker.ask("RPUSH queue:q a")
+    worker.ask("BLPOP queue:q 0")
+    cluster.run(300)
+    cluster.client("A").send(LONG_WRITE)
+    run_script_in_step(cluster, [])
+    cluster.run(11_000)
+    assert worker.ask("KEYS *queue*") == worker.ask("KEYS kvnode:*") == []
+
+
 def step_slowly(cluster: Cluster, ms: float) -> None:
     cluster.now_ms += ms
     for host in cluster.hosts.values():

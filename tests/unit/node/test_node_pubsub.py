@@ -103,7 +103,7 @@ def test_a_node_that_is_catching_up_delays_a_subscription():
     assert payloads(client) == [1, b"new"]
 
 
-def test_a_node_without_a_leader_closes_its_subscriptions_and_refuses_new_ones():
+def test_a_node_without_a_leader_closes_its_subscriptions():
     cluster = led_by("A")
     client = subscriber(cluster, "B")
     cluster.cut_off("B")
@@ -112,9 +112,6 @@ def test_a_node_without_a_leader_closes_its_subscriptions_and_refuses_new_ones()
     assert cluster.client("A").ask("PUBSUB NUMSUB c") == [b"c", 0]
     cluster.run(300)
     assert client.is_closed
-    late = cluster.client("B").send("SUBSCRIBE c")
-    cluster.run(TIMEOUT_MS + 100)
-    assert late.take()[0].startswith("-CLUSTERDOWN")
 
 
 def test_a_node_that_restarts_closes_its_subscriptions_and_waiters():
