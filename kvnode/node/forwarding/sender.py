@@ -224,7 +224,7 @@ class ForwardSender:
         if self._requests:
             self._applied.append((self._request_id, record.last_seq, record.outcomes))
         if self._fence is not None:
-            with suppress(FrameError):  # The requests then time out.
+            with suppress(FrameError):  # The requests then time out, or wait for the next term.
                 for member, request_id, done, _ in outcomes.decode(record.outcomes):
                     # A higher id comes from an earlier run of this node.
                     if not done and member == self._raft.id and request_id <= self._request_id:

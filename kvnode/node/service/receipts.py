@@ -9,6 +9,7 @@ and a dead node therefore need no handling: the element returns.
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import chain, islice
 from typing import Final
 
@@ -26,6 +27,8 @@ from kvnode.store.types.hashes import HASH
 
 HOLD_MS: Final = 1_000
 """The time after a reply in which the worker can record its job, before the pop is confirmed."""
+CONFIRM_MS_MIN: Final = 200
+"""A shorter timeout could end a confirmation before the sweep that starts it."""
 SCAN_MS: Final = 5_000
 """The leader returns the receipts that it finds in two scans in a row."""
 SCANNED_MAX: Final = 50_000
@@ -88,7 +91,8 @@ class Receipts:
         session.receipt_id = b"" if session.batches or session.unchecked else receipt_id
 
     def sweep(self) -> None:
-        if self._delivered:
+        # Safety: A node that is shutting down may have turned away the connection on which the worker records its job.
+        if self._delivered and not self._sessions.is_draining:
             self._confirm()
         if self._sessions.raft.leading is not None and self._now_ms >= self._scan_due_ms:
             self._scan()
@@ -97,7 +101,7 @@ class Receipts:
         """Safety: The confirmation times out before any command that the worker has sent after the reply.
 
         A worker whose command fails for lack of a quorum drops its job, so that job must return."""
-        timeout_ms = self._sessions.config.request_timeout_ms
+        timeout_ms = max(self._sessions.config.request_timeout_ms, CONFIRM_MS_MIN)
         until_ms = self._now_ms - min(HOLD_MS, timeout_ms / 4)
         due: dict[int, list[bytes]] = {}
         oldest_ms = until_ms
@@ -110,7 +114,15 @@ class Receipts:
             for receipt_id in ids:
                 del self._delivered[receipt_id]
             commands = [[b"HDEL", RECEIPTS, *ids[at : at + IDS_AT_ONCE]] for at in range(0, len(ids), IDS_AT_ONCE)]
-            self._sessions.take_attempt(self._attempt(database, commands, oldest_ms + timeout_ms - self._now_ms))
+            probe = self._attempt(database, [[b"EXISTS", RECEIPTS]], oldest_ms + timeout_ms - self._now_ms)
+            probe.on_done = partial(self._delete, commands, oldest_ms + timeout_ms)
+            self._sessions.take_attempt(probe)
+
+    def _delete(self, commands: list[Command], end_ms: float, probe: Attempt) -> None:
+        """Safety: A read must have shown that there is still a quorum. A leader that has lost it would log the
+        deletion, which then commits when the quorum returns, however late that is."""
+        if probe.reply.startswith(b":"):
+            self._sessions.take_attempt(self._attempt(probe.database, commands, end_ms - self._now_ms))
 
     def _attempt(self, database: int, commands: list[Command], timeout_ms: float) -> Attempt:
         attempt = Attempt(Session(0, "receipts", Requests(), self._turn.now_ms))

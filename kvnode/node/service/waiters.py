@@ -23,7 +23,7 @@ from kvnode.log.record import Record
 from kvnode.net.replies import encode
 from kvnode.node.service.receipts import Receipts
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
-from kvnode.node.sessions.sessions import Sessions, may_write
+from kvnode.node.sessions.sessions import NO_LEADER, Sessions, may_write
 from kvnode.reply import CommandError, NullArray
 from kvnode.store.commands.blocking import Demand, Wait
 from kvnode.store.effects import Entry
@@ -200,7 +200,8 @@ class Waiters:
         attempt.on_done = self._on_attempt_done
         command = waiter.wait.question or waiter.wait.attempt
         if waiter.is_protected and not self._applier.applied_seq:
-            self._on_attempt_done(attempt)  # The cluster version is not known yet, so this counts as a refusal.
+            attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.
+            self._on_attempt_done(attempt)
             return
         waiter.receipt_id = self._receipts.new_id() if waiter.is_protected else b""
         if waiter.receipt_id:

@@ -175,6 +175,59 @@ def test_a_job_returns_if_the_quorum_is_back_just_after_its_worker_has_given_up(
     assert queue(cluster) == "abc"
 
 
+@pytest.mark.parametrize("delay_ms", [0, 600])
+@pytest.mark.parametrize("fault", ["crash", "hold"])
+def test_a_job_returns_if_the_workers_read_fails_at_a_leader_without_a_quorum(fault, delay_ms):
+    """RQ pops a job's id and then reads the job."""
+    cluster = with_jobs()
+    worker = cluster.client("A")
+    assert worker.ask("BLPOP queue:q 0") == [b"queue:q", b"a"]
+    cluster.run(delay_ms)
+    cluster.crash("B", "C") if fault == "crash" else cluster.hold("A B-C")
+    worker.send("HGETALL job:a")
+    cluster.run(7_000)
+    assert worker.take()[0].startswith("-CLUSTERDOWN")
+    cluster.start("B") if fault == "crash" else cluster.heal()
+    cluster.run(3 * RETURN_MS)
+    assert queue(cluster) == "abc"
+
+
+def test_a_job_returns_if_a_stopping_node_has_turned_its_worker_away():
+    cluster = with_jobs()
+    cluster.client("B").send("WAIT 5 2000")
+    assert ask(cluster, "BLPOP queue:q 0", "B") == [b"queue:q", b"a"]
+    cluster.hosts["B"].post("on_shutdown")
+    cluster.settle()
+    assert ask(cluster, "HSET unacked 1 a", "B").startswith("-CLUSTERDOWN this node is shutting down")
+    for _ in range(500):
+        if cluster["B"].sessions.are_drained:
+            break
+        cluster.run(10)
+    cluster.crash("B")
+    cluster.run(2 * RETURN_MS)
+    assert queue(cluster) == "abc"
+
+
+@pytest.mark.parametrize("timeout_ms", [50, 60])
+def test_a_short_request_timeout_repeats_nothing(timeout_ms):
+    cluster = led_by("A", request_timeout_ms=timeout_ms)
+    for number in range(20):
+        ask(cluster, f"RPUSH queue:q {number}")
+        ask(cluster, "BLPOP queue:q 0")
+        cluster.run(107)
+    cluster.run(RETURN_MS)
+    assert queue(cluster) == ""
+
+
+def test_kvclient_gets_an_error_from_a_node_that_does_not_know_the_cluster_version():
+    cluster = Cluster(down="AC")
+    client = cluster.client("B")
+    client.ask("CLIENT SETINFO LIB-NAME kvclient")
+    client.send("BLPOP queue:q 1")
+    cluster.run(1_100)
+    assert client.take()[0].startswith("-CLUSTERDOWN")
+
+
 def test_a_receipt_survives_a_restart_of_all_nodes():
     cluster = with_jobs()
     pop_and_crash(cluster, "BLPOP queue:q 0")
