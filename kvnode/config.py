@@ -49,7 +49,6 @@ from kvnode.settings import (
     TLS_CLIENT_MODES,
     TLS_PEER_MODES,
     WITHOUT_EFFECT,
-    WORK_LIMITS,
     Config,
 )
 
@@ -119,12 +118,12 @@ CHANGEABLE: Final = (
     "maxmemory_policy",
     "partial_request_ms",
     "partial_requests_bytes_max",
-    "redeliver_keys",
+    "request_timeout_ms",
     "retain_bytes",
+    "script_time_max_ms",
     "unread_replies_bytes_max",
-    *WORK_LIMITS,
 )
-"""The settings that CONFIG SET may change. Code reads them on each use, or `apply_settings` passes them on."""
+"""The settings that CONFIG SET may change. Code must read them from the Config on each use."""
 
 
 def change(config: Config, values: Mapping[str, str]) -> None:
@@ -204,7 +203,7 @@ class _Sources:
                 self._add(name, value, f"{name} in {file}")
         for variable, text in sorted(environment.items()):
             name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-            is_set = bool(clean(text)) or name in (*ACCESS_FILES, "redeliver_keys")
+            is_set = bool(clean(text)) or name in ACCESS_FILES
             if variable.startswith(ENVIRONMENT_PREFIX) and variable not in _OTHER_VARIABLES and is_set:
                 self._add(name, text, variable)
         for name, value in options.items():
@@ -359,7 +358,6 @@ _TEXTS: dict[str, Callable[[object], str]] = {
     "cluster_name": parsing.parse_cluster_name,
     "http": parse_http,
     "listen": _listen,
-    "redeliver_keys": parsing.parse_key_patterns,
     "sentinel_service_name": parsing.parse_service_name,
     "log_level": partial(parsing.parse_choice, LOG_LEVELS),
     "log_format": partial(parsing.parse_choice, LOG_FORMATS),
@@ -377,7 +375,6 @@ _BOUNDS = (
     ("request_bytes_max", "at least", "value_bytes_max", "because a request contains a value"),
     ("uncommitted_bytes_max", "at least", "request_bytes_max", "or the largest request could never be written"),
     ("output_bytes_max", "at least", "value_bytes_max", "or the largest value could never be read"),
-    ("transaction_bytes_max", "at least twice", "batch_bytes_max", "because earlier writes of the batch count too"),
 )
 
 

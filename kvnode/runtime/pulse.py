@@ -1,8 +1,7 @@
 """A thread that keeps the heartbeats going while a script is busy inside Lua and cannot check its clock.
 
 One Lua instruction can be slow: comparing two strings takes a C call for each NUL byte. lupa releases the GIL while
-Lua runs, so this thread can call the node's pulse (node/long_turns.py) meanwhile. It also covers a follower
-that checks or applies a large record, which is slow only in the pure-Python build, where threads take turns.
+Lua runs, so this thread can call the node's pulse (node/long_turns.py) meanwhile.
 """
 
 from __future__ import annotations
@@ -44,5 +43,5 @@ class PulseThread:
 
     def _pulse(self) -> None:
         node = self._get_node()
-        if node is not None and node.long_turns.has_pulsed:
+        if node is not None and node.long_turns.has_run_script:
             node.long_turns.pulse()
