@@ -86,7 +86,8 @@ def test_only_deterministic_tests_fail_if_they_use_real_time_or_processes(tmp_pa
     (tmp_path / "tests" / "unit").mkdir(parents=True)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copy(ROOT / "tests" / "conftest.py", tmp_path / "tests")
-    (tmp_path / "tests" / "support").symlink_to(ROOT / "tests" / "support")
+    for name in ("support", "cluster"):
+        (tmp_path / "tests" / name).symlink_to(ROOT / "tests" / name)
     (tmp_path / "tests" / "unit" / "test_a.py").write_text(
         "import pytest, subprocess\n"
         "from time import sleep\n"
