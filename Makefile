@@ -28,11 +28,12 @@ unexport PYTHONDONTWRITEBYTECODE
 help:            ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 19
 
-# --clear removes what an interrupted run has left.
+# An interrupted run may have left half of pip. The other packages stay, because the environment may be the user's own.
 $(BIN)/pip:
 	@echo "Creating a virtual environment in $(VENV)." 1>&2
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("kvnode needs Python 3.11 or newer. Try: make PYTHON=python3.11")'
-	@$(PYTHON) -m venv --clear $(VENV)
+	@rm -rf $(VENV)/lib/python*/site-packages/pip $(VENV)/lib/python*/site-packages/pip-*.dist-info
+	@$(PYTHON) -m venv $(VENV)
 
 # --no-compile speeds up the installation. Python compiles each module on first import instead.
 $(RUNTIME): requirements-run.lock | $(BIN)/pip
