@@ -224,7 +224,8 @@ def wait_until_ready(connector: Connector, nodes: Sequence[Node], data: Path) ->
                 if _is_leader(connector, node, data):
                     leader = node.id
             except NoAnswer as error:
-                reasons.append(f"{node.id} is still starting" if "LOADING" in str(error) else f"{node.id}: {error}")
+                reason = str(error).removeprefix("LOADING ").removesuffix("; the command was not applied")
+                reasons.append(f"{node.id}: {reason}")
             except Denied as error:
                 denied = error
         if denied and not reasons:
