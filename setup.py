@@ -38,8 +38,9 @@ COMPILED = {
     "long_turns node peers record_validation storage tail turn voter_admission wire",
     "kvnode/node/checkpoints": "changes fold renames runs",
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
-    "kvnode/node/pubsub": "counts subscriptions",
-    "kvnode/node/service": "batches executor follower leader reads scheduler services transactions waiters waits",
+    "kvnode/node/pubsub": "barriers counts subscriptions",
+    "kvnode/node/service": "batches executor follower leader reads receipts scheduler services transactions "
+    "waiters waits",
     "kvnode/node/sessions": "clients gate session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
     "kvnode/runtime": "connections disk log_writer loop tls_connection tls_transport",
@@ -47,7 +48,7 @@ COMPILED = {
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit nested_calls "
     "scan_order script_sources sequence slices table view watches",
-    "kvnode/store/commands": "arguments expiry hashes list_pops lists running scored scores scripts sets "
+    "kvnode/store/commands": "arguments expiry hashes list_pops lists receipts running scored scores scripts sets "
     "sorted_set_pops sorted_set_ranges sorted_sets spec stream_arguments streams strings table transactions",
     "kvnode/store/types": "hashes interface lists registry sets sorted_sets sorted_table stream_dumps stream_value "
     "streams strings tables",

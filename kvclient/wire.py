@@ -35,6 +35,8 @@ T = TypeVar("T")
 pack: Any = hiredis.pack_command
 """Encode a tuple of arguments as a RESP command."""
 
+INTRODUCTION: bytes = pack((b"CLIENT", b"SETINFO", b"LIB-NAME", b"kvclient"))
+"""After this command, a node that cannot serve answers with an error instead of closing the connection."""
 RECEIVED_MAX = 65_536
 FAILURES = (OSError, UnicodeError, ProtocolError)
 """The exceptions that a connection can raise. UnicodeError means that a hostname label is empty or too long."""
@@ -196,8 +198,10 @@ class Link:
 
     def _greet(self) -> str:
         credentials = self.credentials = self.credentials or ANONYMOUS
-        greeting = self.ask(pack(credentials.hello()), self._timeouts.node_s)
+        greeting = self.ask(pack(credentials.hello()) + INTRODUCTION, self._timeouts.node_s)
         if not isinstance(greeting, ErrorReply):
+            while self.next_reply() is INCOMPLETE:  # Older releases may deny the introduction.
+                self.receive()
             return ""
         if isinstance(from_reply(greeting), AuthenticationError):
             return credentials.explain(greeting)

@@ -49,6 +49,7 @@ from kvnode.settings import (
     TLS_CLIENT_MODES,
     TLS_PEER_MODES,
     WITHOUT_EFFECT,
+    WORK_LIMITS,
     Config,
 )
 
@@ -118,12 +119,12 @@ CHANGEABLE: Final = (
     "maxmemory_policy",
     "partial_request_ms",
     "partial_requests_bytes_max",
-    "request_timeout_ms",
+    "redeliver_keys",
     "retain_bytes",
-    "script_time_max_ms",
     "unread_replies_bytes_max",
+    *WORK_LIMITS,
 )
-"""The settings that CONFIG SET may change. Code must read them from the Config on each use."""
+"""The settings that CONFIG SET may change. Code reads them on each use, or `apply_settings` passes them on."""
 
 
 def change(config: Config, values: Mapping[str, str]) -> None:
@@ -203,7 +204,7 @@ class _Sources:
                 self._add(name, value, f"{name} in {file}")
         for variable, text in sorted(environment.items()):
             name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-            is_set = bool(clean(text)) or name in ACCESS_FILES
+            is_set = bool(clean(text)) or name in (*ACCESS_FILES, "redeliver_keys")
             if variable.startswith(ENVIRONMENT_PREFIX) and variable not in _OTHER_VARIABLES and is_set:
                 self._add(name, text, variable)
         for name, value in options.items():
@@ -358,6 +359,7 @@ _TEXTS: dict[str, Callable[[object], str]] = {
     "cluster_name": parsing.parse_cluster_name,
     "http": parse_http,
     "listen": _listen,
+    "redeliver_keys": parsing.parse_key_patterns,
     "sentinel_service_name": parsing.parse_service_name,
     "log_level": partial(parsing.parse_choice, LOG_LEVELS),
     "log_format": partial(parsing.parse_choice, LOG_FORMATS),
@@ -375,6 +377,7 @@ _BOUNDS = (
     ("request_bytes_max", "at least", "value_bytes_max", "because a request contains a value"),
     ("uncommitted_bytes_max", "at least", "request_bytes_max", "or the largest request could never be written"),
     ("output_bytes_max", "at least", "value_bytes_max", "or the largest value could never be read"),
+    ("transaction_bytes_max", "at least twice", "batch_bytes_max", "because earlier writes of the batch count too"),
 )
 
 

@@ -19,6 +19,7 @@ SIZES: Final = {"": 1, "b": 1, "k": 1000, "m": 1000**2, "g": 1000**3} | {
 }
 TIMES: Final = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 COUNTS: Final = {"": 1}
+KEY_PATTERNS_CHARS_MAX: Final = 4 * KIB
 PASSWORD_SETTINGS: Final = ("password", "requirepass")
 PASSWORD_BYTES_MAX: Final = 4 * KIB
 REDIS_SETTING_HINTS: Final = {
@@ -127,3 +128,27 @@ def parse_service_name(value: object) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z0-9_.-]{1,256}", value):
         raise ValueError(f"{value!r} is not a service name (1 to 256 letters, digits or _.-)")
     return value
+
+
+def parse_key_patterns(value: object) -> str:
+    """Return glob patterns, given as a list or separated by spaces or commas, as one line with spaces between them."""
+    if isinstance(value, list) and all(isinstance(each, str) for each in value):
+        patterns = [re.sub("[ ,]", _escaped, each) for each in value]
+    elif isinstance(value, str):
+        patterns = [clean(each) for each in re.split(r"[ ,\t\r\n]+", value)]
+    else:
+        raise ValueError(f"{value!r} is not a list of patterns, such as 'queue:* jobs'")
+    text = re.sub(r"[\x00-\x1f\x7f]", _escaped, " ".join(filter(None, patterns)))
+    if len(text) > KEY_PATTERNS_CHARS_MAX:
+        raise ValueError(f"the patterns are too long ({len(text)} characters, the limit is {KEY_PATTERNS_CHARS_MAX})")
+    return text
+
+
+def _escaped(found: re.Match[str]) -> str:
+    return f"\\x{ord(found[0]):02x}"
+
+
+def key_patterns(text: str) -> list[bytes]:
+    r"""Return the globs in a result of `parse_key_patterns`, where \xNN stands for a literal byte."""
+    patterns = text.encode("utf-8", "surrogateescape").split()
+    return [re.sub(rb"\\x([0-9a-fA-F]{2})", lambda found: b"\\%c" % int(found[1], 16), each) for each in patterns]

@@ -136,6 +136,14 @@ class CommandAborted(CommandError):
     """An error that aborts a command partway. All of the command's effects are rolled back."""
 
 
+def over_limit(text: str, setting: str) -> str:
+    """Return the text of an error for work that exceeds a setting in `settings.WORK_LIMITS`.
+
+    The client's node recognizes the advice, and counts and logs the error (node/error_stats.py). The advice names all
+    nodes, because the leader's value applies to a write, and any node can become the leader."""
+    return f"{text}; raise {setting} with CONFIG SET on every node"
+
+
 # This needs Union instead of |, because the alias has forward references and other aliases use it at run time.
 Reply = Union[  # noqa: UP007
     Status, Encoded, NullArray, Verbatim, Pairs, Members, Resp3Value, CommandError,

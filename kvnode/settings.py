@@ -20,8 +20,14 @@ TLS_PEER_MODES = ("accept", "dial", "required")
 # effects) together with the largest batch (16 MiB).
 RECORD_BYTES_MAX = 128 * MIB
 
+TRANSACTION_BYTES_MAX = RECORD_BYTES_MAX - 24 * MIB
+"""The rest of a record is for the replies that it logs, which can take a little more than the largest batch."""
+
 SLOW_US = 10_000
 """The default threshold for a SLOWLOG entry, which is the same as Redis's."""
+
+QUEUE_KEYS = r"*\x06\x16* queue:* rq:queue:* huey.redis.*"
+"""The queues of Celery, Sidekiq, RQ and huey. Celery's BRPOP always names keys that contain these two bytes."""
 
 WITHOUT_EFFECT = "ignored; accepted for compatibility with earlier versions"
 
@@ -75,6 +81,12 @@ class Config:
     election_timeout_max_ms: int = _setting(1_000, "upper bound of the randomized election timeout", 11, 600_000)
     trail_ms: int = _setting(20, WITHOUT_EFFECT, 0, 1_000)
     request_timeout_ms: int = _setting(4_000, "time after which a pending command gets an error reply", 50, 600_000)
+    close_when_unavailable: int = _setting(
+        0, "close a client's connection instead of answering -CLUSTERDOWN or -UNKNOWN", 0, 1
+    )
+    redeliver_keys: str = _setting(
+        QUEUE_KEYS, "patterns of the keys whose blocking pops are delivered again if they may have been lost"
+    )
     cpu_stay_ms: int = _setting(50, "time for which busy threads stay pinned to one CPU; 0 disables pinning", 0, 1_000)
     huge_pages: int = _setting(1, "use transparent huge pages if the kernel allows it; 0 disables them", 0, 1)
     fsync_warn_ms: int = _setting(1_000, "log a warning if an fsync takes longer than this", 1, 600_000)
@@ -101,12 +113,28 @@ class Config:
     catch_up_window_bytes: int = _setting(
         4 * MIB, "maximum unacknowledged data in flight to a follower", KIB, 1024 * MIB
     )
-    script_time_max_ms: int = _setting(800, "CPU time after which a Lua script is aborted and rolled back", 1, 10_000)
+    script_time_max_ms: int = _setting(
+        20_000, "CPU time after which a Lua script is aborted and rolled back", 1, 600_000
+    )
     script_memory_bytes_max: int = _setting(
-        64 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 1024 * MIB
+        256 * MIB, "memory use at which a Lua script is aborted", 4 * MIB, 16 * 1024 * MIB
+    )
+    transaction_time_max_ms: int = _setting(
+        20_000, "time after which a transaction or a write of many elements is rolled back", 10, 600_000
+    )
+    transaction_bytes_max: int = _setting(
+        64 * MIB, "maximum size of the changes of a transaction, script or write", 2 * KIB, TRANSACTION_BYTES_MAX
+    )
+    subscription_bytes_max: int = _setting(
+        64 * MIB,
+        "total size of a node's distinct channels and patterns, counting 32 bytes extra for each",
+        KIB,
+        16 * 1024 * MIB,
     )
     clients_max: int = _setting(10_000, "maximum number of client connections", 1, 1_000_000)
-    output_bytes_max: int = _setting(64 * MIB, "output buffer size at which a client is disconnected", KIB, 4096 * MIB)
+    output_bytes_max: int = _setting(
+        64 * MIB, "maximum size of a reply, and of a client's unread replies", KIB, 4096 * MIB
+    )
     unread_replies_bytes_max: int = _setting(
         512 * MIB,
         "limit on all output buffers together; above it, the client with the largest is disconnected",
@@ -152,6 +180,19 @@ class Config:
 
 SETTINGS: dict[str, Field[Any]] = {item.name: item for item in fields(Config) if item.metadata}
 """The settings that have a default, in the order of the manual. `metadata` holds summary, minimum and maximum."""
+
+WORK_LIMITS = (
+    "arguments_max",
+    "output_bytes_max",
+    "request_bytes_max",
+    "request_timeout_ms",
+    "script_memory_bytes_max",
+    "script_time_max_ms",
+    "subscription_bytes_max",
+    "transaction_bytes_max",
+    "transaction_time_max_ms",
+)
+"""The limits that a retry would meet again. CONFIG SET can raise them, and their errors use `reply.over_limit`."""
 
 ACCESS_FILES = ("password_file", "acl_file", "tls_cert_file", "tls_key_file", "tls_ca_file")
 """The settings that name a file. A relative path in the config file is relative to that file's directory."""

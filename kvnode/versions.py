@@ -21,5 +21,10 @@ STATUS_REPORTS: Final = 2
 TIME_CORRECTIONS: Final = 2
 TRANSFER_REQUESTS: Final = 2
 
-SUPPORTED: Final = 2
+LONG_WORK_MESSAGES: Final = 3
+MANY_PATTERNS: Final = 3
+RANGE_REMOVALS: Final = 3
+RECEIPTS: Final = 3
+
+SUPPORTED: Final = 3
 """The highest cluster version that this release supports."""

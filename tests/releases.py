@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
-COMMITS = {"0.1.0": "d21d7f7", "0.2.0": "b43ca40"}
+COMMITS = {"0.1.0": "d21d7f7", "0.2.0": "b43ca40", "0.3.0": "b9d7545f"}
 
 
 @cache

@@ -23,6 +23,7 @@ RUN groupadd --gid 10001 kvnode \
 COPY --from=build /opt/kvnode /opt/kvnode
 ENV PATH=/opt/kvnode/bin:$PATH \
     KVNODE_CONFIG=/etc/kvnode/kvnode.toml \
+    KVNODE_CLOSE_WHEN_UNAVAILABLE=true \
     KVNODE_LISTEN=0.0.0.0 \
     KVNODE_HTTP=0.0.0.0:8080 \
     KVNODE_PROTECTED=true

@@ -18,7 +18,7 @@ from kvclient.redaction import without_echo
 from kvclient.replies import ErrorReply
 from kvclient.requests import parse_info
 from kvclient.tls import OMIT_TLS, USE_TLS, explain
-from kvclient.wire import FAILURES, pack, reason_of
+from kvclient.wire import FAILURES, INTRODUCTION, pack, reason_of
 
 T = TypeVar("T")
 REMOTE_PASSWORD_VARIABLE = "KVCLIENT_REMOTE_PASSWORD"
@@ -252,6 +252,8 @@ class Server:
                 raise Interrupted(text)
             info = {} if isinstance(text, ErrorReply) else parse_info(text)
             self._check_identity(info)
+            if "kvnode_version" in info:
+                connection.exchange(INTRODUCTION, 1)
         except BaseException as error:
             if connection is not None:
                 connection.close()

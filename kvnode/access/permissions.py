@@ -16,6 +16,7 @@ from kvnode.access.targets import (
     keys_by_access,
     sole_key_access,
 )
+from kvnode.store.commands.receipts import RECEIPTS
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.table import find
 
@@ -107,7 +108,11 @@ class Selector:
         """Return the index of the first key that is denied, or -1. The need for all keys counts as one last key."""
         before = 0
         for keys, access in runs:
-            index = self._keys_for(access).first_mismatch(keys)
+            patterns = self._keys_for(access)
+            index = patterns.first_mismatch(keys)
+            # Safety: The receipts hold other users' jobs, and a forged one writes to any key.
+            if index < 0 and not patterns.matches_all and RECEIPTS in keys:
+                index = keys.index(RECEIPTS)
             if index >= 0:
                 return before + index
             before += len(keys)
@@ -178,7 +183,7 @@ class Permissions:
             shortcut = self._find_shortcut(name)
         if shortcut is None or (shortcut.is_variadic and count > 2):  # Safety: A shortcut checks only the first key.
             return False
-        return shortcut.keys.matches(args[1])
+        return shortcut.keys.matches(args[1]) and args[1] != RECEIPTS
 
     def _stored_shortcut(self, name: bytes) -> _Shortcut | None:
         shortcut = self._shortcuts[_bucket(name)] if len(name) > 0 else None

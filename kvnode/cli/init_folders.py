@@ -34,6 +34,9 @@ data = {data}
 # Refuse to run if another machine could use a port without credentials.
 protected = true
 
+# Without a quorum, close connections instead of answering with errors that job queue workers take as fatal.
+close_when_unavailable = true
+
 # These paths are relative to this file. The node reloads the files and the modes when they change.
 acl_file = "users.acl"
 tls_cert_file = "node.crt"

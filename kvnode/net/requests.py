@@ -28,6 +28,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from kvnode.net.refused import Refused
+from kvnode.reply import over_limit
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -77,10 +78,8 @@ class Requests:
     def __init__(self, request_bytes_max: int = REQUEST_BYTES_MAX, arguments_max: int = ARGUMENTS_MAX) -> None:
         self.fault: str | None = None
         self.number = 0  # identifies the partial request and changes when a new one starts
-        self._request_bytes_max = request_bytes_max
-        self._arguments_max = arguments_max
-        # A request of this size cannot exceed any limit, because an argument takes at least 6 bytes.
-        self._fast_bytes_max: i64 = min(request_bytes_max, 6 * min(arguments_max, ARGUMENTS_MAX))
+        self._request_bytes_max = self._arguments_max = 0
+        self._fast_bytes_max: i64 = 0
         self._is_between = True  # no partial request is buffered, and `fault` is None
         self._held = bytearray()  # input that could not be parsed yet
         self._wanted = 0  # the size that `_held` must reach before it is parsed again
@@ -88,6 +87,13 @@ class Requests:
         self._arguments_missing = 0
         self._request_bytes = 0  # the encoded size of that array, up to the end of the last declared bulk string
         self._bulk_size = NO_BULK  # the size of that bulk string until it has been read
+        self.set_limits(request_bytes_max, arguments_max)
+
+    def set_limits(self, request_bytes_max: int, arguments_max: int) -> None:
+        self._request_bytes_max = request_bytes_max
+        self._arguments_max = arguments_max
+        # A request of this size cannot exceed any limit, because an argument takes at least 6 bytes.
+        self._fast_bytes_max = min(request_bytes_max, 6 * min(arguments_max, ARGUMENTS_MAX))
 
     @property
     def buffered_bytes(self) -> int:
@@ -161,9 +167,8 @@ class Requests:
             if count > 0:
                 self._arguments, self._arguments_missing, self._request_bytes = [], count, end - position
                 if count > self._arguments_max:
-                    self._arguments = Refused(
-                        f"ERR request has too many arguments ({count}; arguments_max is {self._arguments_max})"
-                    )
+                    text = f"ERR request has too many arguments ({count}, the limit is {self._arguments_max})"
+                    self._arguments = Refused(over_limit(text, "arguments_max"))
         elif end <= len(data) and (words := _read_inline(data[position:end])):
             commands.append(words)
         return end
@@ -182,9 +187,8 @@ class Requests:
             self._bulk_size = size
             self._request_bytes += end - position + size + 2
             if self._request_bytes > self._request_bytes_max and not isinstance(arguments, Refused):
-                self._arguments = Refused(
-                    f"ERR request is too large (the limit is {self._request_bytes_max} bytes: request_bytes_max)"
-                )
+                text = f"ERR request is too large (the limit is {self._request_bytes_max} bytes)"
+                self._arguments = Refused(over_limit(text, "request_bytes_max"))
             return end
         if isinstance(arguments, Refused):  # Skip the data without buffering it.
             passed = min(self._bulk_size, len(data) - position)

@@ -18,19 +18,47 @@ from kvnode.store.keyspace import KeySpace
 
 ENTRIES_PER_TURN = 20_000
 """About 10 ms of work."""
+FREEING_COST: Final = 3
+"""The extra cost of each DEL in a large record. A queue's script deletes whole jobs, each a hash of a dozen fields."""
+PULSE_EFFECTS: Final = 2_000
+"""More effects of one record may outlast a heartbeat interval in pure Python, if each frees a large value."""
 WIDE_RECORD_BYTES: Final = 4 * 1024
-"""Records below this size (a few hundred effects at most) and records of many short entries are applied in one step."""
+"""Records below this size (a few hundred effects at most) and records of many short entries are applied in one step,
+unless they remove many elements."""
 WIDE_ENTRY_SHIFT: Final = 9
 GROWTH_COST_SHIFT: Final = 10
 """Each KiB of new data costs as much as an entry, because a short SETRANGE entry can allocate megabytes."""
-REMOVED_COUNT_AT: Final = {"LPOP": 2, "RPOP": 2, "LSPLICE": 3}
-"""The position of the number of list elements that an entry removes. Eight of them cost as much as an entry."""
-REMOVAL_COST_SHIFT: Final = 3
+REMOVALS: Final = {
+    "LPOP": (2, 8),
+    "RPOP": (2, 8),
+    "LSPLICE": (3, 8),
+    "LREM": (3, 4),
+    "ZREMRANGE": (3, 1),
+    "XACKFIRST": (4, 1),
+}
+"""For each entry that removes a range: the position of its length, and how many elements cost as much as an entry."""
 
 
 def is_checkpoint(record: Record) -> bool:
     """Whether the record's only entry is a CHECKPOINT."""
     return len(record.entries) == 1 and record.entries[0][0] == "CHECKPOINT"
+
+
+def _removal_cost(entries: Sequence[Entry]) -> int:
+    """Return the work, counted in entries, of removing the ranges that these entries name."""
+    cost = 0
+    for entry in entries:
+        verb: str = entry[0]
+        if verb == "SET":  # the hot path
+            continue
+        if verb in REMOVALS:
+            position, per_entry = REMOVALS[verb]
+            cost += entry[position] // per_entry
+        elif verb == "TX":
+            cost += _removal_cost(entry[1])
+        elif verb == "IN":
+            cost += _removal_cost(entry[2:])
+    return cost
 
 
 class Applier:
@@ -113,8 +141,13 @@ class Applier:
             if record.first_seq != self.applied_seq + 1:
                 raise InvariantError(f"{record!r} does not follow seq {self.applied_seq}")
             entries = record.entries
-            if record.size >= WIDE_RECORD_BYTES and len(entries) < record.size >> WIDE_ENTRY_SHIFT:
+            is_wide = record.size >= WIDE_RECORD_BYTES and len(entries) < record.size >> WIDE_ENTRY_SHIFT
+            if is_wide or self._rest or (cost := _removal_cost(entries)) > self.budget:
                 entries = self._next_effects(record)
+                if len(entries) > PULSE_EFFECTS:
+                    self.evaluation.pulse()
+            else:
+                self.budget -= cost
             memory = keyspace.size
             keyspace.apply(entries)
             self.budget -= len(entries) + (max(0, keyspace.size - memory) >> GROWTH_COST_SHIFT)
@@ -141,9 +174,9 @@ class Applier:
         while count < len(effects) and count < self.budget:
             # Hash fields cost more than the same number of keys.
             effect = unwrap(effects[count])[1]
-            self.budget -= max(0, len(effect) - 3)
-            if effect[0] in REMOVED_COUNT_AT:
-                self.budget -= effect[REMOVED_COUNT_AT[effect[0]]] >> REMOVAL_COST_SHIFT
+            self.budget -= max(0, len(effect) - 3) + _removal_cost((effect,))
+            if effect[0] == "DEL":
+                self.budget -= FREEING_COST
             count += 1
         self._rest = effects[count:]
         return effects[:count]

@@ -50,6 +50,8 @@ REPEAT_MS: Final = 5000.0
 HANDSHAKE_CONFIG_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
 DIFFERENCE_REPEAT_MS: Final = 3_600_000.0
 """How often a configuration mismatch is logged. Mismatched nodes keep reconnecting until an operator fixes it."""
+LARGE_FRAME_BYTES: Final = 1024 * 1024
+"""Checking and decoding a larger frame may take longer than a heartbeat interval."""
 LINES_MAX: Final = 50
 """Limit on distinct server log lines per REPEAT_MS. Any further lines are combined into one."""
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
@@ -119,6 +121,7 @@ class Links:
         self.dialed: dict[tuple[str, str], Link] = {}
         self.accepted: dict[tuple[str, str], Link] = {}
         self.refuses: dict[str, str] = {}
+        self.on_large_frame: Callable[[], None] = lambda: None
         self._turn = turn
         self._clocks = clocks
         self._on_open, self._on_message, self._on_gone = on_open, on_message, on_gone
@@ -282,6 +285,8 @@ class Links:
     def _take(self, link: Link, body: bytes) -> None:
         if link.is_dialed and link.channel != wire.RECORDS:
             raise FrameError("unexpected message on a send-only connection")
+        if len(body) > LARGE_FRAME_BYTES:
+            self.on_large_frame()
         message = wire.decode(body)
         if type(message) is wire.OriginAdopted and link.peer in self._peers:
             link.info = PeerInfo.parse([link.info.supported, message.origin, link.info.run_id])

@@ -1,4 +1,4 @@
-"""Keeps the cluster stable when a script blocks the event loop for longer than a heartbeat interval.
+"""Keeps the cluster stable when a script or a large record blocks the event loop for longer than a heartbeat interval.
 
 During such a long turn, `pulse` resends the node's last heartbeats, or a follower's last heartbeat reply. The script
 calls `pulse`, and so does a thread of the runtime. A frozen process sends nothing and is replaced as usual.
@@ -7,6 +7,10 @@ A long turn also delays its own records, messages and replies until it ends. The
 cooldown, in which it runs no commands and times nothing out. The cooldown ends when that work is durable, committed and
 confirmed, or after an election timeout. Without it, the delay would look like a stalled disk or a lost request, and
 each step of a write would have to wait for another script.
+
+Requests do not time out while they wait for one long command. A node extends their deadlines by the duration of a long
+turn, and of a transaction, rollback or record that it works on over many turns. The leader reports that time to its
+followers with `Busy` messages, and a follower to its leader. The receiver extends its deadlines too.
 """
 
 from __future__ import annotations
@@ -15,66 +19,116 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from kvnode.config import Config
+from kvnode import versions
+from kvnode.node import wire
 from kvnode.node.peers import Peers
-from kvnode.node.turn import Turn
+from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import Leader
-from kvnode.scripting.clock import ELAPSED_MS_MIN, elapsed_limit_ms
+from kvnode.scripting.clock import elapsed_limit_ms
 
 SCRIPT_PHASES: Final = 4
 """A turn may compile a script, pass its arguments, run it and roll it back. Each phase gets the script's time limit."""
+BUSY_MS: Final = 2000.0
+"""The leader counts as busy for this long after it has said so."""
 
 Resend = Callable[[dict[int, bytes]], None]
 """Writes one frame to each of the given links at once. It must not call the node."""
 
 
-def extra_wait_ms(config: Config) -> float:
-    """Return how much longer than with the default limit a script may keep the leader from reading its links.
-
-    Rolling a script back may take as long as running it."""
-    return 2 * (elapsed_limit_ms(config.script_time_max_ms) - ELAPSED_MS_MIN)
-
-
 class LongTurns:
     """Sends the pulses and tracks the cooldown, which lasts until `cooldown_until_ms` at the latest."""
 
-    def __init__(
-        self, config: Config, turn: Turn, peers: Peers, stopwatch: Callable[[], float], resend: Resend
-    ) -> None:
+    def __init__(self, sessions: Sessions, peers: Peers, stopwatch: Callable[[], float], resend: Resend) -> None:
         self.cooldown_until_ms = -inf
-        self._config = config
-        self._turn = turn
+        self._sessions = sessions
+        self._config = sessions.config
+        self._turn = sessions.turn
         self._peers = peers
         self._raft = peers.raft
         self._stopwatch = stopwatch
         self._resend = resend
         self._timed_turn = self._long_turn = -1  # the last turns in which `pulse` was called, and in which it sent
-        self._began_s = self._due_s = 0.0
+        self._began_s = self._due_s = self._began_ms = 0.0
         self._heartbeats: dict[int, bytes] = {}
+        self._counted_ms = self._turn.now_ms  # Deadlines have been extended for the long work before this time.
+        self._told_ms = 0  # the part of the long turn that its pulses have reported
+        self._halfway_seq = -1  # the applied seq at the last sweep, if the node was in the middle of a change then
+        self._leader_busy_ms = -inf  # when the leader last sent `Busy`
         self._leader: Leader | None = None  # the leadership to which the cooldown belongs
         self._ticket = 0  # the read round that ends the cooldown
 
     def pulse(self) -> None:
         """Resend the last heartbeats once per heartbeat interval. This may be called in the middle of a command.
 
-        Safety: it only duplicates messages that were already sent, and changes no other state of the node. A duplicate
-        carries an old read round, so it cannot confirm a newer read.
+        Safety: apart from `Busy`, it only duplicates messages that were already sent, and it changes no other state of
+        the node. A duplicate carries an old read round, so it cannot confirm a newer read.
 
         Safety: it stops once the turn has outlasted any script. Otherwise a bug that loops here would keep a stuck
         leader in place and disable the watchdog."""
         now_s, config = self._stopwatch(), self._config
         if self._timed_turn != self._turn.number:
-            self._timed_turn, self._began_s = self._turn.number, now_s
+            self._began_s, self._began_ms, self._told_ms = now_s, self._turn.now_ms, 0
             self._heartbeats = self._peers.sent_heartbeats.copy()  # `end_turn` adds some that are not sent yet.
             self._due_s = now_s + config.heartbeat_ms / 2000  # The last heartbeat is half an interval old on average.
+            self._timed_turn = self._turn.number  # This comes last, because it lets the other thread in.
         elif now_s >= self._due_s:
             self._due_s = now_s + config.heartbeat_ms / 1000
             self._long_turn = self._turn.number
-            if (now_s - self._began_s) * 1000 <= SCRIPT_PHASES * elapsed_limit_ms(config.script_time_max_ms):
-                self._resend(self._heartbeats)
+            elapsed_ms = int((now_s - self._began_s) * 1000)
+            if elapsed_ms <= SCRIPT_PHASES * elapsed_limit_ms(config.script_time_max_ms):
+                busy = wire.encode(wire.Busy(max(0, elapsed_ms - self._told_ms)))
+                self._told_ms = elapsed_ms
+                listeners = self._waiting_links()
+                self._resend({id: data + busy if id in listeners else data for id, data in self._heartbeats.items()})
+
+    def _waiting_links(self) -> list[int]:
+        """Return the control links to the members that wait for this one and understand `Busy`."""
+        return [
+            link.id
+            for link in list(self._peers.links.dialed.values())  # The pulse thread needs a copy.
+            if link.channel == wire.CONTROL
+            and self._depends_on(link.peer)
+            and link.info.supported >= versions.LONG_WORK_MESSAGES
+        ]
+
+    def _depends_on(self, peer: str) -> bool:
+        """Whether one of the two is the leader. Each then needs the other to finish a request."""
+        return self._raft.leader in (peer, self._raft.id)
+
+    def begin_turn(self) -> None:
+        """Extend the deadlines if the last turn was long. Call this before anything can time out."""
+        if self._long_turn == self._turn.number - 1:
+            self._extend_deadlines(self._began_ms, self._told_ms)
+
+    def sweep(self) -> None:
+        """Extend the deadlines if the node has been in the middle of the same change since the last sweep."""
+        applier = self._sessions.applier
+        seq = applier.applied_seq if applier.is_halfway else -1
+        if 0 <= seq == self._halfway_seq:
+            self._extend_deadlines(self._counted_ms, 0)
+        self._halfway_seq, self._counted_ms = seq, self._turn.now_ms
+
+    def _extend_deadlines(self, since_ms: float, told_ms: int) -> None:
+        self._counted_ms = self._turn.now_ms
+        ms = self._turn.now_ms - since_ms
+        self._sessions.extend_deadlines(ms)
+        if ms > told_ms:
+            for link_id in self._waiting_links():
+                self._turn.outputs.link_writes.append((link_id, wire.encode(wire.Busy(int(ms) - told_ms))))
+
+    def on_busy(self, peer: str, busy: wire.Busy) -> None:
+        if peer == self._raft.leader:
+            self._leader_busy_ms = self._turn.now_ms
+        if self._depends_on(peer):
+            self._sessions.extend_deadlines(float(busy.duration_ms))
 
     @property
-    def has_run_script(self) -> bool:
+    def is_leader_busy(self) -> bool:
+        """Whether this node follows a leader that may not be reading its links."""
+        return self._turn.now_ms - self._leader_busy_ms < BUSY_MS
+
+    @property
+    def has_pulsed(self) -> bool:
         """Whether `pulse` has been called in this turn. Only then may another thread call it."""
         return self._timed_turn == self._turn.number
 

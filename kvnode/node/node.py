@@ -112,8 +112,8 @@ class Node:
         self.peers = Peers(
             config, cluster_id, compatibility, turn, raft, self.tail, clocks, self._on_message, self._on_link_lost
         )
-        self.long_turns = LongTurns(config, turn, self.peers, stopwatch, resend)
-        applier.evaluation.pulse = self.long_turns.pulse
+        self.long_turns = LongTurns(self.sessions, self.peers, stopwatch, resend)
+        applier.evaluation.pulse = self.peers.links.on_large_frame = self.long_turns.pulse
         self.time = ClusterTime(
             turn, self.peers, clocks, applier.keyspace, recovered.time_ms, first_request, self.sessions.retry_waiting
         )
@@ -149,7 +149,7 @@ class Node:
 
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
         linked = self.peers.sweep, self.clients.sweep
-        self._sweeps = self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
+        self._sweeps = self.long_turns.sweep, self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
         self._deferred_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
@@ -187,6 +187,7 @@ class Node:
             forwarding.LoggedForward: self._on_forward,
             **self.admission.message_handlers(),
             **dict.fromkeys(get_args(wire.ComparingMessage), self.divergence_detector.on_message),
+            wire.Busy: self.long_turns.on_busy,
             wire.Behind: self.restart.on_behind,
             wire.CheckpointWanted: self.checkpoints.on_wanted,
             wire.CheckpointMade: self.checkpoints.on_told,
@@ -207,6 +208,7 @@ class Node:
         self.applier.budget = applying.ENTRIES_PER_TURN
         input_left = INPUT_BYTES_PER_TURN
         if not self.restart.is_over:
+            self.long_turns.begin_turn()
             self.time.begin_turn()
             self.sessions.begin_turn()
         if self._deferred_events:
@@ -279,7 +281,7 @@ class Node:
             self.leader_service.lose_leadership()
             self._led_term = 0
             self.sessions.lost_leadership_ms = self.present.now_ms
-        self.reads.void()
+        self.services.void_reads()
         self.admission.void()
         self.services.on_leader_change()
         self.peers.on_change()
@@ -309,10 +311,12 @@ class Node:
         for ticket, seq in output.reads_ready:
             self.admission.on_read_ready(ticket)
             self.reads.on_ready(ticket, seq)
+            if self.services.subscriptions.barriers.queue:
+                self.services.subscriptions.barriers.on_read_ready(ticket, seq)
         if output.disk_space_changed:
             self._check_disk()
         if output.reads_void and self._is_leader_change_handled():
-            self.reads.void()  # The reads were canceled without a change of term or leader.
+            self.services.void_reads()  # The reads were canceled without a change of term or leader.
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:

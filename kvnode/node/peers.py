@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
+from kvnode import versions
 from kvnode.config import Config
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import ReadRecords
-from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts
+from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts, ReplyPart
 from kvnode.node.links import Link, Links, Message
 from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
@@ -26,6 +27,8 @@ from kvnode.raft import messages as m
 SENDING: Final = (CONTROL, DATA)
 REPLIES_BYTES_MAX: Final = 2 * 1024 * 1024
 """A larger ForwardReplies message is split, unless it holds a single result."""
+REPLY_PART_BYTES = 16 * 1024 * 1024
+"""The replies of one request are sent in parts of this size, because they may exceed the size of a frame."""
 
 
 class Peers:
@@ -129,8 +132,17 @@ class Peers:
         if half and len(data) > REPLIES_BYTES_MAX:
             self._send_replies(link, ForwardReplies(replies.outcomes[:half]))
             self._send_replies(link, ForwardReplies(replies.outcomes[half:]))
+        elif not half and len(data) > REPLY_PART_BYTES and link.info.supported >= versions.LONG_WORK_MESSAGES:
+            self._send_in_parts(link, replies.outcomes[0])
         else:
             self._turn.outputs.link_writes.append((link.id, data))
+
+    def _send_in_parts(self, link: Link, outcome: list[Any]) -> None:
+        request_id, done, data, last_write_seq = outcome
+        writes = self._turn.outputs.link_writes
+        for at in range(0, len(data), REPLY_PART_BYTES):
+            writes.append((link.id, wire.encode(ReplyPart(request_id, data[at : at + REPLY_PART_BYTES]))))
+        writes.append((link.id, wire.encode(ForwardReplies([[request_id, done, b"", last_write_seq]]))))
 
     def _send_append(self, peer: str, link: Link, append: m.Append) -> None:
         """Send an Append, first reading from disk any records that are not cached. Later Appends queue behind it."""

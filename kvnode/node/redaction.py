@@ -10,7 +10,7 @@ from typing import Final
 
 from kvnode.access.categories import OTHER_REDIS_COMMANDS
 from kvnode.reply import CommandError
-from kvnode.store.commands import scripts
+from kvnode.store.commands import receipts, scripts
 from kvnode.store.commands.arguments import keyword
 from kvnode.store.commands.spec import SESSION
 from kvnode.store.commands.table import find, resolve
@@ -47,7 +47,8 @@ def _without_secrets(command: list[bytes], words_max: int, word_bytes_max: int) 
         queued = [each for each in first_commands_in(command, words_max - 1) if each[0] != ANSWERED]
         return [b"EXEC", *[b" ".join(shown(each, words_max, word_bytes_max)) for each in queued]]
     if spec.internal_name:
-        return spec.name.encode().split(b"|") + command[_FIRST_OWN_ARGUMENT.get(spec.internal_name, 1) :]
+        first = _FIRST_OWN_ARGUMENT.get(spec.internal_name, 1) if spec.blocks is None else receipts.FIRST_OWN_ARGUMENT
+        return spec.name.encode().split(b"|") + command[first:]
     if spec.kind is not SESSION:
         return command
     if spec.name == "HELLO":

@@ -49,6 +49,8 @@ SKEW_DURATION_MS: Final = 5000.0
 """A wall clock that differs from cluster time by SKEW_MS for this long is logged once."""
 OVERDUE_MS: Final = 5000.0
 """At cluster version 0, a checkpoint that has been due for this long is reported."""
+LIMIT_WARNING_INTERVAL_MS: Final = 60_000.0
+"""The minimum time between two warnings about the same limit."""
 VERSION_0: Final = (
     "cluster version 0 has no checkpoints, so the log keeps growing; start all members, upgrade those that run release "
     "0.1.0, and remove cluster_version_max where it is 0"
@@ -78,6 +80,7 @@ class NodeStatus:
         self._has_told_leaderless = self._has_told_ahead = self._has_logged_skew = False
         self._checkpoint_due_ms = self.turn.now_ms
         self._is_checkpoint_overdue = False
+        self._limit_warned_ms: dict[str, float] = {}
         self.commit_latencies = Latencies()
         self.fsync_latencies = Latencies()  # The runtime replaces it with that of the log.
         self.leader_changes = self._last_led_term = 0
@@ -145,6 +148,7 @@ class NodeStatus:
         yield "total_net_output_bytes", self._sessions.bytes_sent
         yield "rejected_connections", clients.connections_rejected
         yield "expired_keys", self._applier.evaluation.expired_keys
+        yield "redelivered_elements", self._sessions.redelivered
         yield "evicted_keys", 0
         yield "keyspace_hits", self._stats.hits
         yield "keyspace_misses", self._stats.misses
@@ -290,7 +294,7 @@ class NodeStatus:
     # Diagnostics
 
     def sweep(self) -> None:
-        """Log one warning for each lasting problem: no leader, clock skew or an overdue checkpoint."""
+        """Log one warning for each lasting problem: no leader, clock skew, an overdue checkpoint or a limit."""
         turn = self.turn
         if self._raft.leader is not None:
             self._leader_ms, self._has_told_leaderless = turn.now_ms, False
@@ -307,6 +311,16 @@ class NodeStatus:
             self._has_told_ahead = True
             turn.log_event("warning", AHEAD, {"days": round(-skew_ms / 86_400_000)})
         self._check_checkpoint_overdue()
+        self._warn_of_limits()
+
+    def _warn_of_limits(self) -> None:
+        """A queue library may hide such an error and retry forever, so the operator must hear of it."""
+        errors, now_ms = self._stats.errors, self.turn.now_ms
+        for setting in list(errors.unlogged):
+            if now_ms - self._limit_warned_ms.get(setting, -inf) >= LIMIT_WARNING_INTERVAL_MS:
+                self._limit_warned_ms[setting] = now_ms
+                fields = {"setting": setting, "total": errors.limits[setting], "error": errors.unlogged.pop(setting)}
+                self.turn.log_event("warning", "a command exceeded a limit", fields)
 
     def _check_checkpoint_overdue(self) -> None:
         """Followers check too, because a leader that runs release 0.1.0 reports nothing."""

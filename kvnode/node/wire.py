@@ -15,7 +15,7 @@ from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
 from kvnode.net.frames import FrameError, frame, unpack
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward
+from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
 from kvnode.node.record_validation import find_damage
 from kvnode.node.reports.messages import FIELD_RULES, StatusQuery, StatusReport
@@ -227,6 +227,15 @@ class ShuttingDown:
     """The sender has begun a graceful shutdown, so it should not become the leader."""
 
 
+@dataclass(frozen=True, slots=True)
+class Busy:
+    """The sender has spent another `duration_ms` on one script, transaction or record, which requests wait for.
+
+    It is sent only to members that support cluster version 3."""
+
+    duration_ms: int
+
+
 # Do not pass these unions to isinstance: compiled code handles a tuple of classes much faster.
 ComparingMessage = CompareQuestion | CompareAnswer | StandAside
 PeerMessage = (
@@ -252,6 +261,8 @@ PeerMessage = (
     | SubscriberCounts
     | StatusQuery
     | StatusReport
+    | Busy
+    | ReplyPart
 )
 RecordsMessage = Fetch | Fetched | FetchCheckpoint | CheckpointPiece
 RECORDS_MESSAGES: Final = (Fetch, FetchCheckpoint, Fetched, CheckpointPiece)
@@ -303,6 +314,8 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     SubscriberCounts,
     StatusQuery,
     StatusReport,
+    Busy,
+    ReplyPart,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7
@@ -371,7 +384,7 @@ _RULES: Final = {
 
 
 def channel_of(message: PeerMessage | RecordsMessage) -> str:
-    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts, Fence, SubscriberCounts)):
+    if isinstance(message, (m.Append, Forward, ForwardReplies, ForwardScripts, ReplyPart, Fence, SubscriberCounts)):
         return DATA
     return RECORDS if isinstance(message, RECORDS_MESSAGES) else CONTROL
 

@@ -24,7 +24,6 @@ from kvnode.members import MEMBER_URI
 from kvnode.net.frames import frame
 from kvnode.node.disk_ops import Event
 from kvnode.node.links import TLS_REQUIRED, WRONG_PORT
-from kvnode.node.long_turns import extra_wait_ms
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.reports.timeline import Timeline
@@ -339,8 +338,10 @@ class LinkConnection(Connection):
             self.hub.post("on_dialed", self.id, self.member.id, self.channel, self.address, uris)
 
     def update_timeout(self) -> None:
-        """Set TCP_USER_TIMEOUT. It also expires if the peer's receive buffer stays full, as it may during a script."""
-        timeout_ms = UNANSWERED_MS_MAX + (int(extra_wait_ms(self.hub.config)) if self.channel == DATA else 0)
+        """Set TCP_USER_TIMEOUT. It also expires if the peer's receive buffer stays full, so a script suspends it."""
+        node = self.hub.node
+        is_suspended = self.channel == DATA and node is not None and node.long_turns.is_leader_busy
+        timeout_ms = 0 if is_suspended else UNANSWERED_MS_MAX
         if timeout_ms != self._timeout_ms and not self.transport.is_closing():
             self._timeout_ms = timeout_ms
             sock: socket.socket = self.transport.get_extra_info("socket")

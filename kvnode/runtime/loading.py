@@ -1,7 +1,8 @@
 """Serves clients while the log is being replayed or repaired and there is no node yet.
 
 Commands that need no data use the node's own handlers, and the connection state that they set carries over to the node.
-All other commands get -LOADING, which guarantees that they were not applied.
+Blocking commands and subscriptions wait for the node. All other commands get -LOADING, which guarantees that they were
+not applied.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Generator, Mapping
+from math import inf
 from typing import Final
 
 from kvnode.access.state import Access
@@ -22,7 +24,8 @@ from kvnode.node.commands.table import answer
 from kvnode.node.error_stats import ErrorStats
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
-from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.unavailable import must_wait
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import keyword
 from kvnode.store.commands.scripts import is_eval
@@ -36,6 +39,8 @@ ANSWER_BYTES_MAX: Final = 256 * 1024
 """Limit on the replies to one read from a client. It keeps the work per read to a few milliseconds."""
 COMMAND_BYTES: Final = 200
 """Fixed cost that each command counts toward ANSWER_BYTES_MAX, in addition to the size of its reply."""
+KEPT_BYTES_MAX: Final = 1024 * 1024
+"""A connection is closed if it sends more than this behind a command that waits for the node."""
 UNAVAILABLE_SECTIONS: Final = {"stats", "raft", "commandstats", "keyspace"}
 """INFO sections that are unavailable until the log is loaded."""
 
@@ -113,8 +118,11 @@ class LoadingClient(Host):
             self.transport.abort()
 
     def close_if_overdue(self) -> None:
-        if self.session.permissions is None and _now_ms() >= self.session.authenticate_by_ms:
+        session = self.session
+        if session.permissions is None and _now_ms() >= session.authenticate_by_ms:
             self.transport.abort()
+        elif session.unchecked and _now_ms() >= session.unchecked[0].deadline_ms:
+            self.transport.close()
 
     def receive(self, data: bytes) -> None:
         """Answer every command that `data` completes.
@@ -126,7 +134,11 @@ class LoadingClient(Host):
         replies: list[bytes] = []
         left = ANSWER_BYTES_MAX
         self._is_answering = True
-        for command in session.requests.feed(data):
+        commands = session.requests.feed(data)
+        for position, command in enumerate(commands):
+            if session.unchecked or self._must_wait(command):
+                self._keep_for_node(commands[position:], len(data))
+                break
             reply: Reply = refusal
             if left > 0 or _is_select(command):
                 reply = self._answer(self.gate.check(session, command, session.heard_ms), refusal)
@@ -139,13 +151,33 @@ class LoadingClient(Host):
         if session.permissions is None and session.requests.buffered_bytes > UNAUTHENTICATED_BYTES_MAX:
             session.requests.fail(TOO_MUCH_INPUT)
         if session.requests.fault is not None and not session.is_ending:
-            replies.append(session.encode(CommandError(session.requests.fault), 0))
+            if not session.unchecked:
+                replies.append(session.encode(CommandError(session.requests.fault), 0))
             session.is_ending = True
         data = b"".join(replies)
         PROGRESS.errors.scan(data)
         self.transport.write(data)
         if session.is_ending:
             self.transport.close()
+
+    def _must_wait(self, command: Command) -> bool:
+        session = self.session
+        return (
+            session.permissions is not None
+            and session.queue is None
+            and not session.wants_errors
+            and must_wait(command)
+        )
+
+    def _keep_for_node(self, commands: list[Command], size: int) -> None:
+        """Queue commands unchecked. The node passes them through its gate when it takes over the session."""
+        session, config = self.session, self.config
+        is_patient = not session.unchecked and resolve(commands[0]).subscribes and not config.close_when_unavailable
+        session.unchecked.append(
+            RequestBatch(commands, inf if is_patient else _now_ms() + config.request_timeout_ms, size)
+        )
+        session.queued_bytes += size
+        session.is_ending |= session.queued_bytes > KEPT_BYTES_MAX
 
     def _answer(self, command: Command, refusal: CommandError) -> Reply:
         queue: Queue | None = self.session.queue
@@ -198,9 +230,6 @@ class LoadingClient(Host):
         session.is_ending = True
         if session is not self.session:
             self.all[session.id].transport.abort()  # close() would wait for a client that does not read.
-
-    def apply_settings(self) -> None:
-        """The node reads the settings when it starts."""
 
     def sections(self, wanted: set[str]) -> Mapping[str, info.Fields]:
         if wanted & UNAVAILABLE_SECTIONS:

@@ -285,7 +285,7 @@ class Runtime:
             client.close_if_overdue()
         collect_garbage()
         for link in self.hub.links.values():
-            link.update_timeout()  # CONFIG SET may have changed the time limit of scripts.
+            link.update_timeout()
         if self.hub.node is not None and isinstance(self._log, WriteAheadLog) and self._log.counters.slow_fsyncs:
             self._log_slow_fsyncs(self.hub.node, self._log.counters.slow_fsyncs)
         self.loop.call_later(1, self.every_second)

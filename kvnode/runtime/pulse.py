@@ -1,7 +1,8 @@
 """A thread that keeps the heartbeats going while a script is busy inside Lua and cannot check its clock.
 
 One Lua instruction can be slow: comparing two strings takes a C call for each NUL byte. lupa releases the GIL while
-Lua runs, so this thread can call the node's pulse (node/long_turns.py) meanwhile.
+Lua runs, so this thread can call the node's pulse (node/long_turns.py) meanwhile. It also covers a follower
+that checks or applies a large record, which is slow only in the pure-Python build, where threads take turns.
 """
 
 from __future__ import annotations
@@ -43,5 +44,5 @@ class PulseThread:
 
     def _pulse(self) -> None:
         node = self._get_node()
-        if node is not None and node.long_turns.has_run_script:
+        if node is not None and node.long_turns.has_pulsed:
             node.long_turns.pulse()

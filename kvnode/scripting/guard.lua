@@ -14,6 +14,7 @@ local newproxy, load, loadstring, floor = newproxy, load, loadstring, math.floor
 local INSTRUCTIONS = 200          -- Instructions between two memory checks.
 local CLOCK_INSTRUCTIONS = 1000   -- The most instructions between two clock checks.
 local WORK_MAX = 200000           -- The most instructions times KiB in use between two clock checks.
+local WORK_PER_SECOND = 100000    -- The same for each second that a script has left, if that is more.
 local PIECE_BYTES = 2048          -- Bytes of source that are compiled between two clock checks.
 local NEVER = math.huge
 
@@ -21,7 +22,7 @@ local guard = {null = newproxy()}   -- `null` is cjson.null, the only userdata t
 local deadline, abort_reason = NEVER, nil
 local memory_limit, baseline = 0, 0   -- Both are in KiB. The baseline is the memory that no script is charged for.
 local interval, since_clock, since_memory = INSTRUCTIONS, 0, 0
-local is_in_codec = false
+local work_max, is_in_codec = WORK_MAX, false
 local resets
 local hook
 
@@ -80,10 +81,13 @@ function hook()
   if not is_armed then arm() end
   -- Safety: one instruction, such as a string comparison, can take time in proportion to the memory in use.
   used = used - baseline
-  if since_clock < CLOCK_INSTRUCTIONS and (since_clock + INSTRUCTIONS) * used < WORK_MAX then return end
+  if since_clock < CLOCK_INSTRUCTIONS and (since_clock + INSTRUCTIONS) * used < work_max then return end
   since_clock = 0
-  if now() > deadline then abort(TIME) end
-  local wanted = used * INSTRUCTIONS <= WORK_MAX and INSTRUCTIONS or floor(WORK_MAX / used) + 1
+  local seconds_left = deadline - now()
+  if seconds_left < 0 then abort(TIME) end
+  work_max = seconds_left * WORK_PER_SECOND
+  if work_max < WORK_MAX then work_max = WORK_MAX end
+  local wanted = used * INSTRUCTIONS <= work_max and INSTRUCTIONS or floor(work_max / used) + 1
   if is_in_codec then wanted = CLOCK_INSTRUCTIONS end
   if wanted ~= interval then
     interval = wanted
@@ -126,7 +130,7 @@ function guard.start(limit, memory, arguments)
   end
   sethook(hook, "", INSTRUCTIONS)
   if not is_armed then arm() end
-  interval, since_clock, since_memory, is_in_codec = INSTRUCTIONS, 0, 0, false
+  interval, since_clock, since_memory, work_max, is_in_codec = INSTRUCTIONS, 0, 0, WORK_MAX, false
   deadline, abort_reason, memory_limit = limit, nil, baseline + memory + arguments
   if arguments * INSTRUCTIONS > WORK_MAX then sethook(recheck, "", 1) end
 end

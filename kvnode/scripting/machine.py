@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from lupa import lua51  # lupa's default may be LuaJIT, whose compiled loops never call the hook.
 
-from kvnode.reply import CommandAborted, CommandError, Reply, Status
+from kvnode.reply import CommandAborted, CommandError, Reply, Status, over_limit
 from kvnode.scripting import functions, values
 from kvnode.scripting.clock import ScriptClock
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
@@ -56,12 +56,12 @@ class _Runtime:
             attribute_filter=_refuse_attribute,
             max_memory=2 * memory_max,
         )
+        self.memory = LuaMemory(lua, memory_max)
         load = lua.eval(b"function(text) return assert(loadstring(text, '=kvnode')) end")
         exported = load(_SOURCES[b"sandbox.lua"])(lua.table_from(callbacks), memory_max, lua.table_from(values.KINDS))
         self.compile, self.reset_arguments, self.add_arguments, self.run = exported[:4]
         self._evict, self.stop, self._set_baseline = exported[4:]
         self.table_from = lua.table_from
-        self.memory = LuaMemory(lua, memory_max)
         self.compiled: dict[bytes, tuple[int, int]] = {}
         """Each compiled script's number in Lua and its size in bytes, by SHA1, oldest first."""
         self.memory.collect()
@@ -82,7 +82,7 @@ class Machine:
     """Compiles and runs scripts under the time and memory limits. The runtime is created when it is first needed."""
 
     def __init__(self, time_max_ms: float, memory_max: int, clock: ScriptClock) -> None:
-        self.time_max_ms = time_max_ms
+        self._time_max_ms = time_max_ms
         self._memory_max = max(memory_max, MEMORY_MIN)
         self._clock = clock
         self._runtime: _Runtime | None = None
@@ -93,6 +93,15 @@ class Machine:
         self._deadline = 0.0
         self._exception: BaseException | None = None
         self._is_resp3 = False
+        self._reply_pieces: list[bytes] = []
+        self._reply_bytes = 0
+
+    def set_limits(self, time_max_ms: float, memory_max: int) -> None:
+        """Change the limits between two scripts. A runtime has a fixed memory limit, so a new limit replaces it."""
+        self._time_max_ms = time_max_ms
+        if max(memory_max, MEMORY_MIN) != self._memory_max:
+            self._memory_max = max(memory_max, MEMORY_MIN)
+            self._runtime = None
 
     def compile(self, script: Script) -> int:
         """Compile a script and return its number in Lua. Raises CommandError if it does not compile."""
@@ -148,11 +157,11 @@ class Machine:
         self._call = call
         try:
             if count <= ARGUMENTS_PER_CALL_MAX and count * size <= INTERNING_MAX:
-                self._deadline = self._clock.start(self.time_max_ms)
+                self._deadline = self._clock.start(self._time_max_ms)
                 result = runtime.run(number, self._deadline, size, len(keys), *keys, *args)
             else:
                 self._pass_in_pieces(runtime, keys, args, size)
-                self._deadline = self._clock.start(self.time_max_ms)
+                self._deadline = self._clock.start(self._time_max_ms)
                 result = runtime.run(number, self._deadline, size)
         except lua51.LuaError:  # A limit was hit just before or after the script, outside Lua's protected call.
             reason = self._discard_runtime(runtime)
@@ -162,15 +171,18 @@ class Machine:
             self._call = _no_call
             self._is_resp3 = False
             exception, self._exception = self._exception, None
+            pieces = self._reply_pieces
+            if pieces:
+                self._reply_pieces, self._reply_bytes = [], 0
             self._clean_up()
         if exception is not None:
             raise exception
-        return self._to_reply(script, result) if isinstance(result, tuple) else values.scalar_to_reply(result)
+        return self._to_reply(script, result, pieces) if isinstance(result, tuple) else values.scalar_to_reply(result)
 
     def _pass_in_pieces(self, runtime: _Runtime, keys: list[bytes], args: list[bytes], size: int) -> None:
         """Set KEYS and ARGV in several calls. Raises CommandAborted if that takes too much time or memory."""
         step = max(1, min(ARGUMENTS_PER_CALL_MAX, PIECE_INTERNING_MAX // size))
-        limit_ms = max(float(ARGUMENTS_MS), self.time_max_ms)
+        limit_ms = max(float(ARGUMENTS_MS), self._time_max_ms)
         deadline = self._clock.start(limit_ms)
         runtime.reset_arguments()
         try:
@@ -181,20 +193,21 @@ class Machine:
                         raise self._limit_error(MEMORY)
                     if self._clock.now() > deadline:
                         what = f"passing its {len(keys) + len(args)} keys and arguments"
-                        raise CommandAborted(f"ERR script aborted: {what} took more than {limit_ms:g} ms")
+                        text = f"ERR script aborted: {what} took more than {limit_ms:g} ms"
+                        raise CommandAborted(over_limit(text, "script_time_max_ms"))
                     runtime.add_arguments(name, offset, *piece)
         except CommandAborted:
             runtime.reset_arguments()
             raise
 
-    def _to_reply(self, script: Script, result: tuple[Any, ...]) -> Reply:
+    def _to_reply(self, script: Script, result: tuple[Any, ...], pieces: list[bytes]) -> Reply:
         kind: int = result[0]
         if kind == LIST:
             return [values.scalar_to_reply(result[index]) for index in range(1, len(result))]
         if kind == STATUS:
             return Status(values.to_line(result[1]))
         if kind == PACKED:
-            reply = values.unpack_reply(result[1])
+            reply = values.unpack_reply(b"".join([*pieces, result[1]]) if pieces else result[1])
             if isinstance(reply, CommandError):
                 raise reply
             return reply
@@ -207,13 +220,10 @@ class Machine:
 
     def _limit_error(self, reason: int) -> CommandAborted:
         if reason == TIME:
-            return CommandAborted(
-                f"ERR script aborted: it ran for more than {self.time_max_ms:g} ms (script_time_max_ms)"
-            )
-        return CommandAborted(
-            f"ERR script aborted: it needed more than {self._memory_max // 2} bytes of memory "
-            "(half of script_memory_bytes_max)"
-        )
+            text = f"ERR script aborted: it ran for more than {self._time_max_ms:g} ms"
+            return CommandAborted(over_limit(text, "script_time_max_ms"))
+        text = f"ERR script aborted: it needed more than {self._memory_max // 2} bytes of memory (half of the limit)"
+        return CommandAborted(over_limit(text, "script_memory_bytes_max"))
 
     def _get_runtime(self) -> _Runtime:
         if self._runtime is None:
@@ -224,6 +234,7 @@ class Machine:
                 b"now": self._now,
                 b"tail_call_line": self._tail_call_line,
                 b"set_resp3": self._set_resp3,
+                b"add_reply_piece": self._add_reply_piece,
                 b"library": self._library,
                 b"pack_float": self._pack_float,
                 b"unpack_float": functions.unpack_float,
@@ -280,7 +291,7 @@ class Machine:
             return float(reply)
         if isinstance(reply, bytes):
             self._check_limits(len(reply) + STRING_OVERHEAD_BYTES)
-            return reply
+            return self._get_runtime().memory.prepare(reply)
         if reply is None:
             self._check_limits(0)
             return None if self._is_resp3 else False
@@ -288,7 +299,10 @@ class Machine:
             text = values.to_bytes(reply.text)
             self._check_limits(len(text) + STRING_OVERHEAD_BYTES)
             return None, STATUS if isinstance(reply, Status) else ERROR, text
-        return values.TableBuilder(self._get_runtime().table_from, self._check_limits, self._is_resp3).convert(reply)
+        runtime = self._get_runtime()
+        return values.TableBuilder(runtime.table_from, runtime.memory, self._check_limits, self._is_resp3).convert(
+            reply
+        )
 
     def _wide_command(self, joined: bytes, sizes: bytes) -> object:
         arguments = []
@@ -310,6 +324,12 @@ class Machine:
 
     def _set_resp3(self, is_resp3: bool) -> None:
         self._is_resp3 = is_resp3
+
+    def _add_reply_piece(self, piece: bytes) -> bool:
+        """Return False if the reply is larger than the memory that a script may keep. It may repeat one string."""
+        self._reply_pieces.append(piece)
+        self._reply_bytes += len(piece)
+        return self._reply_bytes <= self._memory_max // 2
 
     def _library(self, name: bytes, *arguments: Any) -> tuple[Any, ...]:
         """Return True and the results, False and an error message, or None and the reason to abort the script."""

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from kvnode.scripting.interning import Interner
+
 STRING_OVERHEAD_BYTES: Final = 60  # A string's header, and its slots in the string table and in an array.
 GARBAGE_BYTES_MAX: Final = 2 * 1024 * 1024  # More than this is collected between scripts.
+SAMPLED_BYTES_MIN: Final = 32  # Lua hashes only some bytes of a string of this size or more.
+SAMPLED_STRINGS_MAX: Final = 256  # A script that reads more such strings gets the help of the Interner.
 
 
 class LuaMemory:
@@ -19,6 +23,8 @@ class LuaMemory:
         self._lua = lua
         self._limit = limit
         self._get_used = lua.get_memory_used
+        self._interner = Interner(lua)
+        self._sampled_strings = 0
         self.baseline = 0
         """Bytes of libraries and compiled scripts."""
 
@@ -44,11 +50,22 @@ class LuaMemory:
         hard limit stays free for small allocations."""
         return 16 * self.used() + 10 * size < 19 * self._limit
 
+    def prepare(self, string: bytes) -> bytes:
+        """Return a string from a command's reply, which must fit and is about to be passed to Lua."""
+        if len(string) >= SAMPLED_BYTES_MIN:
+            self._sampled_strings += 1
+            if self._sampled_strings > SAMPLED_STRINGS_MAX:
+                self._interner.intern(string)
+        return string
+
     def shrink(self) -> bool:
         """Free what a script left behind. Return False if that fails.
 
         Safety: no script may take memory from the next one.
         """
+        if self._sampled_strings > SAMPLED_STRINGS_MAX:
+            self._interner.forget()
+        self._sampled_strings = 0
         if self.used() <= GARBAGE_BYTES_MAX:
             return True
         for _ in range(4):  # Each cycle only halves Lua's stack, string table and concatenation buffer.

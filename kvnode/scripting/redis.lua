@@ -9,6 +9,7 @@ local STATUS, ERROR, LIST, PACKED, ABORTED = kinds.STATUS, kinds.ERROR, kinds.LI
 local ARGUMENTS_MAX = 30          -- The most arguments of one call into Python. lupa's cost grows with their square.
 local ITEMS_MAX = 200             -- The longest array that is returned to Python as separate values.
 local FLAT_BYTES_MAX = 16777216   -- The most bytes in such an array. Python copies a repeated string each time.
+local PIECE_BYTES = 262144        -- A longer reply is handed to Python in pieces, so that Lua never holds a copy of it.
 local DEPTH_MAX = 100
 local BAD_ARGUMENT = "ERR Lua redis lib command arguments must be strings or integers"
 local is_resp3 = false
@@ -185,9 +186,17 @@ function append(parts, count, value, depth)
 end
 
 local pack_reply = guard.codec(function(value)
-  local parts = {}
-  append(parts, 0, value, 0)
-  return PACKED, concat(parts)
+  local parts, first, size = {}, 1, 0
+  for last = 1, append(parts, 0, value, 0) do
+    size = size + #parts[last]
+    if size > PIECE_BYTES then
+      guard.check_time()
+      check_stack()
+      if not python.add_reply_piece(concat(parts, "", first, last)) then guard.abort(kinds.MEMORY) end
+      first, size = last + 1, 0
+    end
+  end
+  return PACKED, concat(parts, "", first)
 end)
 
 -- Converts a result that is not a string or a number. A status, an error and a short flat array need no encoding.

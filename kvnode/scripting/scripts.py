@@ -13,6 +13,8 @@ from kvnode.scripting.machine import Machine
 from kvnode.scripting.source import Script
 
 SCRIPTS_MAX: Final = 1_000
+SOURCES_DIVISOR: Final = 32
+"""The cached sources get this fraction of the memory limit. A compiled script takes about ten times its source."""
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 
 
@@ -33,7 +35,7 @@ class Scripts:
     ) -> None:
         self.clock = ScriptClock(clock, stopwatch, pulse)
         self._machine = Machine(time_max_ms, memory_max, self.clock)
-        self._bytes_max = memory_max // 32  # A compiled script takes about ten times the size of its source.
+        self._bytes_max = memory_max // SOURCES_DIVISOR
         self._bytes = 0
         self._scripts: OrderedDict[bytes, Script] = OrderedDict()
         self._shas: dict[bytes, bytes] = {}  # By source, so that each source is hashed only once.
@@ -81,8 +83,9 @@ class Scripts:
         self._scripts.move_to_end(script.sha)
         return self._machine.run(script, keys, args, call)
 
-    def set_time_max(self, ms: float) -> None:
-        self._machine.time_max_ms = ms
+    def set_limits(self, time_max_ms: float, memory_max: int) -> None:
+        self._machine.set_limits(time_max_ms, memory_max)
+        self._bytes_max = memory_max // SOURCES_DIVISOR
 
     def check_time(self) -> None:
         """Raise CommandAborted if the running script is out of time. Slow commands call this while they work."""

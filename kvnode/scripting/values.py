@@ -16,12 +16,12 @@ from typing import Any, Final
 import msgpack
 
 from kvnode.reply import CommandError, Members, NullArray, Pairs, Reply, Resp3Value, Rows, Status, Verbatim
-from kvnode.scripting.memory import STRING_OVERHEAD_BYTES
+from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
 
 STATUS: Final = 1
 ERROR: Final = 2
 LIST: Final = 3  # The array's strings and numbers follow.
-PACKED: Final = 4  # The reply follows as MessagePack.
+PACKED: Final = 4  # The reply follows as MessagePack, except for the pieces that Python has already received.
 ABORTED: Final = 5  # One of the reasons below follows.
 FAILED: Final = 6  # The script raised an error. Its message, line and chunk name follow.
 DOUBLE: Final = 7
@@ -59,8 +59,11 @@ class TableBuilder:
     few items, because creating a string can take as long as comparing it with all existing ones.
     """
 
-    def __init__(self, table_from: Callable[[Any], Any], check: Callable[[int], None], is_resp3: bool) -> None:
+    def __init__(
+        self, table_from: Callable[[Any], Any], memory: LuaMemory, check: Callable[[int], None], is_resp3: bool
+    ) -> None:
         self._table_from = table_from
+        self._memory = memory
         self._check = check
         self._is_resp3 = is_resp3
         self._unchecked = 0  # Bytes that may still be allocated before the next check.
@@ -69,7 +72,7 @@ class TableBuilder:
     def convert(self, reply: Reply) -> Any:
         if isinstance(reply, bytes):
             self._reserve(len(reply) + STRING_OVERHEAD_BYTES)
-            return reply
+            return self._memory.prepare(reply)
         if isinstance(reply, int):
             return float(reply)
         if isinstance(reply, list):

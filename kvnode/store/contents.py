@@ -12,6 +12,7 @@ Safety: database 0 is selected at rest. Code that selects another one goes back 
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
@@ -34,7 +35,7 @@ class Contents:
     `scripts` maps SHA1 to source for SCRIPT LOAD. `now_ms` is this turn's cluster time."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
-        self.limits = limits
+        self.limits = replace(limits)
         self.now_ms = 0
         self.random = Random(0)  # A fixed seed keeps simulations repeatable.
         self.garbage: Garbage = []
@@ -161,6 +162,14 @@ class Contents:
         old = table.put(name, value)
         self.db.size += table.footprint() - before
         return old
+
+    def cut(self, key: bytes, table: Table, start: Any, count: int) -> None:
+        """Like `put_element` with None for consecutive elements (see `Table.cut`), but faster."""
+        self._will_change(key)
+        before = table.footprint()
+        for pair in table.cut(start, count):
+            self._record(table, pair[1], pair[0])
+        self.db.size += table.footprint() - before
 
     def splice(self, key: bytes, sequence: bytearray | Deque, at: int, count: int, items: Any) -> Any:
         """Replace `count` items from position `at` of `sequence`, which is the value of `key`. Return those items."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.reply import CommandAborted
-from kvnode.store.effects import Entry
+from kvnode.store.effects import FIELD_BYTES, Entry
 from kvnode.store.journal import OPEN, STEP, Batch
 from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS, KeySpace
 from kvnode.store.memory_limit import MemoryLimit
@@ -21,7 +21,7 @@ from kvnode.store.script_sources import RecentScripts
 from kvnode.store.view import View
 
 UNDO_SLICE: Final = 2_000  # steps
-EFFECT_BYTES: Final = 24  # the most that the log needs for an effect, besides its key and values
+EFFECT_BYTES: Final = 24  # the most that the log needs for an effect, besides its key, values and further fields
 IN_BYTES: Final = 5  # what the log needs to name an effect's database
 PADDING_SHIFT: Final = 4
 """Padding counts toward the size of a batch at 1/16, so that a transaction can still create several large bitmaps."""
@@ -95,7 +95,7 @@ class Evaluation(View):
     def take(self, effect: Entry) -> Any:
         """Apply an effect, add it to the open batch and return its result.
 
-        Safety: an effect of cluster version 2 is refused until the log has that version."""
+        Safety: an effect of cluster version 2 or later is refused until the log has that version."""
         if self.keyspace.level < versions.SUPPORTED and EFFECTS[effect[0]].level > versions.HASHES_AND_EXPIRY:
             self.require_version(EFFECTS[effect[0]].level)
         entry, size = effect, EFFECT_BYTES
@@ -109,6 +109,8 @@ class Evaluation(View):
         for field in effect:
             if isinstance(field, bytes):
                 size += len(field)
+        if len(effect) > 3:
+            size += FIELD_BYTES * (len(effect) - 3)
         self.bytes += size
         return result
 

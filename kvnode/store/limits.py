@@ -1,22 +1,26 @@
-"""Size limits on keys, values, replies and patterns. Each check raises CommandError."""
+"""Limits on keys, values, replies, patterns and transactions. Each check raises CommandError."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode.reply import CommandError
+from kvnode.reply import CommandError, over_limit
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Limits:
+    """Each key space has its own copy, which its views share and CONFIG SET changes in place."""
+
     key_bytes_max: int = 64 * KIB
     value_bytes_max: int = 16 * MIB
     reply_bytes_max: int = 64 * MIB  # all keys and values in one reply; MGET, KEYS and RANGE can return any number
     pattern_bytes_max: int = KIB
+    transaction_bytes_max: int = 64 * MIB
+    transaction_time_max_ms: int = 20_000
 
     def check(self, key: bytes, value: bytes) -> None:
         self.check_value_bytes(len(value))
@@ -26,7 +30,9 @@ class Limits:
         _check("value", size, self.value_bytes_max, "value_bytes_max")
 
     def check_reply_bytes(self, size: int) -> None:
-        _check("reply", size, self.reply_bytes_max, "output_bytes_max")
+        if size > self.reply_bytes_max:
+            text = f"ERR reply is too long ({size} bytes, the limit is {self.reply_bytes_max})"
+            raise CommandError(over_limit(text, "output_bytes_max"))
 
     def check_channel(self, channel: bytes) -> None:
         _check("channel or pattern", len(channel), self.pattern_bytes_max, "pattern_bytes_max")

@@ -129,6 +129,12 @@ class Table(Collection):
             self._count_changed(name, -1)
         return old
 
+    def cut(self, start: Any, count: int) -> list[Any]:
+        """Remove `count` consecutive elements of an ordered table, and return them as tuples of value and name.
+
+        `start` is a rank in a sorted set, and a name in a sorted table. Raises IndexError if there are too few."""
+        raise NotImplementedError
+
     def _count_changed(self, name: bytes, by: int) -> None:
         self.count += by
         if self._order is not None and self._order.touch(name) > SPREAD_MIN + self.count:

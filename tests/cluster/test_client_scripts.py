@@ -130,7 +130,7 @@ def test_rejected_scripts_raise_the_error_of_the_node(client):
     for command, text in (
         (["EVAL"], "wrong number of arguments"),
         (["EVALSHA", "0" * 40, 0], "^NOSCRIPT"),
-        (["EVAL", "redis.call('INCR', 'n') while true do end", 0], "script"),
+        (["EVAL", "redis.call('INCR', 'n') local s = 'x' while true do s = s .. s end", 0], "script"),
     ):
         with pytest.raises(CommandError, match=text):
             client.command(*command)

@@ -7,6 +7,7 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from functools import partial
 from typing import cast
 
 import pytest
@@ -103,10 +104,15 @@ def test_a_loading_node_fails_the_check_without_a_timeout(cluster: Cluster) -> N
 
 @needs_haproxy
 @pytest.mark.timing
-def test_scripts_shorter_than_the_check_timeout_close_no_connection(cluster: Cluster, proxy: Proxy) -> None:
+def test_scripts_shorter_than_the_check_timeout_close_no_connection(
+    cluster: Cluster, proxy: Proxy, request: pytest.FixtureRequest
+) -> None:
     """A script's limit is CPU time, so on a busy machine it can outlast a check. Only then may the connection close."""
     (timeout_s,) = map(int, re.findall(r"timeout check (\d+)s", CONFIGURATION))
     client = proxy.connection_to(cluster.wait_for_leader())
+    leader = cluster.client(cluster.wait_for_leader())
+    request.addfinalizer(partial(leader.config_set, *leader.config_get("script_time_max_ms").popitem()))
+    leader.config_set("script_time_max_ms", 800)
     durations_s = []
     for _ in range(8):
         began_s = time.monotonic()

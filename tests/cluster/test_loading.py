@@ -76,3 +76,10 @@ def test_a_log_that_takes_long_is_told_of_while_it_is_read(loading: Cluster) -> 
     file(loading).touch()
     loading.wait_for_leader()
     assert loading.log_text("A").count("reading the log: ") == 1
+
+
+def test_a_subscription_runs_when_the_node_has_loaded(loading: Cluster) -> None:
+    with loading.connect("A") as connection:
+        assert connection.ask(b"CLIENT SETNAME me\r\nSUBSCRIBE news\r\nQUIT\r\n") == b"+OK\r\n"
+        file(loading).touch()
+        assert connection.rest() == b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n+OK\r\n"

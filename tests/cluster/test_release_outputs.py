@@ -50,7 +50,10 @@ LOG_VIEWS = split("""
 LOG_VIEWS_SINCE_0_2 = split("--from 54; --key t; --key h2; --verb HSET; --verb EXPIREAT; --state-at 20; --state-at 65")
 
 # Only the type of these JSON fields is compared, because they hold prose or differ between runs.
-VARYING_FIELDS = re.compile(r"time_ms|checksum|bytes|^size|^offset|address|^members$|process_id|summary|reason|^text")
+VARYING_FIELDS = re.compile(
+    r"time_ms|checksum|bytes|^size|^offset|address|^members$|process_id|summary|reason|^text"
+    r"|^cluster_version|^earliest_restorable_ms$|_total_us$"
+)
 
 
 def run_tools(cluster, lines, stdin=()):

@@ -4,6 +4,7 @@ import subprocess
 
 import pytest
 
+from kvnode.versions import SUPPORTED
 from tests.cluster.conftest import started
 from tests.cluster.harness import eventually, node_environment, program
 from tests.cluster.load import load
@@ -49,27 +50,30 @@ def check_scripts_work(cluster):
         assert client.pipeline().set("calls", 0).evalsha(sha, 0).evalsha(sha, 0).execute() == [True, 1, 2]
 
 
-def test_rolling_upgrade_from_0_2_0_under_load(make_cluster):
-    cluster = start_release(make_cluster, "0.2.0")
+@pytest.mark.parametrize(("release", "version"), [("0.3.0", 2), ("0.2.0", 1)])
+def test_rolling_upgrade_under_load(make_cluster, release, version):
+    cluster = start_release(make_cluster, release)
     cluster.client("A").set("expiring", "v", ex=3600)
     with load(cluster, "k", clients=1, pause_ms=100) as writers:
         for member in cluster.ids:
             replace(cluster, member, writers)
-            assert cluster.info(member)["cluster_version"] <= 1
+            assert cluster.info(member)["cluster_version"] <= version
             check_scripts_work(cluster)
             check_checkpoints_match(cluster)
-        eventually(lambda: all(cluster.info(id)["cluster_version"] == 2 for id in "ABC"), "version 2", 200, 0.5)
+        eventually(lambda: all(cluster.info(id)["cluster_version"] == SUPPORTED for id in "ABC"), "it rises", 200, 0.5)
         sha = cluster.client("A").script_load(SCRIPT)
         assert cluster.client("B").evalsha(sha, 0) == 3
         told = writers.stop()
     told.check(cluster.client("C"))
     cluster.wait_until_equal()
     assert cluster.client("C").ttl("expiring") > 0
-    assert "Cluster version: 2;" in status(cluster)
-    cluster.wait_for_log("A", "previous=1 version=2")
+    assert f"Cluster version: {SUPPORTED};" in status(cluster)
+    cluster.wait_for_log("A", f"previous={version} version={SUPPORTED}")
 
 
-@pytest.mark.parametrize(("release", "version"), [("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("release", "version"), [("0.3.0", 2), ("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)]
+)
 def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster = start_release(make_cluster, release)
     with load(cluster, "k", clients=1, pause_ms=20) as writers:
@@ -86,13 +90,14 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster.wait_until_equal()
 
 
-def test_release_0_2_0_does_not_start_at_version_2(make_cluster):
+@pytest.mark.parametrize(("release", "text"), [("0.3.0", "needs cluster version 3"), ("0.2.0", "VERSION")])
+def test_an_older_release_does_not_start_at_the_current_version(make_cluster, release, text):
     cluster = started(make_cluster("A"))
     cluster.client("A").set("k", "v")
     cluster.stop("A")
-    cluster.environments["A"] = release_environment("0.2.0")
+    cluster.environments["A"] = release_environment(release)
     code, output = cluster.refused_start("A")
     assert code != 0
-    assert "VERSION" in output
+    assert text in output
     cluster.environments.clear()
     assert started(cluster).client("A").get("k") == b"v"

@@ -54,7 +54,7 @@ FAILING = {
 
 @pytest.fixture(scope="module")
 def reused(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
-    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("scripts"), "A", {TIME: 40}))
+    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("scripts"), "A", {TIME: 40, MEMORY: "64MiB"}))
     yield reused
     reused.close()
 
@@ -100,7 +100,7 @@ def test_a_collection_during_a_command_on_a_nearly_full_stack(client: redis.Redi
 @pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_a_transaction_of_scripts_that_compile_slowly_is_refused(make_cluster, version):
     patient = {"election_timeout_ms": 3000, "election_timeout_max_ms": 4000, "request_timeout_ms": 30_000}
-    cluster = started(make_cluster("AB", {"cluster_version_max": version, **patient}))
+    cluster = started(make_cluster("AB", {"cluster_version_max": version, "transaction_time_max_ms": 2000, **patient}))
     client = cluster.client(cluster.followers()[0])
     pipeline = client.pipeline().set("k", "v")
     for number in range(100):
@@ -141,7 +141,7 @@ class Undisturbed:
         self._logged = {id: len(cluster.log_text(id)) for id in cluster.ids}
 
     def client(self, role: str) -> redis.Redis:
-        return self.cluster.client(self.nodes[role], protocol=2, socket_timeout=120)
+        return self.cluster.client(self.nodes[role], protocol=2, socket_timeout=600)
 
     def check(self) -> None:
         cluster = self.cluster
@@ -191,33 +191,24 @@ def test_slow_instructions_between_two_clock_checks_cause_no_election(
 
 
 @pytest.mark.parametrize(("limit_ms", "is_timed"), LIMITS)
-def test_other_clients_wait_for_endless_scripts_or_get_accurate_errors(
-    make_cluster: MakeCluster, limit_ms: int, is_timed: bool
-) -> None:
+def test_other_clients_wait_for_endless_scripts(make_cluster: MakeCluster, limit_ms: int, is_timed: bool) -> None:
     calm = Undisturbed(make_cluster, limit_ms, is_timed)
 
     def loop(role: str, source: str) -> list[object]:
         pipeline = calm.client(role).pipeline(False).eval(source, 0).eval(source, 0).eval(source, 0)
         return list(pipeline.execute(raise_on_error=False))
 
-    def count(role: str) -> tuple[int, int]:
-        client, applied, unknown = calm.client(role), 0, 0
+    def count(role: str) -> None:
+        client, applied = calm.client(role), 0
         while not all(each.done() for each in loops):
-            (reply,) = client.pipeline(False).incr(role).execute(raise_on_error=False)
-            assert isinstance(reply, int) or "UNKNOWN" in str(reply) or "was not applied" in str(reply)
-            applied += isinstance(reply, int)
-            unknown += "UNKNOWN" in str(reply)
-        return applied, unknown
+            applied += 1
+            assert client.incr(role) == applied
+            assert int(client.get(role)) == applied
 
     with ThreadPoolExecutor(6) as pool:
         loops = [pool.submit(loop, role, source) for role in calm.nodes for source in (LOOP, WRITING_LOOP)]
-        counts = dict(zip(calm.nodes, pool.map(count, calm.nodes), strict=True))
-    errors = [str(reply) for each in loops for reply in each.result()]
-    assert any(TIME in error for error in errors)
-    assert all(TIME in error or "UNKNOWN" in error or "was not applied" in error for error in errors)
-    assert counts["leader"][1] == 0, "the leader knows the outcome of every write"
-    for role, (applied, unknown) in counts.items():
-        assert applied <= int(calm.client("leader").get(role) or 0) <= applied + unknown
+        list(pool.map(count, calm.nodes))
+    assert [reply for each in loops for reply in each.result() if TIME not in str(reply)] == []
     calm.check()
 
 

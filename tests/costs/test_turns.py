@@ -75,7 +75,7 @@ COSTS = (
     Cost("SET", LEADER, "appends", 1, "as for sixteen"),
     Cost("SET", LEADER, "log_bytes", VALUE_AND_KEY_BYTES + 10 + 40, "header, chain and time for one command"),
     Cost("SET", LEADER, "calls", 543, "what a record costs, whatever is in it"),
-    Cost("SET", FOLLOWER, "calls", 288, "as for sixteen"),
+    Cost("SET", FOLLOWER, "calls", 290, "as for sixteen"),
     Cost("GET 16", LEADER, "appends", 0, "a read is not logged"),
     Cost("GET 16", LEADER, "turns", 2, "one that asks, one that answers"),
     Cost("GET 16", LEADER, "events", 3, "one for the client, one for each follower"),

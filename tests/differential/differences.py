@@ -159,6 +159,12 @@ DIFFERENCES = (
         "10 s, and a blocked consumer counts as idle. If its stream is deleted, it gets `-NOGROUP`, not `-UNBLOCKED`.",
         is_same=True,
     ),
+    Difference(
+        "XREAD XREADGROUP XAUTOCLAIM",
+        "Returns fewer entries if they exceed the limit on a reply's size or time, even without `COUNT`. "
+        "The next call continues.",
+        is_same=True,
+    ),
     Difference("XINFO|STREAM", "`radix-tree-keys` and `radix-tree-nodes` are estimates.", _is_same_without_times),
     Difference("XINFO|CONSUMERS XPENDING", "", _is_same_without_times),
     Difference("SCAN", "A cursor is valid on every node and survives restarts.", _is_unfinished_scan),

@@ -1,4 +1,4 @@
-// A BullMQ producer or worker. test_job_queues.py describes the arguments and the output.
+// A BullMQ producer or worker. job_application.py describes the arguments and the output.
 
 import { createInterface } from 'node:readline'
 import { Queue, Worker } from 'bullmq'

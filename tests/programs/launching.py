@@ -32,15 +32,17 @@ QUEUES = [
 def interpreter(program: str) -> str:
     if program.endswith(".mjs"):
         path = shutil.which("node") if (INSTALLED / "node_modules").exists() else None
+    elif program.endswith(".rb"):
+        path = shutil.which("ruby") if shutil.which("sidekiq") else None
     elif program.startswith("redis_"):
         path = sys.executable  # redis-py is here
     elif program.startswith("arq_"):
         path = shutil.which(f"{INSTALLED}-arq/bin/python")
-    elif program in QUEUES or program.startswith("celery_"):
+    elif program in QUEUES or program.startswith(("backlog_", "celery_", "huey_", "rq_")):
         path = shutil.which(f"{INSTALLED}-queues/bin/python")
     else:
         path = shutil.which(INSTALLED / "bin" / "python")
-    return path or pytest.skip("the library is not installed (`make libraries` installs it; Node.js ones need npm)")
+    return path or pytest.skip("the library is not installed (`make libraries` installs it; see tests/README.md)")
 
 
 def kill_group(process: subprocess.Popen) -> None:

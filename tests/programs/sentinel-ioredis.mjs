@@ -5,6 +5,11 @@ import { countForever, nodesOf } from './failover.mjs'
 
 const nodes = nodesOf(process.argv[2])
 
+if (process.argv.includes('defaults')) {
+  const client = new Redis({ name: 'mymaster', sentinels: nodes }).on('error', console.error)
+  await countForever(client, client)
+}
+
 const options = {
   name: 'mymaster',
   sentinels: nodes,

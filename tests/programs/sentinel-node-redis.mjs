@@ -5,6 +5,11 @@ import { countForever, nodesOf } from './failover.mjs'
 
 const nodes = nodesOf(process.argv[2])
 
+if (process.argv.includes('defaults')) {
+  const plain = await createSentinel({ name: 'mymaster', sentinelRootNodes: nodes }).on('error', console.error).connect()
+  await countForever(plain, plain)
+}
+
 const client = createSentinel({
   name: 'mymaster',
   sentinelRootNodes: nodes,

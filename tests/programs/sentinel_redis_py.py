@@ -12,7 +12,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import ClusterDownError, ConnectionError, ResponseError, TimeoutError
 
 NODES = [tuple(node) for node in json.loads(sys.argv[1])]
-IS_ASYNC = sys.argv[2:] == ["asyncio"]
+IS_ASYNC = "asyncio" in sys.argv
 
 if IS_ASYNC:
     from redis.asyncio.retry import Retry
@@ -28,6 +28,8 @@ sentinel = Sentinel(
     socket_timeout=5,
     retry=Retry(NoBackoff(), 0, ERRORS),
 )
+if "defaults" in sys.argv:
+    sentinel = Sentinel(NODES)
 master = sentinel.master_for("mymaster")
 replica = sentinel.slave_for("mymaster")
 

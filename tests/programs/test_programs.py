@@ -98,6 +98,10 @@ def test_one_kill(program: str, request: pytest.FixtureRequest, tmp_path: Path) 
     use(program, request, tmp_path, 3, [1])
 
 
+def test_socket_io_with_many_namespaces(request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    use("socket-io-namespaces.mjs", request, tmp_path, 3, [])
+
+
 @pytest.mark.parametrize("program", ALL)
 def test_a_kill_every_ten_seconds(program: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
     use(program, request, tmp_path, 30, [5, 10, 10])

@@ -28,6 +28,7 @@ pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode 
 
 LONG = ["sentinel_redis_py.py asyncio", "sentinel_django_redis.py", "sentinel-ioredis.mjs", "sentinel-node-redis.mjs"]
 ALL = ["sentinel_redis_py.py", *LONG]
+DEFAULTS = [f"{program} defaults" for program in ALL if "django" not in program]
 
 
 @contextmanager
@@ -95,10 +96,12 @@ def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
         assert client.error_codes() == set()
 
 
-@pytest.mark.parametrize("program", ALL)
+@pytest.mark.parametrize("program", [*ALL, *DEFAULTS])
 def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str, tmp_path: Path) -> None:
+    """A client with its default settings needs nodes that close its connection."""
+    options = {**PRODUCT_TIMEOUTS, "close_when_unavailable": int(program in DEFAULTS)}
     with (
-        closing(Cluster(tmp_path / "cluster", options=PRODUCT_TIMEOUTS)) as cluster,
+        closing(Cluster(tmp_path / "cluster", options=options)) as cluster,
         closing(Links(cluster.peer_ports)) as links,
     ):
         for id in cluster.ids:
@@ -110,7 +113,7 @@ def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str,
             links.impose(isolate(cluster.ids, cluster.wait_for_leader()), held=True)
             client.wait_for_progress()
             assert client.repeated_writes() <= 1
-            assert client.error_codes() <= {"UNKNOWN", "CLUSTERDOWN"}  # The client's own node has no quorum.
+            assert client.error_codes() <= (set() if program in DEFAULTS else {"UNKNOWN", "CLUSTERDOWN"})
 
 
 def test_documented_settings_are_those_of_the_programs() -> None:

@@ -152,6 +152,7 @@ class Host(Machine):
             scrub_pause_ms=options.scrub_pause_ms,
             checkpoint_min_bytes=options.checkpoint_min_bytes,
             retain_bytes=options.retain_bytes,
+            script_time_max_ms=800,  # Some clients send endless scripts.
             cluster_version_max=self.version_max,
         )
         log_options = LogOptions(segment_bytes=options.segment_bytes, reserve_bytes=options.reserve_bytes)

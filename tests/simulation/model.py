@@ -128,7 +128,7 @@ def _changed(old: Any, verb: str, operands: list[Any]) -> Any:
     """Return a key's value after an effect. Raises ValueError if the effect makes no sense."""
     if verb in ("SET", "APPEND", "SETRANGE"):
         return b""
-    if old is None and verb in ("UPD", "DEL", "RENAME", "HDEL", "SREM", "ZREM", "LPOP", "RPOP"):
+    if old is None and verb in ("UPD", "DEL", "RENAME", "HDEL", "SREM", "ZREM", "ZREMRANGE", "LPOP", "RPOP"):
         raise ValueError("the log changes a missing key")
     if verb in ("UPD", "DEL"):
         return b"" if verb == "UPD" else None
@@ -140,7 +140,9 @@ def _changed(old: Any, verb: str, operands: list[Any]) -> Any:
         added = dict(zip(operands[1::2], map(float, operands[::2]), strict=True)) if verb == "ZADD" else {}
         kept = [pair for pair in old or () if pair[1] not in (added or operands)]
         return tuple(sorted(kept + [(score, member) for member, score in added.items()])) or None
-    if verb in ("LPUSH", "RPUSH", "LPOP", "RPOP", "LSPLICE"):
+    if verb == "ZREMRANGE":
+        return _changed_list(old, "LSPLICE", operands) or None
+    if verb in ("LPUSH", "RPUSH", "LPOP", "RPOP", "LSPLICE", "LREM"):
         return _changed_list(old or (), verb, operands) or None
     return _changed_stream(old or Stream(), verb, operands)
 
@@ -150,6 +152,9 @@ def _changed_list(old: tuple[bytes, ...], verb: str, operands: list[Any]) -> tup
         return (*old, *operands) if verb == "RPUSH" else (*reversed(operands), *old)
     if verb == "LSPLICE":
         at, count, *added = operands
+    elif verb == "LREM":
+        at, count = operands
+        added = [element for element in old[at : at + count] if element != old[at]]
     else:
         at, count, added = 0 if verb == "LPOP" else len(old) - operands[0], operands[0], []
     if at < 0 or at + count > len(old):
@@ -172,8 +177,12 @@ def _changed_stream(old: Stream, verb: str, operands: list[Any]) -> Stream:
     if verb == "XCLAIM":
         group, consumer, _, *deliveries = operands
         return replace(old, pending=old.pending | {(group, parse_id(text)): consumer for text in deliveries[::2]})
-    if verb == "XACK":
-        acknowledged = {(operands[0], parse_id(text)) for text in operands[1:]}
+    if verb in ("XACK", "XACKFIRST"):
+        if verb == "XACK":
+            acknowledged = {(operands[0], parse_id(text)) for text in operands[1:]}
+        else:
+            owned = [name for name, who in old.pending.items() if [name[0], who] == operands[:2]]
+            acknowledged = set(sorted(owned)[: operands[2]])
         return replace(old, pending={name: who for name, who in old.pending.items() if name not in acknowledged})
     if verb in ("XCONSUMER", "XDELCONSUMER", "XDELGROUP", "XDEL", "XLOAD"):
         return old  # Consumers are not modeled. Only fuzzers cause the others, and only their keys' existence matters.

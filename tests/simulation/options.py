@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from random import Random
 
+from kvnode import versions
 from kvnode.node import applying, cluster_version, tail, turn
 from kvnode.node.checkpoints import fold, runs
 from kvnode.node.forwarding import sender
@@ -162,6 +163,11 @@ def draw(seed: int) -> Options:
     return options
 
 
+def _recent_version(seed: int) -> int:
+    """Return a cluster version that has collections. Most seeds get the highest."""
+    return Random(f"version {seed}").choice((versions.COLLECTIONS, versions.SUPPORTED, versions.SUPPORTED))
+
+
 def _with_queues(options: Options) -> Options:
     """Give a share of the seeds the queue workload. It replaces some other clients, to keep runs short."""
     random = Random(f"queues {options.seed}")
@@ -173,7 +179,7 @@ def _with_queues(options: Options) -> Options:
         clients=2,
         movers=min(options.movers, 1),
         fuzzers=min(options.fuzzers, 1),
-        first_version=pick((options.first_version, 2)),
+        first_version=pick((options.first_version, _recent_version(options.seed))),
         upgrade_every_ms=300,
         workers=pick((4, 6, 9)),
         subscribers=pick((1, 2, 3)),
@@ -245,7 +251,7 @@ def _draw(seed: int) -> Options:
         run_bytes=pick((300, 1 << 27)),
         all_clocks_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, DAMAGE_NONE, 3000)),
         wall_clocks_drift=random.random() < 0.5,
-        first_version=pick((1, 2)),
+        first_version=pick((1, _recent_version(seed))),
         upgrade_every_ms=pick((DAMAGE_NONE, 300, 300)),
         transfer_every_ms=pick((DAMAGE_NONE, DAMAGE_NONE, 400, 2000)),
     )

@@ -130,6 +130,11 @@ class Reference:
         self._put(key, pairs[1:])
         return [pairs[0][1], b"%g" % pairs[0][0]] if pairs else []
 
+    def _zremrangebyrank(self, key: bytes, first: bytes, last: bytes) -> int:
+        pairs = self._get(key) or ()
+        self._put(key, pairs[: int(first)] + pairs[int(last) + 1 :])
+        return len(pairs[int(first) : int(last) + 1])
+
     def _zrange(self, key: bytes, *_everything: bytes) -> list[bytes]:
         return [member for _, member in self._get(key) or ()]
 

@@ -1,7 +1,8 @@
 """Simulated subscribers, and S23: each subscription receives a contiguous run of the log's messages.
 
-The run includes every message that was sent after the confirmation arrived, until the subscription ends. A connection
-receives the messages of all its subscriptions in log order, and only once they are committed.
+The run includes every message that was sent after the confirmation arrived, until the subscription ends, and so
+every message that was committed when UNSUBSCRIBE was sent. A connection receives the messages of all its subscriptions
+in log order, and only once they are committed.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ from tests.simulation.clients import ANSWER_MS_MAX, some_node
 from tests.simulation.host import Host
 from tests.simulation.model import Message, Model
 from tests.simulation.network import Connection, Network
-from tests.simulation.verdict import NOT_APPLIED
 from tests.simulation.workers import CHANNELS, Call
 from tests.simulation.world import Violation, World
 
@@ -39,13 +39,15 @@ TOPICS = (*(Topic(b"", channel) for channel in CHANNELS), Topic(b"p", b"ch:*"), 
 @dataclass(slots=True)
 class Subscription:
     """`confirmed` is the world's order. `heard` holds all messages of the connection, each with the commit seq on its
-    arrival. `heard_count` is their number when UNSUBSCRIBE was confirmed."""
+    arrival. `heard_count` is their number when UNSUBSCRIBE was confirmed, and `left_seq` the commit seq when it was
+    sent."""
 
     topic: Topic
     connection: Connection
     confirmed: int
     heard: list[tuple[Message, int]]
     heard_count: int | None = None
+    left_seq: int = 0
     messages: list[Message] = field(default_factory=list)
 
     def __str__(self) -> str:
@@ -68,6 +70,7 @@ class Subscriber:
         self.active: dict[Topic, Subscription] = {}
         self._heard: list[tuple[Message, int]] = []
         self._reader = hiredis.Reader()
+        self._sent_at_seq = 0
 
     def start(self) -> None:
         if self.world.is_faulty:
@@ -100,13 +103,17 @@ class Subscriber:
 
     def _send(self, command: list[bytes]) -> None:
         assert self.connection is not None
-        self.pending = command
+        self.pending, self._sent_at_seq = command, self.checks.committed_seq
         self.network.write(self.connection, 0, hiredis.pack_command(tuple(command)))
         self.world.after(ANSWER_MS_MAX, self._check_answered, self.connection, command)
 
     def _check_answered(self, connection: Connection, command: list[bytes]) -> None:
-        if self.pending is command and connection.ends[1].must_answer(connection):
-            raise Violation(f"S23 a command hangs: {self.id}: {command} [{connection.ends[1]!r}]")
+        """A first subscription waits for as long as its node cannot catch up with a leader."""
+        host = connection.ends[1]
+        if self.pending is not command or not host.must_answer(connection):
+            return
+        if self.active or command[0] == b"HELLO" or host.node.services.subscriptions.is_current:
+            raise Violation(f"S23 a command hangs: {self.id}: {command} [{host!r}]")
 
     def on_data(self, connection: Connection, data: bytes) -> None:
         if connection is self.connection:
@@ -124,15 +131,14 @@ class Subscriber:
             self._heard.append((message, self.checks.committed_seq))
             return
         command, self.pending = self.pending, None
-        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(NOT_APPLIED):
-            return
         if command is not None and command[0] == b"HELLO":
             return
         if command is None or not isinstance(reply, list) or reply[:2] != command:
             raise Violation(f"S23 {self.id} receives {reply!r} in reply to {command}")
         topic = Topic(command[0].removesuffix(b"subscribe").removesuffix(b"un"), command[1])
         if topic in self.active:
-            self.active.pop(topic).heard_count = len(self._heard)
+            ended = self.active.pop(topic)
+            ended.heard_count, ended.left_seq = len(self._heard), self._sent_at_seq
         else:
             self.active[topic] = Subscription(topic, connection, self.world.tick(), self._heard)
             self.subscriptions.append(self.active[topic])
@@ -157,7 +163,8 @@ def judge_subscribers(world: World, model: Model, subscribers: list[Subscriber],
             if order != sorted(order):
                 raise Violation(f"S23 {subscription}: its connection receives messages out of log order: {order}")
             is_open = subscriber.active.get(subscription.topic) is subscription
-            end = len(logged) if is_open else max(order, default=0)
+            committed = sum(seq <= subscription.left_seq for _, seq in logged) if world.forgot is None else 0
+            end = len(logged) if is_open else max(committed, *order, 0)
             _check_run(subscription, [message for message, _ in logged], end, sent)
             world.counts["messages received"] = world.counts.get("messages received", 0) + len(subscription.messages)
 

@@ -12,6 +12,7 @@ import pytest
 
 from kvnode.node import applying, tail
 from kvnode.node.service import batches
+from kvnode.versions import SUPPORTED
 from tests.simulation.faults import Fault, plan
 from tests.simulation.model import Model
 from tests.simulation.options import draw
@@ -54,23 +55,23 @@ def _quiet_simulation(faults: list[Fault], **options: object) -> Simulation:
 
 
 def test_drifting_clocks_do_not_accumulate_an_error() -> None:
-    _quiet_simulation([], first_version=2, clock_drift=0.05, wall_clocks_drift=True, safety_ms=40_000).run()
+    _quiet_simulation([], first_version=SUPPORTED, clock_drift=0.05, wall_clocks_drift=True, safety_ms=40_000).run()
 
 
-@pytest.mark.parametrize("first_version", [1, 2])
+@pytest.mark.parametrize("first_version", [1, 2, SUPPORTED])
 def test_time_recovers_after_all_clocks_were_ahead(first_version: int) -> None:
     kinds = ["all_clocks"] * 3 + ["upgrade"] * 3
     faults = [Fault(4000 + 1000 * number, kind, number) for number, kind in enumerate(kinds)]
     simulation = _quiet_simulation(faults, first_version=first_version, clock_drift=0, safety_ms=13_000)
     simulation.run()
-    assert simulation.world.counts[f"runs from version {first_version} to 2"]
+    assert simulation.world.counts[f"runs from version {first_version} to {SUPPORTED}"]
 
 
 def _queue_simulation() -> Simulation:
     types = ("list", "zset", "set", "stream")
     workload = {"workers": 6, "subscribers": 2, "databases": (0, 1), "queue_types": types, "requests_max": 80}
     faults = [Fault(2500, "crash", 0), Fault(3000, "transfer", 1)]
-    return _quiet_simulation(faults, first_version=2, safety_ms=3000, disk_ms=1, network_ms=0.5, **workload)
+    return _quiet_simulation(faults, first_version=SUPPORTED, safety_ms=3000, disk_ms=1, network_ms=0.5, **workload)
 
 
 def test_the_queue_workload_reaches_its_checks() -> None:

@@ -4,6 +4,7 @@ import shlex
 from random import Random
 
 from kvnode.net.replies import RESP2, encode
+from kvnode.versions import SUPPORTED
 from tests.support.leader import Leader, words
 from tests.support.recorded_redis import abbreviated, label_of
 
@@ -15,7 +16,7 @@ class Comparison:
     """`redis` is the fixture `redis` or `live_redis`. The commands in `unordered` may list elements in any order."""
 
     def __init__(self, redis, protocol=RESP2, unordered=()):
-        self.leader = Leader()
+        self.leader = Leader(version=SUPPORTED)
         self.leader.keyspace.now_ms = NOW_MS
         self._redis = redis
         self._protocol = protocol

@@ -40,9 +40,10 @@ def plain_reply(reply):
 class Leader:
     """A leader's store, and a follower that applies each record when it is committed."""
 
-    def __init__(self, limits=DEFAULT_LIMITS, evaluation=None):
+    def __init__(self, limits=DEFAULT_LIMITS, evaluation=None, version=0):
         self.evaluation = evaluation_of(KeySpace(limits)) if evaluation is None else evaluation
         self.keyspace = self.evaluation.keyspace
+        self.keyspace.raise_level(version)
         self.follower = KeySpace(limits)
         self.records = []
         self.last_seq = 0

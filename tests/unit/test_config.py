@@ -195,13 +195,28 @@ def test_quotes_around_each_member_are_not_one_pair_around_all() -> None:
 
 
 @pytest.mark.parametrize("empty", ["", " ", '""', "\r"])
-def test_an_empty_variable_is_not_set_unless_it_names_an_access_file(empty: str) -> None:
+def test_an_empty_variable_is_not_set_unless_it_names_an_access_file_or_lists_patterns(empty: str) -> None:
     environment = {f"KVNODE_{name.upper()}": empty for name in (*SETTINGS, "data", "cluster", "config")}
     for name in ACCESS_FILES:
         variable = f"KVNODE_{name.upper()}"
         with pytest.raises(ConfigError, match=f"{variable}: the path is empty"):
             load({"id": "A"}, {variable: environment.pop(variable)})
-    assert load({"id": "A"}, environment) == load({"id": "A"}, {})
+    assert load({"id": "A"}, environment) == load({"id": "A", "redeliver_keys": ""}, {})
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        r"""'*\x06* jobs'""",
+        r"""' "*\x06*",  jobs, '""",
+        r'''"*\u0006* jobs"''',
+        r"""['*\x06*', "jobs"]""",
+        "'''\n*\\x06*\njobs\n'''",
+    ],
+)
+def test_key_patterns_are_read_as_people_write_them(tmp_path: Path, line: str) -> None:
+    file = write(tmp_path / "kvnode.toml", f'id = "A"\nredeliver_keys = {line}\n')
+    assert load({}, {}, file).redeliver_keys == r"*\x06* jobs"
 
 
 def test_access_files_are_relative_to_the_config_file_that_names_them(tmp_path: Path) -> None:

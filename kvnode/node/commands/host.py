@@ -62,9 +62,11 @@ class Host(ABC):
     @abstractmethod
     def close_when_answered(self, session: Session) -> None: ...
 
-    @abstractmethod
     def apply_settings(self) -> None:
         """Put the settings that CONFIG SET can change into effect."""
+        config = self.context().config
+        for session in self.clients().values():
+            session.requests.set_limits(config.request_bytes_max, config.arguments_max)
 
     def apply_users(self, session: Session) -> None:
         """Put reloaded users into effect for one connection."""
@@ -143,6 +145,11 @@ class NodeHost(Host):
             self.apply_users(session)
 
     def apply_settings(self) -> None:
-        self.store.scripts.set_time_max(self.sessions.config.script_time_max_ms)
-        self.store.memory_limit.bytes_max = self.sessions.config.maxmemory
-        self.slow_log.configure(self.sessions.config.slowlog_threshold_us, self.sessions.config.slowlog_len_max)
+        super().apply_settings()
+        config, limits = self.sessions.config, self.store.limits
+        limits.reply_bytes_max = config.output_bytes_max
+        limits.transaction_bytes_max = config.transaction_bytes_max
+        limits.transaction_time_max_ms = config.transaction_time_max_ms
+        self.store.scripts.set_limits(config.script_time_max_ms, config.script_memory_bytes_max)
+        self.store.memory_limit.bytes_max = config.maxmemory
+        self.slow_log.configure(config.slowlog_threshold_us, config.slowlog_len_max)

@@ -66,7 +66,8 @@ def config_set(host: Host, session: Session, args: Command) -> Reply:
         if key.encode() not in settings:
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{key}'")
         if setting in (*CHANGEABLE, "cluster"):  # Redis spells maxmemory-policy with a hyphen.
-            wanted[setting] = value.decode(errors="replace") if key == "cluster" else printable(value)
+            is_long = setting in ("cluster", "redeliver_keys")
+            wanted[setting] = value.decode(errors="replace") if is_long else printable(value)
         elif value != settings[key.encode()]:
             hint = "; change the node's config file, which it reloads" if key in ACCESS_SETTINGS else ""
             reason = f"can't set immutable config{hint}"

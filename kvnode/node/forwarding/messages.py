@@ -36,6 +36,16 @@ class ForwardReplies:
 
 
 @dataclass(frozen=True, slots=True)
+class ReplyPart:
+    """The next part of a request's replies, which are too long for one frame. A ForwardReplies follows the last.
+
+    It is sent only to members that support cluster version 3."""
+
+    request_id: int
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True)
 class ForwardScripts:
     """Tells a follower about the scripts of a request. The request's connection must keep `sources`.
 

@@ -21,9 +21,8 @@ from kvnode.invariant import invariant
 from kvnode.log.record import Record
 from kvnode.net.frames import FrameError
 from kvnode.node.forwarding import outcomes
-from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward
+from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.forwarding.scripts import ForwardedScripts
-from kvnode.node.long_turns import extra_wait_ms
 from kvnode.node.peers import Peers
 from kvnode.node.sessions.session import Command, PendingReply, RequestBatch
 from kvnode.node.sessions.sessions import Sessions, may_write
@@ -47,6 +46,7 @@ class Request:
         self.leader = leader
         self.term = term
         self.is_logged = is_logged
+        self.reply_parts: tuple[bytes, ...] = ()
 
     @property
     def may_write(self) -> bool:
@@ -139,6 +139,11 @@ class ForwardSender:
 
     # The leader's replies
 
+    def on_reply_part(self, peer: str, part: ReplyPart) -> None:
+        request = self._requests.get(part.request_id)
+        if request is not None and request.leader == peer:
+            request.reply_parts += (part.data,)
+
     def on_replies(self, peer: str, replies: ForwardReplies) -> None:
         for request_id, done, data, last_write_seq in replies.outcomes:
             request = self._requests.get(request_id)
@@ -147,7 +152,8 @@ class ForwardSender:
             del self._requests[request_id]
             pending = request.pending
             if done:
-                self._deliver(pending, done, data, last_write_seq)
+                whole = b"".join(request.reply_parts) if request.reply_parts else data
+                self._deliver(pending, done, whole, last_write_seq)
             elif pending.conditions:
                 pending.session.put_back(pending)
                 self._sessions.wait(pending.session)  # refused, so retry later rather than immediately
@@ -189,12 +195,12 @@ class ForwardSender:
                 self._give_up(request_id)
 
     def sweep(self) -> None:
-        """Fail the requests that have timed out, and ask for the fence that the others wait for.
-
-        A leader that is still alive gets more time, because it may be running a script."""
-        raft, extra_ms = self._raft, extra_wait_ms(self._sessions.config)
+        """Fail the requests that have timed out, and ask for the fence that the others wait for."""
+        raft = self._raft
         for request_id, request in list(self._requests.items()):
-            if request.pending.deadline_ms + (extra_ms if request.leader == raft.leader else 0.0) <= self._turn.now_ms:
+            if request.is_logged and self._sessions.awaits_outcome(request.pending):
+                continue
+            if request.pending.deadline_ms <= self._turn.now_ms:
                 self._give_up(request_id)
         fence, oldest_id = self._fence, next(iter(self._requests), self._request_id + 1)
         if fence is None or fence.term != raft.term or fence.request_id < oldest_id:
@@ -218,7 +224,7 @@ class ForwardSender:
         if self._requests:
             self._applied.append((self._request_id, record.last_seq, record.outcomes))
         if self._fence is not None:
-            with suppress(FrameError):  # The requests then time out.
+            with suppress(FrameError):  # The requests then time out, or wait for the next term.
                 for member, request_id, done, _ in outcomes.decode(record.outcomes):
                     # A higher id comes from an earlier run of this node.
                     if not done and member == self._raft.id and request_id <= self._request_id:

@@ -9,20 +9,25 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from kvnode import versions
 from kvnode.log.record import Record
 from kvnode.net.replies import RESP3, encode
+from kvnode.node.pubsub.barriers import NO_LIMIT, Barriers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL
 from kvnode.node.sessions.session import Session, Subscriber
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store.effects import Entry
 
-NAMES_MAX = 250_000
-"""The limit on a node's distinct channels and patterns. A disconnect removes all of its subscriptions in one step."""
-PATTERN_BYTES: Final = 32
-PATTERNS_BYTES_MAX: Final = 256 * 1024
-"""The limit on a node's distinct patterns, each counted with PATTERN_BYTES. New channels are matched against all."""
+NAME_BYTES: Final = 32
+NAME_BYTES_MIN: Final = 256
+"""What a name counts toward `subscription_bytes_max` besides its length, and at least. The minimum bounds the number of
+names, because a disconnect removes all of its subscriptions in one step."""
+PATTERN_WEIGHT: Final = 8
+"""A pattern's length counts this many times. In the worst case, a new channel is compared with all patterns."""
+OLD_PATTERNS_BYTES_MAX: Final = 256 * 1024
+"""The limit on a node's distinct patterns below cluster version 3, each counted with NAME_BYTES."""
 MESSAGE_BYTES: Final = 200
 BACKLOG_BYTES_MAX = 256 * 1024 * 1024
 """The limit on messages that are applied but not delivered yet, each counted with MESSAGE_BYTES."""
@@ -35,6 +40,10 @@ def push(elements: list[Reply], protocol: int) -> bytes:
     """Encode a message or confirmation, which RESP3 marks as a push."""
     data = encode(elements, protocol)
     return b">" + data[1:] if protocol == RESP3 else data
+
+
+def _counted_bytes(kind: int, name: bytes) -> int:
+    return max(NAME_BYTES_MIN, NAME_BYTES + len(name) * (PATTERN_WEIGHT if kind == PATTERN else 1))
 
 
 class Subscriptions:
@@ -51,39 +60,51 @@ class Subscriptions:
         self.by_name: list[dict[bytes, dict[Session, None]]] = [{} for _ in KINDS]
         self._sessions = sessions
         self._turn = sessions.turn
-        self._backlog_bytes = self._patterns_bytes = 0
+        self._backlog_bytes = 0
+        self._bytes = self._patterns_bytes = 0  # what the distinct names count toward the two limits
         self._patterns_left: list[bytes] = []  # the patterns that have yet to get the backlog's first message
         self._outboxes: dict[Session, list[bytes]] = {}
         self._delivered_turn = self._delivered_bytes = 0
+        self.barriers = Barriers(sessions)
+        self._seqs: deque[int] = deque()  # for each message in the backlog, the last seq of its record
 
     # Subscribing
 
     def check_room(self, kind: int, names: list[bytes]) -> None:
-        """Raise CommandError if new subscriptions would exceed this node's limits."""
-        count = sum(map(len, self.by_name))
-        if kind != PATTERN and count + len(names) <= NAMES_MAX:
+        """Raise CommandError if new subscriptions would exceed this node's limits.
+
+        Safety: Below version 3, a member may run a release that compiles every pattern of the cluster and tries all of
+        them on each new channel. With more patterns, one message would stall it until its watchdog ends it."""
+        sessions, known = self._sessions, self.by_name[kind]
+        limit = sessions.config.subscription_bytes_max
+        is_old = kind == PATTERN and sessions.applier.keyspace.level < versions.MANY_PATTERNS
+        if not is_old and self._bytes + NAME_BYTES_MIN * len(names) + PATTERN_WEIGHT * sum(map(len, names)) <= limit:
             return
-        new = {name for name in names if name not in self.by_name[kind]}
-        if count + len(new) > NAMES_MAX:
-            raise CommandError(f"ERR this node has too many subscribed channels ({count}, the limit is {NAMES_MAX})")
-        if (
-            kind == PATTERN
-            and self._patterns_bytes + sum([len(pattern) + PATTERN_BYTES for pattern in new]) > PATTERNS_BYTES_MAX
-        ):
-            size = f"each counts {PATTERN_BYTES} bytes plus its length, the limit is {PATTERNS_BYTES_MAX}"
-            raise CommandError(f"ERR this node has too many subscribed patterns ({size})")
+        new = {name for name in names if name not in known}
+        size = self._bytes + sum([_counted_bytes(kind, name) for name in new])
+        if new and size > limit:
+            text = f"ERR this node has too many subscribed channels and patterns ({size} bytes, the limit is {limit})"
+            raise CommandError(over_limit(text, "subscription_bytes_max"))
+        if is_old and self._patterns_bytes + sum(map(len, new)) + NAME_BYTES * len(new) > OLD_PATTERNS_BYTES_MAX:
+            rule = f"each counts {NAME_BYTES} bytes plus its length, the limit is {OLD_PATTERNS_BYTES_MAX}"
+            remedy = f"more need cluster version {versions.MANY_PATTERNS}"
+            raise CommandError(f"ERR this node has too many subscribed patterns ({rule}); {remedy}")
+
+    def _count_name(self, kind: int, name: bytes, by: int) -> None:
+        self._bytes += by * _counted_bytes(kind, name)
+        if kind == PATTERN:
+            self._patterns_bytes += by * (len(name) + NAME_BYTES)
 
     def subscribe(self, session: Session, kind: int, name: bytes) -> None:
-        """Safety: A subscription starts at once, without asking the leader.
-
-        Celery subscribes and then reads the result on another connection, without waiting for the confirmation."""
+        """A connection's first subscription starts without asking the leader."""
         if session.subscriber is None:
             session.subscriber = Subscriber()
             self.count += 1
+            self.barriers.exempt(session)
         session.subscriber.names[kind][name] = None
         if name not in self.by_name[kind]:
             self.by_name[kind][name] = {}
-            self._patterns_bytes += len(name) + PATTERN_BYTES if kind == PATTERN else 0
+            self._count_name(kind, name, 1)
         subscribers = self.by_name[kind][name]
         subscribers[session] = None
         self.counts.set_local(kind, name, len(subscribers))
@@ -100,7 +121,7 @@ class Subscriptions:
         del subscribers[session]
         if not subscribers:
             del self.by_name[kind][name]
-            self._patterns_bytes -= len(name) + PATTERN_BYTES if kind == PATTERN else 0
+            self._count_name(kind, name, -1)
         self.counts.set_local(kind, name, len(subscribers))
 
     def unsubscribe_all(self, session: Session) -> None:
@@ -112,17 +133,18 @@ class Subscriptions:
     # Delivering
 
     def on_applied(self, record: Record) -> None:
-        self._collect(record.entries)
+        self._collect(record.entries, record.last_seq)
         if self._backlog_bytes > BACKLOG_BYTES_MAX:
             self.close_all("messages are published faster than this node can deliver them")
 
-    def _collect(self, entries: Sequence[Entry]) -> None:
+    def _collect(self, entries: Sequence[Entry], seq: int) -> None:
         for entry in entries:
             verb: str = entry[0]
             if verb == "TX":
-                self._collect(entry[1])
+                self._collect(entry[1], seq)
             elif verb == "PUBLISH" or verb == "SPUBLISH":
                 self.backlog.append(entry)
+                self._seqs.append(seq)
                 self._backlog_bytes += MESSAGE_BYTES + len(entry[2])
 
     def deliver(self) -> None:
@@ -130,7 +152,7 @@ class Subscriptions:
         turn = self._turn
         if self._delivered_turn != turn.number:
             self._delivered_turn, self._delivered_bytes = turn.number, 0
-        while self.backlog and self._delivered_bytes < DELIVERY_BYTES_PER_TURN and turn.has_time():
+        while self._may_deliver() and self._delivered_bytes < DELIVERY_BYTES_PER_TURN and turn.has_time():
             verb, channel, message = self.backlog[0]
             if self._patterns_left:
                 pattern = self._patterns_left.pop()
@@ -143,10 +165,19 @@ class Subscriptions:
                     self._patterns_left = self.counts.patterns.matching(channel)[::-1]
             if not self._patterns_left:
                 self.backlog.popleft()
+                self._seqs.popleft()
                 self._backlog_bytes -= MESSAGE_BYTES + len(message)
         self._flush()
-        if self.backlog:
+        if self._may_deliver():
             turn.outputs.wants_turn = True
+
+    def _may_deliver(self) -> bool:
+        return len(self._seqs) > 0 and self._seqs[0] <= self.barriers.deliverable_seq
+
+    def advance_barriers(self) -> None:
+        self.barriers.advance(self._seqs[0] if self._seqs else NO_LIMIT)
+        if self._may_deliver():
+            self._turn.outputs.wants_turn = True
 
     def announce(self, channel: bytes, message_for: Callable[[Session], bytes]) -> None:
         """Send a message that is not in the log to this node's subscribers.
@@ -187,12 +218,18 @@ class Subscriptions:
     # Closing
 
     def sweep(self) -> None:
-        """Close all subscriptions if this node is cut off, so that their clients can go elsewhere."""
+        """Close all subscriptions if this node is cut off, so that their clients can go elsewhere.
+
+        Also close those whose command has timed out behind a barrier, because this node lags too far."""
+        for session in self.barriers.take_overdue():
+            self.unsubscribe_all(session)
+            self._sessions.close_when_answered(session)
         if self._sessions.is_cut_off:
             self.is_current = False
             self.close_all("this node has no leader or cannot write to its disk")
 
     def close_all(self, reason: str) -> None:
+        self._seqs.clear()
         self.backlog.clear()
         self._patterns_left = []
         self._backlog_bytes = 0

@@ -323,7 +323,7 @@ class Batches:
                 continue
             waiters.deadline_ms = inf
             for pending in waiters.pending_replies:
-                if pending.deadline_ms <= now_ms:
+                if pending.deadline_ms <= now_ms and not self._sessions.awaits_outcome(pending):
                     self._sessions.answer_unknown(pending)
                 else:
                     waiters.deadline_ms = min(waiters.deadline_ms, pending.deadline_ms)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from kvnode.invariant import invariant
 from kvnode.net.refused import Refused
-from kvnode.net.replies import encode
+from kvnode.net.replies import encode, encode_in_slices
 from kvnode.node.command_stats import Calls
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.session import (
@@ -21,15 +21,16 @@ from kvnode.node.sessions.session import (
 )
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.commands.running import check_collection_changes
-from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, is_scalar
+from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, finish, is_scalar
 from kvnode.store.commands.strings import set_
 from kvnode.store.commands.table import GET, SET, resolve
 from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
 from kvnode.store.journal import OPEN
 
 NEVER: Final = 1 << 60
+SLOW_SCRIPT_S: Final = 0.02
 
 
 class Executor:
@@ -102,6 +103,8 @@ class Executor:
                 has_run = not self._stats.refused(command)
                 if has_run:
                     self._last_calls.calls += 1
+            if evaluation.script_seconds > SLOW_SCRIPT_S:  # Its reply may take long to encode, too.
+                reply = self._encoded_with_pulses(reply, session.protocol)
             if times_all:
                 if has_run:
                     self._slow_log.note(session, command, self._stats.clock() - began_s)
@@ -125,6 +128,10 @@ class Executor:
         pending.reply_bytes = reply_bytes
         if fits and pending.replies:
             self._batches.open_bytes += batch.size
+
+    def _encoded_with_pulses(self, reply: Reply, protocol: int) -> Reply:
+        data = finish(encode_in_slices(reply, protocol), self._evaluation.pulse)
+        return Encoded(cast("bytes", data))
 
     def _spec_of(self, command: Command) -> CommandSpec | None:
         """Return the spec of a read or write that runs in one step, or None for any other command."""

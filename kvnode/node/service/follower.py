@@ -72,8 +72,11 @@ class FollowerService:
                 self._sessions.run_next_turn(session)
                 return
             command = batch.commands[batch.position]
-            if session.subscriber is not None and self._session_commands.refuse_for_subscriber(session, batch):
-                continue
+            if session.subscriber is not None:
+                if self._session_commands.host.subscriptions.barriers.must_wait(session, batch):
+                    return
+                if self._session_commands.refuse_for_subscriber(session, batch):
+                    continue
             if session.queue is not None:
                 self._transactions.run(session, batch)
                 continue
@@ -113,7 +116,7 @@ class FollowerService:
             host, may_wait = self._session_commands.host, batch.deadline_ms > self._turn.now_ms
             if may_wait and spec.waits_for_election and host.status.expects_leader():
                 return False
-            if may_wait and spec.subscribes and not host.subscriptions.is_current:
+            if spec.subscribes and not host.subscriptions.is_current and (self._keeps_waiting(session) or may_wait):
                 return False
             return self._session_commands.run(session, batch, spec)
         if spec.kind is Kind.READ and not self._reads.is_for_leader(session, spec, command):
@@ -131,6 +134,14 @@ class FollowerService:
             self._sender.send(leader, pending, may_run_scripts=False)
         else:
             self._forward_writes(leader, session, batch)
+        return True
+
+    def _keeps_waiting(self, session: Session) -> bool:
+        """Whether a subscription waits for a leader without a time limit. If so, renew the session's deadlines."""
+        if session.closes_when_unavailable or session.wants_errors or session.is_ending or self._sessions.is_draining:
+            return False
+        for batch in session.batches:
+            batch.deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
         return True
 
     def _missing_version(self, session: Session, command: Command) -> int:

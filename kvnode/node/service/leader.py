@@ -138,8 +138,11 @@ class LeaderService:
             if sessions.should_yield(session):
                 sessions.run_next_turn(session)
                 return
-            if session.subscriber is not None and self._session_commands.refuse_for_subscriber(session, batch):
-                continue
+            if session.subscriber is not None:
+                if self._session_commands.host.subscriptions.barriers.must_wait(session, batch):
+                    return
+                if self._session_commands.refuse_for_subscriber(session, batch):
+                    continue
             if session.queue is not None:
                 if not self._transactions.run(session, batch):
                     return  # resumes once the pending replies are sent

@@ -31,7 +31,7 @@ from kvnode.node.sessions.session import (
 )
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.slow_log import SlowLog
-from kvnode.reply import CommandError, Reply
+from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store.commands.databases import in_database
 from kvnode.store.commands.spec import CommandSpec, Reading, is_scalar
 from kvnode.store.commands.table import GET, resolve
@@ -39,8 +39,8 @@ from kvnode.store.journal import OPEN
 from kvnode.store.view import DETACHED, Snapshot, View
 
 EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
-TOO_SLOW: Final = (
-    "CLUSTERDOWN the read did not finish within request_timeout_ms, so read less at a time; the command was not applied"
+TOO_SLOW: Final = over_limit(
+    "CLUSTERDOWN the read did not finish in time, and the command was not applied", "request_timeout_ms"
 )
 EXPIRES_SOON_MS: Final = 500
 """This exceeds the difference between the members' cluster times."""

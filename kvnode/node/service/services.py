@@ -22,6 +22,7 @@ from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
+from kvnode.node.service.receipts import Receipts
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waiters import Waiters
@@ -51,7 +52,8 @@ class Services:
         self.batches = batches = Batches(sessions, time, status.commit_latencies)
         self.reads = Reads(sessions, batches, late_applier, slow_log, time)
         self.waits = Waits(sessions)
-        self.waiters = Waiters(sessions)
+        self._receipts = Receipts(sessions, nonce)
+        self.waiters = Waiters(sessions, self._receipts)
         self.counts = ClusterCounts(peers, sessions.applier.evaluation)
         self.subscriptions = Subscriptions(sessions, self.counts)
         self.transfer = LeaderTransfer(sessions, peers, status, nonce)
@@ -71,6 +73,7 @@ class Services:
         return {
             forwarding.Fence: self.receiver.on_fence,
             forwarding.ForwardReplies: self.sender.on_replies,
+            forwarding.ReplyPart: self.sender.on_reply_part,
             forwarding.ForwardScripts: self.sender.on_scripts,
             SubscriberCounts: self.counts.on_counts,
             **self.transfer.message_handlers(),
@@ -87,6 +90,8 @@ class Services:
         if self.waiters.count:
             self.waiters.run()
         self.scheduler.run()
+        if self.subscriptions.barriers.queue:
+            self.subscriptions.advance_barriers()
         if self.leader.wide:
             self.leader.run_wide()
         if self._sessions.monitors.backlog:
@@ -107,10 +112,15 @@ class Services:
         if session.is_gone:
             self.subscriptions.unsubscribe_all(session)
 
+    def void_reads(self) -> None:
+        self.reads.void()
+        self.subscriptions.barriers.void()
+
     def on_leader_change(self) -> None:
         self._status.on_leader_change()
         self.sender.on_change()
         self.receiver.on_change()
+        self._receipts.on_leader_change()
         self.waiters.check_all_keys()  # A pop may have been rolled back.
 
     def sweep(self) -> None:
@@ -123,6 +133,7 @@ class Services:
         if self._gets_records():
             self._sessions.had_leader_ms = self._sessions.turn.now_ms
         self.waiters.sweep()
+        self._receipts.sweep()
         self.subscriptions.sweep()
         self.counts.sweep()
         self._commands.announce_leader()

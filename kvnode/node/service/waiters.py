@@ -8,6 +8,7 @@ Safety: A waiter is queued before its first attempt, and a wake-up during an att
 element that arrives while the attempt's reply is in flight would wake nobody.
 
 Safety: A waiter has at most one attempt in flight and does not end before it, because the attempt may pop an element.
+Such an attempt does not time out while its outcome is unknown, unless a receipt would bring the element back.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from typing import Final
 
 from kvnode.log.record import Record
 from kvnode.net.replies import encode
+from kvnode.node.service.receipts import Receipts
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
-from kvnode.node.sessions.sessions import Sessions
+from kvnode.node.sessions.sessions import NO_LEADER, Sessions, may_write
 from kvnode.reply import CommandError, NullArray
 from kvnode.store.commands.blocking import Demand, Wait
 from kvnode.store.effects import Entry
@@ -39,9 +41,10 @@ class Waiter:
     """A client in a blocking command.
 
     `is_woken`: it needs a new attempt. `is_blocked`: an attempt has found nothing, at `seq_prefix` if the client uses
-    CLIENT REPLYSEQ. `last_reply` is set once it must stop waiting. It is sent unless the attempt in flight succeeds."""
+    CLIENT REPLYSEQ. `last_reply` is set once it must stop waiting. It is sent unless the attempt in flight succeeds.
+    `is_protected`: its pops leave receipts, and `receipt_id` names that of the last attempt."""
 
-    def __init__(self, pending: PendingReply, wait: Wait, end_ms: float) -> None:
+    def __init__(self, pending: PendingReply, wait: Wait, end_ms: float, is_protected: bool) -> None:
         self.pending = pending
         self.session = pending.session
         self.database = pending.session.database
@@ -49,7 +52,8 @@ class Waiter:
         self.end_ms = end_ms
         self.attempt: Attempt | None = None
         self.is_woken = self.is_blocked = self.is_over = self.was_refused = False
-        self.seq_prefix = b""
+        self.is_protected = is_protected
+        self.seq_prefix = self.receipt_id = b""
         self.last_reply: bytes | None = None
 
 
@@ -65,8 +69,9 @@ class WaitQueue:
 class Waiters:
     """`count` is the number of waiters. While it is 0, the node calls neither `run` nor `on_applied`."""
 
-    def __init__(self, sessions: Sessions) -> None:
+    def __init__(self, sessions: Sessions, receipts: Receipts) -> None:
         self.count = 0
+        self._receipts = receipts
         self._sessions = sessions
         self._turn = sessions.turn
         self._applier = sessions.applier
@@ -76,12 +81,12 @@ class Waiters:
         self._woken: deque[Waiter] = deque()
         self._refused: list[Waiter] = []
         self._timers: list[tuple[float, int]] = []  # a heap of (end, session id), which may be stale
-        sessions.on_attempt_done = self._on_attempt_done
 
     def start(self, session: Session, batch: RequestBatch, wait: Wait) -> None:
         """Start the batch's next command, which blocks. All of the session's earlier commands must be answered."""
         end_ms = self._turn.now_ms + wait.timeout_ms if wait.timeout_ms else inf
-        waiter = self._waiters[session.id] = Waiter(self._sessions.start(session, batch), wait, end_ms)
+        waiter = Waiter(self._sessions.start(session, batch), wait, end_ms, self._receipts.protects(wait))
+        self._waiters[session.id] = waiter
         waiter.pending.is_waiter = True
         self.count += 1
         if session.is_ending or self._sessions.is_draining:
@@ -192,7 +197,17 @@ class Waiters:
         """Each attempt gets the full request timeout."""
         waiter.is_woken = False
         waiter.attempt = attempt = Attempt(waiter.session)
+        attempt.on_done = self._on_attempt_done
         command = waiter.wait.question or waiter.wait.attempt
+        if waiter.is_protected and not self._applier.applied_seq:
+            attempt.reply = attempt.encode(CommandError(NO_LEADER), 0)  # The cluster version is not known yet.
+            self._on_attempt_done(attempt)
+            return
+        waiter.receipt_id = self._receipts.new_id() if waiter.is_protected else b""
+        if waiter.receipt_id:
+            command = self._receipts.wrap(waiter.session, command, waiter.receipt_id)
+        may_leave = waiter.receipt_id != b"" and self._sessions.config.close_when_unavailable != 0
+        attempt.awaits_outcome = not may_leave and may_write(command)
         deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
         attempt.batches.append(RequestBatch([command], deadline_ms, 0))
         self._sessions.take_attempt(attempt)
@@ -210,7 +225,7 @@ class Waiters:
         if reply.startswith(b"-UNKNOWN "):
             self._end(waiter, CLOSE)  # Workers reconnect after a lost connection, but most exit on an unknown error.
         elif not reply or waiter.was_refused:
-            if not self._end_if_due(waiter, self._null(waiter) if waiter.is_blocked else attempt.reply):
+            if not self._end_if_due(waiter, self._null(waiter) if waiter.is_blocked else self._refusal(attempt)):
                 waiter.is_woken = True
                 self._refused.append(waiter)
         elif reply in NULLS:
@@ -219,6 +234,9 @@ class Waiters:
             if not self._end_if_due(waiter, self._null(waiter)) and waiter.is_woken:
                 self._woken.append(waiter)
         elif waiter.wait.question is None or reply.startswith(b"-"):
+            # Safety: A client that has left, or is being disconnected, has not received the element.
+            if waiter.receipt_id and not reply.startswith(b"-") and not session.is_ending:
+                self._receipts.on_delivered(session, waiter.receipt_id)
             self._end(waiter, attempt.reply)
         elif waiter.last_reply is not None:
             self._end(waiter, waiter.last_reply)
@@ -234,6 +252,10 @@ class Waiters:
         if waiter.session.tells_seq and not waiter.seq_prefix:
             waiter.seq_prefix = b"*2\r\n:%d\r\n" % self._sessions.known_seq
         return waiter.seq_prefix + encode(NullArray(), waiter.session.protocol)
+
+    def _refusal(self, attempt: Attempt) -> bytes:
+        """Return the last reply of a waiter that has timed out before any of its attempts could run."""
+        return attempt.reply if attempt.client.wants_errors else CLOSE
 
     def _end_if_due(self, waiter: Waiter, on_timeout: bytes) -> bool:
         if waiter.last_reply is not None:

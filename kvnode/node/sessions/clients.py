@@ -16,6 +16,7 @@ from kvnode.net.requests import Requests
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, changes_user, need_no_check
 from kvnode.node.sessions.session import Command, RequestBatch, Session, take_first
 from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
+from kvnode.node.sessions.unavailable import INTRODUCTION, must_wait
 
 PARTIAL_SWEEP_MS: Final = 1000.0
 """How often to check for incomplete requests that have timed out and to update `commands_per_second`."""
@@ -35,6 +36,7 @@ class Clients:
         self._turn = sessions.turn
         self._partial_bytes = 0  # upper bound on the bytes buffered for incomplete requests
         self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
+        self._too_late: set[int] = set()  # connections that were opened during the shutdown and have sent nothing
         self._sweep_due_ms = self._warning_due_ms = self._turn.now_ms
         self._gate = sessions.gate
         self._monitors = sessions.monitors
@@ -56,26 +58,46 @@ class Clients:
         """Accept or reject a connection. `session` is its existing state if it was opened while the node was
         loading."""
         self.connections_received += 1
-        sessions, outputs = self._sessions, self._turn.outputs
+        sessions = self._sessions
         if session is None:
             requests = Requests(self.config.request_bytes_max, self.config.arguments_max)
             session = Session(session_id, address, requests, self._turn.now_ms)
             self._gate.log_out(session, self._turn.now_ms)
         if len(sessions.clients) >= self.config.clients_max or sessions.is_draining:
             self.connections_rejected += 1
-            reason = SHUTTING_DOWN if sessions.is_draining else TOO_MANY_CLIENTS
-            refusal = encode_error(reason)
-            sessions.stats.errors.scan(refusal)
-            outputs.client_writes.append((session_id, refusal))
-            outputs.client_closes.append(session_id)
+            if sessions.is_draining and not session.unchecked and len(self._too_late) < self.config.clients_max:
+                self._too_late.add(session_id)
+            else:
+                self._reject(session_id, "" if sessions.is_draining else TOO_MANY_CLIENTS)
             return
         session.local_host = local_host
         session.errors = sessions.stats.errors
+        session.closes_when_unavailable = self.config.close_when_unavailable != 0
         sessions.clients[session_id] = session
+        if session.unchecked:  # These commands have waited for the log to be loaded.
+            self._check_input(session)
+            sessions.enqueue(session)
+
+    def _reject(self, session_id: int, error: str) -> None:
+        """Close a connection that has no session, after the error if there is one."""
+        if error:
+            refusal = encode_error(error)
+            self._sessions.stats.errors.scan(refusal)
+            self._turn.outputs.client_writes.append((session_id, refusal))
+        self._turn.outputs.client_closes.append(session_id)
+
+    def _reject_late(self, session_id: int, data: bytes) -> None:
+        """Reject a connection during the shutdown. Its first command decides whether it may get the error."""
+        self._too_late.remove(session_id)
+        commands = Requests(self.config.request_bytes_max, self.config.arguments_max).feed(data)
+        is_silent = self.config.close_when_unavailable or not commands or must_wait(commands[0])
+        self._reject(session_id, "" if is_silent and INTRODUCTION not in commands else SHUTTING_DOWN)
 
     def on_bytes(self, session_id: int, data: bytes) -> None:
         session = self._sessions.clients.get(session_id)
         if session is None or session.is_ending:
+            if session_id in self._too_late:
+                self._reject_late(session_id, data)
             return
         turn = self._turn
         session.heard_ms = turn.now_ms

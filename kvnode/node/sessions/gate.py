@@ -17,6 +17,7 @@ from kvnode.config import Config
 from kvnode.net.refused import Refused
 from kvnode.node.sessions.description import describe
 from kvnode.node.sessions.session import Command, Session
+from kvnode.node.sessions.unavailable import INTRODUCTION
 from kvnode.reply import CommandError
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.table import resolve, unknown_command
@@ -98,7 +99,7 @@ class Gate:
             return _check_unauthenticated(session, command)
         if command[0].startswith(b"\0"):  # Safety: Internal commands wrap others, which would not be checked.
             return Refused(unknown_command(command).text)
-        if permissions.is_unrestricted or permissions.allows_quickly(command):
+        if permissions.is_unrestricted or permissions.allows_quickly(command) or command == INTRODUCTION:
             return command
         try:
             spec = resolve(command)

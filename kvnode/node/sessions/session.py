@@ -10,7 +10,7 @@ are logged in order. Otherwise a pending reply is a *blocker*: the session runs 
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from kvnode.access.permissions import Permissions
@@ -18,6 +18,7 @@ from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
 from kvnode.node.error_stats import MAY_HOLD_ERRORS, ErrorStats
+from kvnode.node.sessions.unavailable import OWN_LIBRARY, replies_before_closing
 from kvnode.reply import Reply
 from kvnode.store.script_sources import RecentScripts
 
@@ -56,13 +57,15 @@ def take_first(waiting: list[Any]) -> Any:
 class RequestBatch:
     """Commands that arrived together.
 
-    `commands[position:]` have not run yet and are refused after `deadline_ms`. `size` is the approximate byte count."""
+    `commands[position:]` have not run yet and are refused after `deadline_ms`. `size` is the approximate byte count.
+    `barrier` is what they wait for if the connection has subscriptions (see pubsub/barriers.py)."""
 
     def __init__(self, commands: list[Command], deadline_ms: float, size: int) -> None:
         self.commands = commands
         self.deadline_ms = deadline_ms
         self.position = 0
         self.size = size
+        self.barrier: Any = None
 
 
 class CommitWaiters:
@@ -157,6 +160,8 @@ class Session:
         self.is_backed_up = False  # the client is not reading its replies
         self.is_ending = False  # no more input: close when everything is answered
         self.is_gone = False
+        self.closes_when_unavailable = False
+        self.is_turned_away = False  # the connection closes in place of its next reply
         self.pipelines = False  # the client has sent commands before earlier ones were answered
         self.last_write_seq = 0
         self.reported_seq = 0  # the highest seq reported in a reply during this leader's term
@@ -165,6 +170,7 @@ class Session:
         self.scripts = RecentScripts()
         self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
         self.is_monitor = False
+        self.receipt_id = b""  # the receipt that the next protected pop deletes
         self.errors: ErrorStats | None = None  # counts the error replies, if this is a client of a running node
         self.reset()
 
@@ -189,6 +195,11 @@ class Session:
     def is_restricted(self) -> bool:
         """Whether there is any command that the session may not run."""
         return self.permissions is None or not self.permissions.is_unrestricted
+
+    @property
+    def wants_errors(self) -> bool:
+        """Whether the client understands kvnode's temporary errors (see unavailable.py)."""
+        return self.tells_seq or self.library.get(b"LIB-NAME") == OWN_LIBRARY
 
     @property
     def is_plain(self) -> bool:
@@ -234,7 +245,8 @@ class Session:
         first, size, count = self.batches[0], 0, 0
         for batch in self.batches:
             is_close = 0 <= batch.deadline_ms - first.deadline_ms <= MERGE_WINDOW_MS
-            if batch.position or not batch.size or not is_close or size + batch.size > MERGE_BYTES_MAX:
+            is_new = not batch.position and batch.size > 0 and batch.barrier is None
+            if not is_new or not is_close or size + batch.size > MERGE_BYTES_MAX:
                 break
             size += batch.size
             count += 1
@@ -255,14 +267,15 @@ class Session:
     def take_replies(self) -> list[bytes]:
         """Remove and return the replies that are ready, stopping at the first pending reply that is still waiting."""
         replies: list[bytes] | None = None
-        while self.pending_replies and self.pending_replies[0].conditions == 0:
+        while self.pending_replies and self.pending_replies[0].conditions == 0 and not self.is_turned_away:
             pending: PendingReply = take_first(self.pending_replies)
             self.done += len(pending.commands)
             self.pending_bytes -= pending.reply_bytes
             if self.errors is not None:
                 for data in pending.replies:  # On the hot path, a reply costs only this test of its first byte.
                     if pending.is_joined or (data and MAY_HOLD_ERRORS[data[0]]):
-                        self.errors.count(pending.commands, pending.replies, pending.is_joined or self.tells_seq)
+                        if self.errors.count(pending.commands, pending.replies, pending.is_joined or self.tells_seq):
+                            self._drop_temporary_error(pending)
                         break
             if replies is None:
                 replies = pending.replies  # usually the only one, so avoid a copy
@@ -272,11 +285,19 @@ class Session:
             replies, self.kept_back = self.kept_back + replies, []
         return replies or []
 
+    def _drop_temporary_error(self, pending: PendingReply) -> None:
+        """Safety: No reply may follow a dropped one, because the client would match it to the wrong command."""
+        if not self.wants_errors:
+            kept = replies_before_closing(pending.commands, pending.replies, self.closes_when_unavailable)
+            if kept is not None:
+                pending.replies, self.is_turned_away = kept, True
+
 
 class Attempt(Session):
-    """Runs a blocked client's command once, without blocking (see service/waiters.py). Its `id` is 0.
+    """Runs a blocked client's command once, without blocking (see service/waiters.py), or commands of the node itself.
 
-    `reply` is the encoded reply. It stays empty if `is_canceled` kept the command from running."""
+    Its `id` is 0. `reply` holds the encoded replies, and stays empty if `is_canceled` kept the command from running.
+    `awaits_outcome`: once the command may have taken effect, it does not time out."""
 
     def __init__(self, client: Session) -> None:
         super().__init__(0, client.address, client.requests, client.heard_ms)
@@ -288,8 +309,9 @@ class Attempt(Session):
         self.is_readonly = client.reads_locally
         self.last_write_seq = client.last_write_seq
         self.reported_seq = client.reported_seq
-        self.is_canceled = False
+        self.is_canceled = self.awaits_outcome = False
         self.reply = b""
+        self.on_done: Callable[[Attempt], None] | None = None
 
     def take_replies(self) -> list[bytes]:
         self.reply += b"".join(super().take_replies())

@@ -81,9 +81,10 @@ class Sessions:
         self.lost_leadership_ms = -inf
         self.had_leader_ms = turn.now_ms  # when this node last led, or could get records from the leader
         self.blocked = 0  # clients whose blocking command has found nothing yet
+        self.extended_ms = 0.0  # the total time by which deadlines have been extended
+        self.redelivered = 0  # popped elements that this node has returned as the leader
         self.on_input_end: Callable[[Session], None] = lambda session: None
         self.on_held_done: Callable[[Session], None] = lambda session: None
-        self.on_attempt_done: Callable[[Attempt], None] = lambda attempt: None
         self._caller: Session | None = None
         applier.evaluation.check_script_call = self._check_script_call
         self._attempts: dict[Session, Attempt] = {}
@@ -156,6 +157,17 @@ class Sessions:
         for session in waiting.values():
             self.enqueue(session)
 
+    def extend_deadlines(self, ms: float) -> None:
+        """Give all requests `ms` more time, which they have spent waiting for one long command (see long_turns.py)."""
+        self.extended_ms += ms
+        latest_ms = self.turn.now_ms + self.config.request_timeout_ms  # A request may have arrived during that time.
+        self.had_leader_ms = min(self.had_leader_ms + ms, self.turn.now_ms)
+        for session in self.all():
+            for batch in session.batches + session.unchecked:
+                batch.deadline_ms = max(batch.deadline_ms, min(batch.deadline_ms + ms, latest_ms))
+            for pending in session.pending_replies:
+                pending.deadline_ms = max(pending.deadline_ms, min(pending.deadline_ms + ms, latest_ms))
+
     def should_yield(self, session: Session) -> bool:
         """Whether the session must pause because the turn's budget or its own reply limit is used up."""
         if self.turn.budget <= 0:
@@ -212,6 +224,11 @@ class Sessions:
                 if session.answered_turn != turn.number:
                     session.answered_turn, session.answered_bytes = turn.number, 0
                 session.answered_bytes += size
+        if session.is_turned_away:
+            if is_here:
+                self.turn.outputs.client_closes.append(session.id)
+                self.forget_client(session.id)
+            return
         if session.is_held and not session.batches and not session.pending_replies:
             self.on_held_done(session)
         if session.batches:
@@ -221,8 +238,8 @@ class Sessions:
             if session.id < 0:
                 self.finish(session)
             elif session.id == 0:
-                if (attempt := self._attempts.pop(session, None)) is not None:
-                    self.on_attempt_done(attempt)
+                if (attempt := self._attempts.pop(session, None)) is not None and attempt.on_done is not None:
+                    attempt.on_done(attempt)
             elif is_here:
                 if session.is_ending:
                     self.turn.outputs.client_closes.append(session.id)
@@ -253,6 +270,18 @@ class Sessions:
             pending.replies = [session.encode(error, self.known_seq) for error in errors]
         pending.conditions = 0
         self.release(session)
+
+    def awaits_outcome(self, pending: PendingReply) -> bool:
+        """Whether commands that were logged or forwarded keep waiting for their outcome after their deadline.
+
+        Safety: A blocking pop does, because its element would be lost if it committed after the client had left. The
+        leader leaves the decision about a forwarded one to the client's node."""
+        session = pending.session
+        if self.is_draining or not pending.is_logged or pending.conditions == 0:
+            return False
+        if isinstance(session, Attempt):
+            return session.awaits_outcome and not session.client.is_ending
+        return isinstance(session, RemoteSession) and session.logs_outcome and _is_blocking(pending.commands)
 
     def answer_unknown(self, pending: PendingReply) -> None:
         """Fail commands that were logged or forwarded and whose outcome is unknown.
@@ -400,5 +429,12 @@ class Sessions:
 def may_write(command: Command) -> bool:
     try:
         return resolve(command).kind is Kind.WRITE
+    except CommandError:
+        return False
+
+
+def _is_blocking(commands: list[Command]) -> bool:
+    try:
+        return len(commands) == 1 and resolve(commands[0]).blocks is not None
     except CommandError:
         return False

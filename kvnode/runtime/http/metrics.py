@@ -184,6 +184,7 @@ def _usage(node: Node) -> Values:
     commands = {name.lower(): calls for name, calls in node.sessions.stats.counts()}
     yield "commands_total", {name: calls.calls for name, calls in commands.items()}
     yield "command_errors_total", {name: calls.failed + calls.rejected for name, calls in commands.items()}
+    yield "limit_errors_total", node.sessions.stats.errors.limits
 
 
 def _security(hub: Hub) -> Values:

@@ -93,6 +93,7 @@ DEFINITIONS: Final = {
     "keys": D("Keys in database 0 and in each other database that has any.", label="db"),
     "expiring_keys": D("Keys with a TTL.", label="db"),
     "expired_keys_total": D("Keys that this node has expired as leader.", "expired_keys"),
+    "redelivered_elements_total": D("Popped elements that this node has returned as leader.", "redelivered_elements"),
     "dataset_bytes": D("The size of the data as maxmemory counts it.", "dataset_bytes"),
     "maxmemory_bytes": D("The limit on that size, or 0 for none.", "maxmemory_bytes"),
     # Clients
@@ -104,6 +105,7 @@ DEFINITIONS: Final = {
     "commands_received_total": D("Commands received from this node's clients.", "total_commands_processed"),
     "commands_total": D("Commands executed on this node, which is the leader for writes.", label="command"),
     "command_errors_total": D("Commands that failed or were rejected on this node.", label="command"),
+    "limit_errors_total": D("Errors that this node's clients got for exceeding a setting.", label="setting"),
     "client_received_bytes_total": D("Bytes received from clients.", "total_net_input_bytes"),
     "client_sent_bytes_total": D("Bytes sent to clients.", "total_net_output_bytes"),
     # Security

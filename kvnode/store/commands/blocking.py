@@ -42,13 +42,15 @@ class AnyElement(Demand):
 class Wait:
     """A command that blocks for up to `timeout_ms`, or forever if that is 0. `attempt` is the request to repeat.
 
-    If `question` is set, the node runs that read first and passes its reply, a bulk string, to `resolve`."""
+    If `question` is set, the node runs that read first and passes its reply, a bulk string, to `resolve`.
+    `destination` is the key to which the command moves its element, if any."""
 
     def __init__(self, attempt: list[bytes], demands: list[Demand], timeout_ms: int) -> None:
         self.attempt = attempt
         self.demands = demands
         self.timeout_ms = timeout_ms
         self.question: list[bytes] | None = None
+        self.destination: bytes | None = None
 
     def resolve(self, answer: bytes) -> None:
         """Complete `attempt` and `demands` with the answer to `question`."""

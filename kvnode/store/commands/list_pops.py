@@ -222,7 +222,9 @@ def _move(store: Evaluation, source: bytes, target: bytes, pop: str, push: str) 
 
 
 def _wait_to_move(args: list[bytes]) -> Wait:
-    return for_element(args, args[1:2], Deque, args[-1])
+    wait = for_element(args, args[1:2], Deque, args[-1])
+    wait.destination = args[2]
+    return wait
 
 
 @command(

@@ -8,6 +8,7 @@ from itertools import islice
 from operator import indexOf
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.commands.elements import collect, parse_at_least
@@ -217,6 +218,11 @@ def _trim_in_slices(store: Evaluation, key: bytes, before: int, after: int) -> R
 # Access by value
 
 
+def _per_slice(count: int, element: bytes) -> int:
+    """Return how many comparisons with `element` cost as much as `count` with a short one."""
+    return 1 + count // (1 + (len(element) >> SEARCH_BYTES_SHIFT))
+
+
 def _search(
     list_: Deque, element: bytes, count: int, is_backward: bool, length_max: int = INT64_MAX
 ) -> Generator[Any, None, list[int]]:
@@ -225,7 +231,7 @@ def _search(
     This yields only if the search takes more than one slice. The list must not change meanwhile."""
     rest = reversed(list_.items) if is_backward else iter(list_.items)
     length = min(length_max, list_.count)
-    budget = full_budget = 1 + SEARCH_SLICE // (1 + (len(element) >> SEARCH_BYTES_SHIFT))
+    budget = full_budget = _per_slice(SEARCH_SLICE, element)
     found: list[int] = []
     visited = 0
     while visited < length and len(found) < count:
@@ -321,6 +327,8 @@ def _remove(store: Evaluation, args: list[bytes]) -> Reading:
     found = yield from _search(list_, args[3], abs(count) or INT64_MAX, count < 0)
     if count >= 0:
         found.reverse()  # Removing from the tail first keeps the other positions valid.
+    if len(found) > 1 and store.keyspace.level >= versions.RANGE_REMOVALS:
+        return (yield from _remove_in_ranges(store, args[1], args[3], found))
     adjacent = 0
     for i, position in enumerate(found):
         # A search with this many matches has already yielded, so a command that runs at once never yields here.
@@ -331,4 +339,20 @@ def _remove(store: Evaluation, args: list[bytes]) -> Reading:
             adjacent = 0
         if is_slice_end:
             yield
+    return len(found)
+
+
+def _remove_in_ranges(store: Evaluation, key: bytes, element: bytes, found: list[int]) -> Reading:
+    """Remove the matches at these descending positions, with one effect for those that are near each other.
+
+    Safety: this yields only if the search has yielded, because `at_once_or` may abandon it at its first yield."""
+    is_long = len(found) >= WORDS_AT_ONCE or found[0] - found[-1] > _per_slice(SEARCH_SLICE, element)
+    length_max = _per_slice(LIST_SLICE, element)
+    last = found[0]
+    for i, position in enumerate(found):
+        if i + 1 == len(found) or last - found[i + 1] >= length_max:
+            store.take(("LREM", key, position, last - position + 1))
+            last = found[min(i + 1, len(found) - 1)]
+            if is_long:
+                yield
     return len(found)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status
+from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status, over_limit
 from kvnode.store.commands.databases import parse_database
 from kvnode.store.commands.spec import WORDS_AT_ONCE, WRITE, CommandSpec, Reading, Slices, is_scalar
 from kvnode.store.commands.table import find, resolve
@@ -13,8 +13,8 @@ from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 
-CHANGED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The limit on the effects of a transaction or script, which must fit in one record."""
+EFFECT_SURCHARGE_BYTES: Final = 8
+"""Each effect counts this much more, so that a record of tiny effects stays within the number that peers accept."""
 
 
 def _select(store: Evaluation, args: list[bytes]) -> Reply:
@@ -118,14 +118,20 @@ def _all_or_nothing(store: Evaluation, slices: Reading) -> Reading:
 
 
 def _check_changes(store: Evaluation) -> None:
-    if store.bytes > CHANGED_BYTES_MAX:
-        what = "the command, transaction or script"
-        raise CommandAborted(f"ERR {what} writes too much data (the limit is {CHANGED_BYTES_MAX} bytes)")
+    """Safety: The effects of a transaction or script must fit in one record."""
+    if _has_changed_too_much(store):
+        limit = f"the limit is {store.limits.transaction_bytes_max} bytes"
+        text = f"ERR the command, transaction or script writes too much data ({limit})"
+        raise CommandAborted(over_limit(text, "transaction_bytes_max"))
+
+
+def _has_changed_too_much(store: Evaluation) -> bool:
+    return store.bytes + EFFECT_SURCHARGE_BYTES * len(store.effects) > store.limits.transaction_bytes_max
 
 
 def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
     """Safety: A request on a collection can have many effects that repeat the key. They must fit in one record."""
-    if store.bytes > CHANGED_BYTES_MAX and spec.group in ("list", "set", "sorted-set", "stream"):
+    if _has_changed_too_much(store) and spec.group in ("list", "set", "sorted-set", "stream"):
         _check_changes(store)
 
 
@@ -168,7 +174,7 @@ def _long_write(store: Evaluation, spec: CommandSpec, command: list[bytes]) -> R
     """Run a write whose handler has returned a Reading. It has the time and size limits of a transaction."""
     reply = spec.evaluate(store, command)  # type: ignore[misc]
     if isinstance(reply, Generator):
-        return (yield from Pace(store.stopwatch, "the command").through(_checked(store, spec, reply)))
+        return (yield from Pace(store, "the command").through(_checked(store, spec, reply)))
     return reply
 
 
@@ -196,7 +202,7 @@ def _resolve_for_script(store: Evaluation, command: list[bytes], may_write: bool
     except CommandError:
         known = "Wrong number of args calling Redis command from script"
         raise CommandError(f"ERR {known if find(command[0]) else 'Unknown Redis command called from script'}") from None
-    if spec.name not in SIMPLE and (spec.evaluate is None or spec.group in ("", "scripting")):
+    if spec.name not in SIMPLE and (spec.evaluate is None or spec.internal_name or spec.group == "scripting"):
         raise CommandError("ERR This Redis command is not allowed from script")
     store.check_script_call(spec, command)
     if spec.kind is WRITE and not may_write:

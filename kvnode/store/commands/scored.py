@@ -12,7 +12,7 @@ from kvnode.store.commands.scores import score_reply
 from kvnode.store.commands.spec import Reading
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.types.sorted_sets import SORTED_SET, Scored, SortedSet, fields_of
+from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet, fields_of
 from kvnode.store.view import DETACHED, View
 
 QUICK_MEMBERS_MAX: Final = 1_000
@@ -76,16 +76,27 @@ def remove_members(store: Evaluation, key: bytes, members: list[bytes]) -> None:
         store.take(entry)
 
 
+def is_quick_removal(store: Evaluation, zset: SortedSet, start: int, stop: int) -> bool:
+    """Whether `remove_ranks` can run in one step. The size of the members matters only if they are logged."""
+    if store.keyspace.level >= versions.RANGE_REMOVALS and stop - start <= RANK_SLICE:
+        return True
+    return stop - start == zset.count or is_quick_write(zset, start, stop)
+
+
 def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Generator[Any, None, int]:
     """Remove the members with ranks in [start, stop), and return their number."""
     zset = sorted_set(store, key)
     if 0 < zset.count == stop - start:
         store.do("DEL", key)
-        return stop - start
-    for scored in zset.slices(start, stop):
-        for entry in split("ZREM", key, [pair[1] for pair in scored]):
-            store.take(entry)
+    elif store.keyspace.level >= versions.RANGE_REMOVALS:
+        for left in range(stop - start, 0, -RANK_SLICE):
+            store.take(("ZREMRANGE", key, start, min(left, RANK_SLICE)))
             yield
+    else:
+        for scored in zset.slices(start, stop):
+            for entry in split("ZREM", key, [pair[1] for pair in scored]):
+                store.take(entry)
+                yield
     return stop - start
 
 

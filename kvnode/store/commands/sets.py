@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from kvnode.reply import Members, Reply
 from kvnode.store.commands.arguments import syntax_error
@@ -23,6 +23,9 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.table import SPREAD_MIN, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
 from kvnode.store.view import View
+
+COPIED_SHARE: Final = 4
+"""To pop more than a quarter of a set, shuffling a copy is faster than picking each member."""
 
 
 def members_of(view: View, key: bytes) -> Table:
@@ -241,7 +244,9 @@ def _pop(store: Evaluation, key: bytes, count: int) -> Reading:
 
 def _pop_slices(store: Evaluation, key: bytes, count: int) -> Iterator[list[bytes]]:
     """Each slice is removed after the caller has accepted it, so a short command fails without an effect."""
-    for left in range(count, 0, -PICKS_MAX):
-        picked = next(random_slices(members_of(store, key), store.keyspace.random, min(left, PICKS_MAX)))[::2]
-        yield picked
-        _log(store, "SREM", key, picked)
+    step = count if count > members_of(store, key).count // COPIED_SHARE else PICKS_MAX
+    for left in range(count, 0, -step):
+        for items in random_slices(members_of(store, key), store.keyspace.random, min(left, step)):
+            picked = items[::2]
+            yield picked
+            _log(store, "SREM", key, picked)

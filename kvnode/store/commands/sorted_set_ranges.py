@@ -8,6 +8,7 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.commands.scored import (
     QUICK_MEMBERS_MAX,
+    is_quick_removal,
     is_quick_write,
     list_at_once,
     list_in_slices,
@@ -221,7 +222,7 @@ def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | Reading:
     if start == stop:
         return 0
     writing = remove_ranks(store, args[1], start, stop)
-    return finish(writing) if stop - start == zset.count or is_quick_write(zset, start, stop) else writing
+    return finish(writing) if is_quick_removal(store, zset, start, stop) else writing
 
 
 @command(

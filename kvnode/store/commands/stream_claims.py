@@ -17,7 +17,7 @@ from kvnode.store.commands.arguments import (
 from kvnode.store.commands.spec import WRITE, Reading, command
 from kvnode.store.commands.stream_arguments import check_name, id_or_none, parse_id, parse_start, stream_with_group
 from kvnode.store.commands.stream_groups import put_group, see_consumer
-from kvnode.store.commands.stream_slices import Work, entry_reply, id_reply, run_write
+from kvnode.store.commands.stream_slices import Portion, entry_reply, id_reply, run_write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import DELIVERY, END, ID_BYTES, NUMBER_MAX, ZERO_ID, format_id, scope
@@ -44,7 +44,7 @@ class Claim:
         self.is_forced = False
         self.rows = Rows([], entry_reply)
         self.deleted = Rows([], id_reply)
-        self.work = Work(store)
+        self.work = Portion(store, store.stopwatch)
         self._unlogged: dict[bytes, bytes] = {}  # maps an id to its new delivery count, or to b"" if it is dropped
 
     def take(self, id_: bytes) -> bool:
@@ -70,6 +70,11 @@ class Claim:
         self._unlogged[id_] = b"%d" % (count if self.delivery_count < 0 else self.delivery_count)
         self.rows.flat += (id_, fields)
         return self.work.is_due(1, ID_BYTES + len(fields))
+
+    def has_room_for(self, id_: bytes) -> bool:
+        """Whether the reply could take this entry too, and there is time left."""
+        fields = None if self.rows.decode is id_reply else self.stream.entries.get(id_)
+        return self.work.has_room(1, ID_BYTES + len(fields or b""))
 
     def log(self) -> None:
         dropped: list[bytes] = []
@@ -174,5 +179,7 @@ def _scan_and_claim(store: Evaluation, args: list[bytes]) -> Reading:
         if claim.take(following[0][-ID_BYTES:]):
             yield
         following = pending.page_between(after(following[0]), end, 1)
+        if following and not claim.has_room_for(following[0][-ID_BYTES:]):
+            break
     claim.log()
     return [format_id(following[0][-ID_BYTES:] if following else ZERO_ID), claim.rows, claim.deleted]

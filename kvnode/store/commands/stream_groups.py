@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any, Final
 
+from kvnode import versions
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands.arguments import INT64_MAX, keyword, parse_int64
 from kvnode.store.commands.spec import WRITE, Reading, command
@@ -145,7 +146,10 @@ def _remove(
     prefix = scope(group) + scope(consumer)
     count = 0
     for page in stream.owned.pages(prefix, prefix + END, INT64_MAX):
-        store.take(("XACK", key, group, *[format_id(name[-ID_BYTES:]) for name in page[::2]]))
+        if store.keyspace.level >= versions.RANGE_REMOVALS:
+            store.take(("XACKFIRST", key, group, consumer, len(page) // 2))
+        else:
+            store.take(("XACK", key, group, *[format_id(name[-ID_BYTES:]) for name in page[::2]]))
         count += len(page) // 2
         if work.is_due(len(page) // 2):
             yield

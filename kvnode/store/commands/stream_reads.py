@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from kvnode.reply import CommandError, NullArray, Pairs, Reply, Rows
@@ -12,7 +13,7 @@ from kvnode.store.commands.blocking import EVERYONE, Demand, Wait
 from kvnode.store.commands.spec import READ, WRITE, Reading, command
 from kvnode.store.commands.stream_arguments import check_name, parse_id, stream_of, stream_with_group
 from kvnode.store.commands.stream_groups import SEEN_STEP_MS, put_group, see_consumer
-from kvnode.store.commands.stream_slices import Lookup, Work, entry_reply, run_read, run_write
+from kvnode.store.commands.stream_slices import ROW_REPLY_BYTES, Lookup, Portion, entry_reply, run_read, run_write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import (
@@ -38,6 +39,11 @@ DOLLAR_IN_GROUP: Final = (
 NEW_WITHOUT_GROUP: Final = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
 )
+
+Source = tuple[bytes, Stream, bytes]
+"""A key of a request, its stream, and the id after which to read."""
+PagesOf = Callable[[Stream, bytes, int], Iterator[list[bytes]]]
+"""Returns pages of alternating ids and fields, for a stream, the id after which to read, and a count."""
 
 
 class Request:
@@ -97,6 +103,26 @@ def _keys(args: list[bytes]) -> list[bytes]:
 
 def _reply(found: list[Reply]) -> Reply:
     return Pairs(found, is_map=True, is_nested=True) if found else NullArray()
+
+
+def _new_entries(stream: Stream, last_id: bytes, count: int) -> Iterator[list[bytes]]:
+    return stream.entries.pages(after(last_id), END, count)
+
+
+def _share(work: Portion, sources: list[Source], pages_of: PagesOf) -> Iterator[tuple[Source, bool]]:
+    """Yield each stream of a request, and whether the reply has room for its first entry or is still empty.
+
+    Room is reserved for the first entry of each later stream, so that a backlog in one does not starve the others."""
+    sizes = [0] * len(sources)
+    if len(sources) > 1:
+        for number, (key, stream, id_) in enumerate(sources):
+            first = next(pages_of(stream, id_, 1), [])
+            sizes[number] = len(key) + sum(map(len, first)) + 2 * ROW_REPLY_BYTES
+    later, all_bytes = sum(sizes), work.free_bytes
+    for source, size in zip(sources, sizes, strict=True):
+        later -= size
+        work.reserved = later + len(source[0]) + ROW_REPLY_BYTES
+        yield source, size <= work.free_bytes or work.free_bytes == all_bytes
 
 
 # XREAD
@@ -160,7 +186,7 @@ def xread(view: View, args: list[bytes]) -> Reply | Reading:
 
 def _read(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
     request = Request(args)
-    ready: list[tuple[bytes, Stream, bytes]] = []
+    ready: list[Source] = []
     for key, text in zip(request.keys, request.ids, strict=True):
         stream = stream_of(lookup(key))
         if text == b">":
@@ -169,9 +195,11 @@ def _read(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
         if stream is not None and stream.has_entry_after(id_):
             ready.append((key, stream, id_))
     found: list[Reply] = []
-    work = Work(view)
-    for key, source, id_ in ready:
-        rows = yield from work.collect(source.entries.pages(after(id_), END, request.count), entry_reply)
+    work = Portion(view)
+    for (key, source, id_), fits in _share(work, ready, _new_entries):
+        if not fits:
+            continue
+        rows = yield from work.collect(work.fitting(_new_entries(source, id_, request.count)), entry_reply)
         found += (key, rows)
         if work.is_due(1, len(key)):
             yield
@@ -216,7 +244,7 @@ def xreadgroup(store: Evaluation, args: list[bytes]) -> Reply | Reading:
 
 def _read_group(store: Evaluation, args: list[bytes]) -> Reading:
     request = Request(args)
-    sources: list[tuple[bytes, Stream, bytes]] = []
+    sources: list[Source] = []
     for key, text in zip(request.keys, request.ids, strict=True):
         stream = stream_with_group(store.lookup(key), key, request.group, " in XREADGROUP with GROUP option")
         if text == b"$":
@@ -224,25 +252,43 @@ def _read_group(store: Evaluation, args: list[bytes]) -> Reading:
         sources.append((key, stream, MAX_ID if text == b">" else parse_id(text)))
     check_name("consumer", request.consumer)  # Each pending entry repeats it.
     found: list[Reply] = []
-    work = Work(store)
-    for key, stream, id_ in sources:
-        if id_ == MAX_ID:  # As in Redis, this id means the same as `>`.
-            rows = yield from _deliver(store, work, request, key, stream)
+    work = Portion(store, store.stopwatch)
+    for (key, stream, id_), fits in _share(work, sources, partial(_group_entries, request)):
+        pages = work.fitting(_group_entries(request, stream, id_, request.count))
+        if id_ != MAX_ID:
+            # Safety: a history that has no room is an error. Leaving it out would say that nothing is pending.
+            rows = yield from _deliver_again(store, work, request, key, stream, pages)
         else:
-            rows = yield from _deliver_again(store, work, request, key, stream, id_)
+            rows = yield from _deliver(store, work, request, key, stream, pages if fits else ())
         see_consumer(store, stream, key, request.group, request.consumer, 1 if rows.flat else SEEN_STEP_MS)
         if rows.flat or id_ != MAX_ID:
             found += (key, rows)
-        if work.is_due(1, len(key)):
+        if work.is_due(1, len(key) if rows.flat or id_ != MAX_ID else 0):
             yield
     return _reply(found)
 
 
-def _deliver(store: Evaluation, work: Work, request: Request, key: bytes, stream: Stream) -> Generator[Any, None, Rows]:
+def _group_entries(request: Request, stream: Stream, last_id: bytes, count: int) -> Iterator[list[bytes]]:
+    """Yield the consumer's pending entries after `last_id`. As in Redis, the highest id means the same as `>`."""
+    if last_id == MAX_ID:
+        yield from _new_entries(stream, stream.group(request.group)[0], count)
+        return
+    prefix = scope(request.group) + scope(request.consumer)
+    for page in stream.owned.pages(after(prefix + last_id), prefix + END, count):
+        entries: list[bytes] = []
+        for name in page[::2]:
+            id_ = name[-ID_BYTES:]
+            entries += (id_, stream.entries.get(id_) or b"")
+        yield entries
+
+
+def _deliver(
+    store: Evaluation, work: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
+) -> Generator[Any, None, Rows]:
     """Safety: the group moves past the delivered entries, so that no other consumer receives them."""
     rows = Rows([], entry_reply)
-    last_id, read = stream.group(request.group)
-    for page in stream.entries.pages(after(last_id), END, request.count):
+    read = stream.group(request.group)[1]
+    for page in pages:
         deliveries: list[bytes] = []
         for id_ in page[::2]:
             is_countable = read != UNKNOWN and not stream.has_gap_from(id_)
@@ -258,23 +304,20 @@ def _deliver(store: Evaluation, work: Work, request: Request, key: bytes, stream
 
 
 def _deliver_again(
-    store: Evaluation, work: Work, request: Request, key: bytes, stream: Stream, last_id: bytes
+    store: Evaluation, work: Portion, request: Request, key: bytes, stream: Stream, pages: Iterable[list[bytes]]
 ) -> Generator[Any, None, Rows]:
-    """Return the consumer's pending entries after `last_id`. Those that still exist count as delivered again."""
+    """Return pending entries. Those that still exist count as delivered again."""
     rows = Rows([], entry_reply)
-    prefix = scope(request.group) + scope(request.consumer)
-    for page in stream.owned.pages(after(prefix + last_id), prefix + END, request.count):
-        entries: list[bytes] = []
+    prefix = scope(request.group)
+    for page in pages:
         deliveries: list[bytes] = []
         for i in range(0, len(page), 2):
-            id_ = page[i][-ID_BYTES:]
-            fields = stream.entries.get(id_)
-            entries += (id_, fields or b"")
-            if fields is not None:
-                deliveries += (format_id(id_), b"%d" % min(DELIVERY.unpack_from(page[i + 1])[1] + 1, NUMBER_MAX))
+            if page[i + 1]:
+                count = DELIVERY.unpack_from(stream.pending.get(prefix + page[i]))[1]
+                deliveries += (format_id(page[i]), b"%d" % min(count + 1, NUMBER_MAX))
         if deliveries:
             store.take(("XCLAIM", key, request.group, request.consumer, store.now_ms, *deliveries))
-        rows.flat += entries
-        if work.is_due_after(entries):
+        rows.flat += page
+        if work.is_due_after(page):
             yield
     return rows

@@ -6,7 +6,8 @@ is abandoned and starts again as a long command.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
+from math import inf
 from typing import Any, Final
 
 from kvnode.reply import CommandError, NullArray, Reply, Rows
@@ -21,6 +22,8 @@ ROW_WORK_BYTES: Final = 256
 """This many bytes of a reply are as much work as a row."""
 ROW_REPLY_BYTES: Final = 16
 """What a row counts toward the reply limit, in addition to its data."""
+REPLY_ROWS_MAX = 250_000
+"""A reply that may be shortened ends after this many entries, so that it can be encoded within `request_timeout_ms`."""
 
 Lookup = Callable[[bytes], Any]
 
@@ -57,6 +60,55 @@ class Work:
             if self.is_due_after(page):
                 yield
         return rows
+
+
+class Portion(Work):
+    """The work of a command that may return fewer entries than it could, because its client comes back for the rest.
+
+    It ends at the limit on the reply's size. A write also ends when half of its time limit has passed, because a retry
+    would be rolled back again. `reserved` is the part of the reply that is kept free for what follows."""
+
+    def __init__(self, view: View, stopwatch: Callable[[], float] = float) -> None:
+        super().__init__(view)
+        self.reserved = 0
+        self._stopwatch = stopwatch
+        self._deadline_s = inf
+        self._rows_left = REPLY_ROWS_MAX
+
+    def is_due(self, rows: int, reply_bytes: int = 0) -> bool:
+        if reply_bytes:
+            self._rows_left -= rows
+        if not super().is_due(rows, reply_bytes):
+            return False
+        now_s = self._stopwatch()
+        self._deadline_s = min(self._deadline_s, now_s + self._limits.transaction_time_max_ms / 2000)
+        if now_s > self._deadline_s:
+            self._rows_left = 0
+        return True
+
+    @property
+    def free_bytes(self) -> int:
+        """The room that is left in the reply, including the reserved part."""
+        return self._limits.reply_bytes_max - self._reply_bytes
+
+    def has_room(self, rows: int, reply_bytes: int) -> bool:
+        return rows <= self._rows_left and reply_bytes + ROW_REPLY_BYTES * rows <= self.free_bytes - self.reserved
+
+    def fitting(self, pages: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
+        """Yield the pages of one stream as far as they fit. The caller must count each page before it takes the next.
+
+        Safety: the first entry is always yielded, because an empty result tells the client that there are no more."""
+        end = 2
+        for page in pages:
+            if not self.has_room(len(page) // 2, sum(map(len, page))):
+                size = sum(map(len, page[:end]))
+                while self.has_room(end // 2 + 1, size := size + sum(map(len, page[end : end + 2]))):
+                    end += 2
+                if end:
+                    yield page[:end]
+                return
+            yield page
+            end = 0
 
 
 def entry_reply(id_: bytes, fields: bytes) -> Reply:

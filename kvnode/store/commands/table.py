@@ -19,6 +19,7 @@ from kvnode.store.commands import (
     lists,
     publish,
     ranges,
+    receipts,
     scans,
     scripts,
     set_algebra,
@@ -82,6 +83,8 @@ register(
     *declared_in("generic", keys, expiry, dumps, scans, inspection, sort),
     *declared_in("scripting", scripts),
     *declared_in("transactions", transactions),
+    *declared_in("", receipts),
+    *receipts.protected_pops(),
 )
 
 # The node calls the handlers of these frequent commands directly.

@@ -9,12 +9,23 @@ As in Redis, a command that fails does not keep the others from taking effect.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from kvnode.reply import OK, CommandAborted, CommandError, Encoded, Members, NullArray, Pairs, Reply, Resp3Value
+from kvnode.reply import (
+    OK,
+    CommandAborted,
+    CommandError,
+    Encoded,
+    Members,
+    NullArray,
+    Pairs,
+    Reply,
+    Resp3Value,
+    over_limit,
+)
 from kvnode.store.commands import scripts
 from kvnode.store.commands.spec import WRITE, Reading, Slices, command, is_scalar
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
@@ -26,8 +37,6 @@ WATCH: Final = b"\0WATCH"
 ANSWERED: Final = b"\0ANSWERED"
 """Stands for a command that the client's node has answered itself, and carries the encoded reply."""
 SLICE_S: Final = 0.01
-SECONDS_MAX: Final = 2.0
-"""The limit on all slices together. Other commands wait meanwhile, and time out after 4 seconds by default."""
 
 
 def pack(watch: bytes, commands: Iterable[list[bytes]]) -> list[bytes]:
@@ -97,7 +106,7 @@ def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
         raise CommandError(f"EXECABORT Transaction discarded because of: {OOM}")
     replies: list[Reply] = []
     size = 0
-    pace = Pace(store.stopwatch, "transaction")
+    pace = Pace(store, "transaction")
     for queued in _unpack(args):
         if pace.is_due():
             yield from pace.pause()
@@ -143,10 +152,11 @@ def execute(store: Evaluation, args: list[bytes]) -> Reply:
 class Pace:
     """Decides when a transaction or long write yields. It measures time, because the costs of commands vary."""
 
-    def __init__(self, stopwatch: Callable[[], float], what: str) -> None:
+    def __init__(self, store: Evaluation, what: str) -> None:
         self._what = what
-        self._stopwatch = stopwatch
-        self._since_s = stopwatch()
+        self._limits = store.limits
+        self._stopwatch = store.stopwatch
+        self._since_s = self._stopwatch()
         self._spent_s = 0.0
 
     def is_due(self) -> bool:
@@ -154,8 +164,10 @@ class Pace:
 
     def pause(self) -> Generator[None, None, None]:
         self._spent_s += self._stopwatch() - self._since_s
-        if self._spent_s > SECONDS_MAX:
-            raise CommandAborted(f"ERR {self._what} took too long and was rolled back (the limit is {SECONDS_MAX:g} s)")
+        limit_ms = self._limits.transaction_time_max_ms
+        if self._spent_s * 1000 > limit_ms:
+            text = f"ERR {self._what} took too long and was rolled back (the limit is {limit_ms} ms)"
+            raise CommandAborted(over_limit(text, "transaction_time_max_ms"))
         yield
         self._since_s = self._stopwatch()
 

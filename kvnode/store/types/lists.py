@@ -76,6 +76,17 @@ def _lsplice(contents: Contents, entry: Entry) -> None:
     _replace(contents, entry[1], _checked(existing(contents, entry)), entry[2], entry[3], entry[4:])
 
 
+def _lrem(contents: Contents, entry: Entry) -> None:
+    """The first element of the range is the one to remove, so that the entry need not hold it."""
+    _, key, at, count = entry
+    list_ = _checked(existing(contents, entry))
+    elements: list[bytes] = contents.splice(key, list_, at, count, ())
+    unwanted = elements[0]
+    contents.splice(key, list_, at, 0, [element for element in elements if element != unwanted])
+    if not list_.count:
+        contents.put(key, None)
+
+
 class ListType(ValueType):
     def dump(self, value: Any) -> Iterator[list[bytes]]:
         if value.count <= LIST_SLICE:
@@ -108,5 +119,6 @@ LIST: Final[ListType] = ListType(
         "LPOP": Effect(_lpop, "key count:int", level=versions.COLLECTIONS),
         "RPOP": Effect(_rpop, "key count:int", level=versions.COLLECTIONS),
         "LSPLICE": _LSPLICE,
+        "LREM": Effect(_lrem, "key index:int count:int", level=versions.RANGE_REMOVALS),
     },
 )

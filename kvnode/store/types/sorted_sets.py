@@ -22,6 +22,8 @@ MEMBER_BYTES: Final = 195
 """The memory that a sorted set, and each of its members, takes in addition to the members' bytes."""
 SCORE_BYTES: Final = 8  # in the size of a dump, which is an estimate
 RANK_SLICE: Final = 2_000  # members
+CUT_SINGLY_MAX: Final = 64
+"""For more members, rebuilding the lists of the order is faster than removing each."""
 LISTPACK_MEMBERS_MAX: Final = 128
 LISTPACK_BYTES_MAX: Final = 64
 
@@ -55,7 +57,7 @@ class SortedSet(Table):
         return SORTED_SET_BYTES + MEMBER_BYTES * self.count + self.size
 
     def put(self, name: bytes, value: Any) -> Any:
-        """`order` changes only here, together with the table, so that undo restores both."""
+        """`order` changes only here and in `cut`, together with the table, so that undo restores both."""
         if self._sharers:
             self._own_dict(name)
         dict_ = self._dict_of(name)
@@ -73,6 +75,42 @@ class SortedSet(Table):
         del dict_[name]  # Otherwise the dict and the order would each keep their own copy of the member.
         dict_[name] = value
         return old
+
+    def cut(self, start: Any, count: int) -> list[Any]:
+        if start < 0 or count <= 0 or start + count > self.count:
+            raise IndexError("the range is outside the sorted set")
+        scored = self.between(start, start + count)
+        if count <= CUT_SINGLY_MAX:
+            for pair in scored:
+                self.put(pair[1], None)
+            return scored
+        self._cut_order(scored)
+        for pair in scored:
+            if self._sharers:
+                self._own_dict(pair[1])
+            super().put(pair[1], None)
+        return scored
+
+    def _cut_order(self, scored: Scored) -> None:
+        """Remove consecutive members from `order`. Their lists are replaced and not changed, so they may be shared."""
+        order = self.order
+        lists, maxes = order._lists, order._maxes
+        # The neighbors are replaced too, because SortedList expects its lists to be at least half full.
+        first: int = max(0, bisect_left(maxes, scored[0]) - 1)
+        end: int = bisect_left(maxes, scored[-1]) + 2
+        kept: Scored = []
+        for part in lists[first:end]:
+            kept += part
+            self._release(part)
+        at: int = bisect_left(kept, scored[0])
+        del kept[at : at + len(scored)]
+        size = len(kept)
+        pieces: int = (size + order._load - 1) // order._load
+        parts = [kept[size * i // pieces : size * (i + 1) // pieces] for i in range(pieces)]
+        lists[first:end] = parts
+        maxes[first:end] = [part[-1] for part in parts]
+        order._len -= len(scored)
+        order._index.clear()
 
     # Copies
 
@@ -200,13 +238,26 @@ def _zadd(contents: Contents, entry: Entry) -> None:
         contents.put_element(key, value, entry[i + 1], _parse_logged(entry[i]))
 
 
-def _zrem(contents: Contents, entry: Entry) -> None:
-    key: bytes = entry[1]
+def _existing(contents: Contents, entry: Entry) -> SortedSet:
     value = existing(contents, entry)
     if type(value) is not SortedSet:
         raise TypeError("the value is not a sorted set")
+    return value
+
+
+def _zrem(contents: Contents, entry: Entry) -> None:
+    key: bytes = entry[1]
+    value = _existing(contents, entry)
     for i in range(2, len(entry)):
         contents.put_element(key, value, entry[i], None)
+    if not value.count:
+        contents.put(key, None)
+
+
+def _zremrange(contents: Contents, entry: Entry) -> None:
+    _, key, start, count = entry
+    value = _existing(contents, entry)
+    contents.cut(key, value, start, count)
     if not value.count:
         contents.put(key, None)
 
@@ -256,5 +307,6 @@ SORTED_SET: Final[SortedSetType] = SortedSetType(
     {
         "ZADD": Effect(_zadd, "key members", repeated=2, level=versions.COLLECTIONS),
         "ZREM": Effect(_zrem, "key members", repeated=1, level=versions.COLLECTIONS),
+        "ZREMRANGE": Effect(_zremrange, "key index:int count:int", level=versions.RANGE_REMOVALS),
     },
 )

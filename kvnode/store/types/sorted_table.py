@@ -113,6 +113,22 @@ class SortedTable(Table):
             self._merge(number - 1)
         return old
 
+    def cut(self, start: Any, count: int) -> list[Any]:
+        removed: list[Any] = []
+        while len(removed) < count:
+            number, at = self._locate(start)
+            if at == len(self._chunks[number].names):
+                number, at = number + 1, 0
+            chunk, end = self._own(number), at + count - len(removed)
+            names, values = chunk.names[at:end], chunk.values[at:end]
+            del chunk.names[at:end]
+            del chunk.values[at:end]
+            self._grew(chunk, -len(names), -sum(map(len, names)) - sum(map(len, values)))
+            removed += zip(values, names, strict=True)
+            if not self._merge(number):
+                self._merge(number - 1)
+        return removed
+
     def _grew(self, chunk: Chunk, count: int, size: int) -> None:
         self.count += count
         self.size += size

@@ -12,11 +12,13 @@ from kvnode.store.types.interface import ValueType
 from kvnode.store.types.stream_dumps import dump_stream, extent_of, load_stream
 from kvnode.store.types.stream_value import (
     DELIVERY,
+    END,
     ENTRIES_PART,
     GROUP,
     HEADER,
     HEADER_PART,
     ID,
+    ID_BYTES,
     NUMBER_MAX,
     SEEN,
     Stream,
@@ -126,6 +128,23 @@ def _xack(contents: Contents, entry: Entry) -> None:
         _put_pending(contents, entry[1], stream, group + _id(text), None)
 
 
+def _xackfirst(contents: Contents, entry: Entry) -> None:
+    _, key, group, consumer, count = entry
+    stream, group_scope = _stream(contents, entry), scope(group)
+    prefix = group_scope + scope(consumer)
+    owned = stream.owned.page_between(prefix, prefix + END, count)[::2]
+    if len(owned) != count:
+        raise IndexError("the consumer has fewer pending entries")
+    names = [group_scope + name[-ID_BYTES:] for name in owned]
+    contents.cut(key, stream.owned, prefix, count)
+    # Safety: the entries of other consumers may lie in between, and must stay pending.
+    if stream.pending.page_between(names[0], END, count)[-2] == names[-1]:
+        contents.cut(key, stream.pending, names[0], count)
+        return
+    for name in names:
+        contents.put_element(key, stream.pending, name, None)
+
+
 def _xload(contents: Contents, entry: Entry) -> None:
     stream = _stream(contents, entry)
     table = stream.dumped_tables()[entry[2]]
@@ -168,6 +187,7 @@ STREAM: Final = StreamType(
         "XDELCONSUMER": _effect(_xdelconsumer, "key group consumer"),
         "XCLAIM": _effect(_xclaim, "key group consumer delivered_ms:int deliveries", 2),
         "XACK": _effect(_xack, "key group ids", 1),
+        "XACKFIRST": Effect(_xackfirst, "key group consumer count:int", level=versions.RANGE_REMOVALS),
         "XLOAD": _effect(_xload, "key table:int rows", 2),
     },
 )

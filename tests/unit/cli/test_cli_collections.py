@@ -14,16 +14,18 @@ from kvnode.store.digest import digest
 from kvnode.store.keyspace import KEY_EFFECTS
 from kvnode.store.types.registry import TYPES
 from kvnode.store.view import View
+from kvnode.versions import SUPPORTED
 from tests.support.leader import Leader, drain
 from tests.unit.cli.compacted_logs import compact, objects
 from tests.unit.cli.key_states import SOON, run, state
 from tests.unit.cli.small_logs import TIME, append, entries, inspect, open_or_make
 
-BEFORE = f"""RPUSH l a b c d; LPUSH l z; SADD s b a c; ZADD z 2.5 b -inf a 3 c; PEXPIREAT z {TIME + 1}
+BEFORE = f"""RPUSH l a b c b d; LPUSH l z; SADD s b a c; ZADD z 2.5 b -inf a 3 c 1 d; PEXPIREAT z {TIME + 1}
     XADD x 1-0 f v; XADD x 2-0 f w g ;; XADD x 3-0 f x; XADD x 4-0 f y; XGROUP CREATE x workers 0
     XGROUP CREATE x gone $; XREADGROUP GROUP workers ann COUNT 3 STREAMS x >; XGROUP CREATE empty idle $ MKSTREAM"""
 AFTER = """LPOP l; RPOP l; LSET l 0 first; LREM l 0 b; SREM s c; ZREM z c; XACK x workers 1-0; XTRIM x MAXLEN 3
     XDEL x 4-0; XCLAIM x workers bob 0 3-0; XGROUP CREATECONSUMER x gone eve; XGROUP DELCONSUMER x gone eve
+    XGROUP SETID x gone 0; XREADGROUP GROUP gone joe STREAMS x >; ZREMRANGEBYSCORE z 0 2
     XGROUP DESTROY x gone; XSETID x 9-0; RENAME x moved"""
 STATE = [
     "empty stream {} last 0-0 groups {idle last 0-0 consumers 0 pending 0}",
@@ -39,9 +41,9 @@ class History:
 
     def __init__(self, directory: Path, number: int) -> None:
         self.data, self.number = directory, number
-        leader, log = Leader(), open_or_make(directory, 1 << 20)
+        leader, log = Leader(version=SUPPORTED), open_or_make(directory, 1 << 20)
         leader.keyspace.now_ms = TIME
-        append(log, ["VERSION", 2])
+        append(log, ["VERSION", SUPPORTED])
         append(log, *self._run(leader, BEFORE))
         append(log, ["CHECKPOINT"])
         self.checkpoint_seq = log.last_seq
@@ -112,7 +114,7 @@ def test_the_state_shows_each_type(history):
 
 def test_the_history_of_a_key_starts_with_its_value_in_the_checkpoint(history):
     data = compact(history.data)
-    assert "l list {z; a; b; c; d}" in inspect(data, "--key", "l").stdout
+    assert "l list {z; a; b; c; b; d}" in inspect(data, "--key", "l").stdout
     stream = objects(data, "--key", "x")[0]
     assert (stream["checkpoint_seq"], len(stream["entries"])) == (history.checkpoint_seq, 4)
     assert [(group["group"], len(group["pending"])) for group in stream["groups"]] == [("gone", 0), ("workers", 3)]

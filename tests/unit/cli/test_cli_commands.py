@@ -58,7 +58,7 @@ def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str
     summary = SETTINGS[name].metadata["summary"]
     assert summary[0].upper() + summary[1:] in row
     assert ("†" in row) == (name in CHANGEABLE)
-    assert row.split("|")[2].strip() == describe_default(name, SETTINGS[name].default)
+    assert row.split("|")[2].strip(" `") == describe_default(name, SETTINGS[name].default)
 
 
 def test_version() -> None:

@@ -1,4 +1,4 @@
-"""A fake node on a real socket. It answers HELLO itself, and the test supplies all other replies."""
+"""A fake node on a real socket. It answers the greeting itself, and the test supplies all other replies."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Answer = Callable[[list[bytes]], bytes | None]
 
 
 class FakeNode:
-    """`received` lists the commands in order, except HELLO. `greeting` is the reply to HELLO."""
+    """`received` lists the commands in order, except the greeting. `greeting` is the reply to HELLO."""
 
     def __init__(self, answer: Answer, greeting: bytes | None = HELLO) -> None:
         self.received: list[list[bytes]] = []
@@ -47,6 +47,8 @@ class FakeNode:
                 while (command := read_command(stream)) is not None:
                     if command[0].upper() == b"HELLO":
                         reply = self._greeting
+                    elif command[:2] == [b"CLIENT", b"SETINFO"]:
+                        reply = self._greeting and b"+OK\r\n"
                     else:
                         self.received.append(command)
                         reply = self._answer(command)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from kvnode.net.refused import Refused
 from kvnode.net.requests import ARGUMENTS_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX, Requests
+from kvnode.reply import over_limit
 from tests.support.forms import size
 
 
@@ -230,7 +231,7 @@ def test_a_request_over_the_limit_is_refused_and_the_next_is_served(name: str, c
     assert [command[0] for command in commands] == [b"SET", b"", b"PING", b"SET"]
     refused = commands[1]
     assert isinstance(refused, Refused)
-    assert refused.text == "ERR request is too large (the limit is 200 bytes: request_bytes_max)"
+    assert refused.text.startswith("ERR request is too large (the limit is 200 bytes); raise request_bytes_max")
 
 
 def test_a_refused_request_must_be_framed_all_the_same() -> None:
@@ -347,7 +348,7 @@ def test_a_request_of_too_many_words_is_read_to_its_end_and_refused() -> None:
         commands += requests.feed(many[-5:])
         assert [command.text if isinstance(command, Refused) else command for command in commands] == [
             [b"PING"],
-            text := "ERR request has too many arguments (21; arguments_max is 20)",
+            text := over_limit("ERR request has too many arguments (21, the limit is 20)", "arguments_max"),
             [b"PING"],
             text,
         ]

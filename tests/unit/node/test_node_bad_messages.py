@@ -18,6 +18,7 @@ from kvnode.net.frames import FrameError, frame
 from kvnode.node import links, wire
 from kvnode.node.record_validation import RUN_BYTES_MAX
 from kvnode.raft import messages as m
+from kvnode.versions import SUPPORTED
 from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by
 
@@ -125,11 +126,11 @@ class Played:
         link_id = self.host.next_id()
         if channel == "answers":
             self.host.post("on_dialed", link_id, "C", "records", "C:1")
-            greeting: list[Any] = ["welcome", wire.VERSION, 2, ""]
+            greeting: list[Any] = ["welcome", wire.VERSION, SUPPORTED, ""]
         else:
             self.host.post("on_accepted", link_id, "C:1")
             greeting = [wire.MAGIC, wire.VERSION, self.cluster.cluster_id, "C", self.host.id, channel]
-            greeting += [None, None, 2, None, 2, ""]
+            greeting += [None, None, SUPPORTED, None, SUPPORTED, ""]
         self.host.post("on_link_bytes", link_id, frame(greeting))
         for array in arrays:
             body = msgpack.packb(array)

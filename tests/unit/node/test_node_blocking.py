@@ -242,15 +242,6 @@ def test_a_node_without_a_leader_closes_its_waiters():
     assert is_empty(cluster, "B")
 
 
-def test_an_unknown_outcome_closes_the_connection():
-    cluster = led_by("A")
-    write(cluster, "RPUSH k a")
-    cluster.hold("A>B")
-    client = blocked(cluster, "B", "BLPOP k 0")
-    cluster.run(3 * TIMEOUT_MS)
-    assert (client.take(), client.is_closed) == ([], True)
-
-
 def test_a_graceful_stop_delivers_the_pop_in_flight_and_closes_the_other_waiters():
     cluster = led_by("A")
     first, second = blocked(cluster, "B", "BLPOP k 0"), blocked(cluster, "B", "BLPOP other 0")

@@ -4,6 +4,7 @@ import pytest
 
 from kvnode.net.frames import frame
 from kvnode.node import cluster_version, wire
+from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Cluster, led_by
 
 DELAY_MS = 3_000
@@ -18,14 +19,14 @@ def versions(cluster, members="ABC"):
     return {cluster[member].applier.keyspace.level for member in members}
 
 
-def restart(cluster, members, version_max=2):
+def restart(cluster, members, version_max=SUPPORTED):
     cluster.settings["cluster_version_max"] = version_max
     cluster.crash(*members)
     cluster.start(*members)
     cluster.elect("A")
 
 
-@pytest.mark.parametrize("version", [0, 1, 2])
+@pytest.mark.parametrize("version", range(SUPPORTED + 1))
 def test_a_new_cluster_starts_at_the_highest_allowed_version(version):
     assert versions(led_by("A", cluster_version_max=version)) == {version}
 
@@ -34,25 +35,26 @@ def test_a_new_cluster_gets_its_version_if_a_member_dies_before_the_first_electi
     cluster = Cluster()
     cluster.crash("C")
     cluster.elect("A")
-    assert versions(cluster, "A") == {2}
+    assert versions(cluster, "A") == {SUPPORTED}
 
 
+@pytest.mark.parametrize("held", [1, 2])
 @pytest.mark.parametrize("holder", "AC")
-def test_one_member_holds_the_whole_cluster(holder):
-    cluster = led_by("A", cluster_version_max=1)
+def test_one_member_holds_the_whole_cluster(holder, held):
+    cluster = led_by("A", cluster_version_max=held)
     restart(cluster, "ABC".replace(holder, ""))
     cluster.run(2 * DELAY_MS)
-    assert versions(cluster) == {1}
+    assert versions(cluster) == {held}
     restart(cluster, holder)
     cluster.run(DELAY_MS - 200)
-    assert versions(cluster) == {1}
+    assert versions(cluster) == {held}
     cluster.run(500)
-    assert versions(cluster) == {2}
+    assert versions(cluster) == {SUPPORTED}
     for host in cluster.hosts.values():
-        assert ("info", "cluster version raised", {"previous": 1, "version": 2}) in host.log_events
+        assert ("info", "cluster version raised", {"previous": held, "version": SUPPORTED}) in host.log_events
 
 
-@pytest.mark.parametrize("start", [0, 1])
+@pytest.mark.parametrize("start", range(SUPPORTED))
 @pytest.mark.parametrize("fault", ["crash", "hold"])
 def test_the_version_does_not_rise_while_a_member_is_down_or_silent(start, fault):
     cluster = led_by("A", cluster_version_max=start)
@@ -69,7 +71,7 @@ def test_the_version_rises_only_when_its_entry_commits():
     restart(cluster, "ABC")
     cluster.stop_disk("B", "C")
     cluster.run(DELAY_MS + 200)
-    assert cluster.log("A")[-1] == ("VERSION", 2)
+    assert cluster.log("A")[-1] == ("VERSION", SUPPORTED)
     assert versions(cluster) == {1}
 
 
@@ -78,30 +80,33 @@ def test_the_version_survives_expiry_flushall_checkpoints_and_restarts():
     for _ in range(2):
         cluster.client("A").send("SET k v EX 100", "FLUSHALL", "BGSAVE")
         cluster.run(500)
-        assert versions(cluster) == {2}
+        assert versions(cluster) == {SUPPORTED}
     restart(cluster, "ABC", version_max=1)
     assert cluster["A"].checkpoints.seq == 7
-    assert versions(cluster) == {2}
+    assert versions(cluster) == {SUPPORTED}
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_the_checkpoint_format_changes_only_at_version_2(version):
+@pytest.mark.parametrize(("version", "format_number"), [(1, 1), (2, 2), (3, 2)])
+def test_the_checkpoint_format_changes_only_at_version_2(version, format_number):
     cluster = led_by("A", cluster_version_max=version)
     cluster.client("A").send("SET k v", "BGSAVE")
     cluster.run(500)
     data = cluster.hosts["A"].disk.file(cluster["A"].checkpoints.newest.path).data
-    assert b"kvnode checkpoint%c" % version in data
+    assert b"kvnode checkpoint%c" % format_number in data
 
 
-@pytest.mark.parametrize(("version", "is_refused"), [(1, False), (2, True)])
-def test_an_older_release_is_refused_in_both_directions_at_version_2(version, is_refused):
+@pytest.mark.parametrize(
+    ("version", "fields", "is_refused"), [(1, [], False), (2, [], True), (2, [2, ""], False), (3, [2, ""], True)]
+)
+def test_a_release_that_lacks_the_version_is_refused_in_both_directions(version, fields, is_refused):
     cluster = led_by("A", cluster_version_max=version)
     cluster.crash("C")
     host = cluster.hosts["A"]
     host.post("on_accepted", 998, "C:1")
-    host.post("on_link_bytes", 998, frame([wire.MAGIC, 1, cluster.cluster_id, "C", "A", "data", None, None, 1, 0]))
+    hello = [wire.MAGIC, 1, cluster.cluster_id, "C", "A", "data", None, None, 1, 0, *fields]
+    host.post("on_link_bytes", 998, frame(hello))
     host.post("on_dialed", 999, "C", "data", "C:1")
-    host.post("on_link_bytes", 999, frame(["welcome", 1]))
+    host.post("on_link_bytes", 999, frame(["welcome", 1, *fields]))
     host.turn()
     assert host.outputs.link_closes == ([998, 999] if is_refused else [])
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode import settings
+from kvnode.node import peers
 from kvnode.node.sessions.session import REPLY_BYTES_MAX
 from tests.support.small_cluster import led_by
 
@@ -97,3 +99,11 @@ def test_a_client_that_ends_its_input_or_quits_is_answered_then_closed(at: str) 
     assert half_closed.is_closed
     assert quitting.is_closed
     assert cluster.client("A").ask("GET n") == b"1"
+
+
+def test_the_reply_to_a_forwarded_write_may_be_longer_than_a_frame(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log does not hold such a reply, so the jobs that it carries would be lost with the link."""
+    monkeypatch.setattr(settings, "RECORD_BYTES_MAX", 100_000)
+    monkeypatch.setattr(peers, "REPLY_PART_BYTES", 100_000)
+    script = b"redis.call('INCR', 'n') return {string.rep('a', 1e6), string.rep('b', 1e6), 3}"
+    assert led_by("A").client("B").ask([b"EVAL", script, b"0"]) == [b"a" * 10**6, b"b" * 10**6, 3]

@@ -11,6 +11,7 @@ from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node import links, peers, wire
 from kvnode.node.disk_ops import ENDS
 from kvnode.node.wire import CHANNELS, CONTROL, DATA, RECORDS
+from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Cluster, Host, led_by
 
 MIB = 1024 * 1024
@@ -87,7 +88,7 @@ def test_who_dials_names_its_members_where_they_are_few(host: Host) -> None:
     host.post("on_dialed", 1000, "B", DATA, "B:1")
     host.turn()
     (written,) = (data for link, data in host.outputs.link_writes if link == 1000)
-    told = ["A", "B", "C"], "", 2, int(host.wall_ms), 2, ""
+    told = ["A", "B", "C"], "", SUPPORTED, int(host.wall_ms), SUPPORTED, ""
     assert unpack(Frames(1000).feed(written)[0]) == [*hello(sender="A", receiver="B"), *told]
 
 

@@ -1,21 +1,22 @@
-"""Tests the heartbeats that a node resends during a long script, and the cooldown that follows it."""
+"""Tests the heartbeats that a node resends during a long script, the cooldown, and the requests that wait for it."""
 
 from __future__ import annotations
 
 import pytest
 
-from kvnode.node import wire
+from kvnode.node import applying, wire
+from kvnode.node.compatibility import PeerInfo
 from kvnode.raft import messages as m
-from tests.support.small_cluster import Cluster, led_by
+from tests.support.small_cluster import Client, Cluster, led_by
 
 ENDLESS = [b"EVAL", b"while true do end", b"0"]
 SLOW_WRITE = [b"EVAL", b"for i = 1, 200000 do end return redis.call('INCR', 'n')", b"0"]
-ABORTED = "-ERR script aborted: it ran for more than 800 ms (script_time_max_ms)"
+ABORTED = "-ERR script aborted: it ran for more than 800 ms; raise script_time_max_ms with CONFIG SET on every node"
 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    cluster = led_by("A")
+    cluster = led_by("A", script_time_max_ms=800)
     cluster.run(300)
     cluster.hosts["A"].work_ms = 1
     return cluster
@@ -55,7 +56,7 @@ def test_a_script_resends_the_last_heartbeat_once_per_interval(cluster: Cluster)
     cluster.hosts["A"].work_ms = 10  # The script reaches the cap of 2 s before it has used its CPU time.
     cluster.client("A").send(ENDLESS)
     cluster.hosts["A"].turn()
-    *resent, own = cluster.messages("A>B")[before:]
+    *resent, own = [message for message in cluster.messages("A>B")[before:] if not isinstance(message, wire.Busy)]
     assert 18 <= len(resent) <= 20
     assert resent == [last] * len(resent)
     assert own.round > last.round
@@ -74,7 +75,7 @@ def test_a_heartbeat_is_not_resent_before_it_was_sent(cluster: Cluster) -> None:
     unsent = m.Heartbeat(cluster["A"].raft.term, 0, 1, False, 0)
     cluster["A"].peers.send("B", unsent)
     pulse(cluster, "A", 100)
-    (resent,) = cluster.messages("A>B")
+    (resent,) = cluster.messages("A>B", m.Heartbeat)
     assert resent != unsent
 
 
@@ -82,9 +83,9 @@ def test_a_follower_resends_its_last_reply(cluster: Cluster) -> None:
     cluster.hold("B>A")
     cluster.run(100)
     last = cluster.messages("B>A", m.HeartbeatReply)[-1]
-    before = len(cluster.messages("B>A"))
+    before = len(cluster.messages("B>A", m.HeartbeatReply))
     pulse(cluster, "B", 300)
-    assert cluster.messages("B>A")[before:] == [last] * 3
+    assert cluster.messages("B>A", m.HeartbeatReply)[before:] == [last] * 3
 
 
 def test_a_leader_that_has_stepped_down_resends_no_heartbeat(cluster: Cluster) -> None:
@@ -156,20 +157,144 @@ def test_a_partitioned_leader_that_runs_scripts_steps_down(cluster: Cluster) -> 
     assert all(client.take()[0].startswith("-CLUSTERDOWN") for client in clients)
 
 
-@pytest.mark.parametrize(("limit_ms", "wait_ms"), [(800, 4_000), (3_000, 15_000)])
-def test_a_follower_waits_longer_for_a_live_leader_if_scripts_may_run_longer(limit_ms: int, wait_ms: int) -> None:
-    cluster = led_by("A", script_time_max_ms=limit_ms)
+# Requests that wait
+
+LONG_WRITE = [b"EVAL", b"for i = 1, 150 do os.clock() end return redis.call('INCR', 'n')", b"0"]
+"""This takes 7.5 s if each look at the stopwatch takes 50 ms."""
+
+
+def run_script_in_step(cluster: Cluster, meanwhile: list[tuple[Client, str]]) -> None:
+    """Let the leader take a long turn, while the followers get a pulse every 100 ms and their clients send requests."""
+    leader, followers = cluster.hosts["A"], [cluster.hosts[id] for id in "BC"]
+    began_ms, leader.work_ms = cluster.now_ms, 50
+    cluster.hold("A>B A>C")
+    leader.turn()
+    leader.work_ms = 0
+    links = [cluster.links["A", follower.id, wire.CONTROL] for follower in followers]
+    for client, request in meanwhile:
+        client.send(request)
+    while len(links[0].on_its_way[followers[0]]) > 1:
+        cluster.now_ms += 100
+        for link, follower in zip(links, followers, strict=True):
+            follower.post("on_link_bytes", link.ids[follower], link.on_its_way[follower].popleft())
+            follower.turn()
+    assert cluster.now_ms - began_ms > leader.up.config.request_timeout_ms
+    for follower in followers:  # The runtime reads the links before the next turn.
+        back = cluster.links[follower.id, "A", wire.CONTROL]
+        while back.on_its_way[leader]:
+            leader.post("on_link_bytes", back.ids[leader], back.on_its_way[leader].popleft())
+    cluster.release("A>B A>C")
+    cluster.run(1_000)
+
+
+@pytest.mark.parametrize("node", "AB", ids=["leader", "follower"])
+def test_requests_wait_for_a_script_that_outlasts_their_timeout(node: str) -> None:
+    cluster = led_by("A")
+    cluster.run(300)
+    term = cluster["A"].raft.term
+    others = [(cluster.client(id), request) for id in "ABC" for request in ("GET other", "SET k v", "BLPOP l 20")]
+    own = cluster.client(node).send(LONG_WRITE, "INCR n", "GET n", "RPUSH l x x x")
+    while not any(handler.endswith("_bytes") for handler, _ in cluster.hosts["A"].events):
+        cluster._step()
+    run_script_in_step(cluster, others)
+    assert own.take() == [1, 2, b"2", 3]
+    assert [client.take() for client, _ in others] == [[None], [b"OK"], [[b"l", b"x"]]] * 3
+    assert (cluster.leaders, cluster["A"].raft.term) == (["A"], term)
+
+
+@pytest.mark.parametrize("node", "AB")
+def test_a_long_script_repeats_no_popped_job(node: str) -> None:
+    cluster = led_by("A")
+    worker = cluster.client(node)
+    worker.ask("RPUSH queue:q a")
+    worker.ask("BLPOP queue:q 0")
+    cluster.run(300)
+    cluster.client("A").send(LONG_WRITE)
+    run_script_in_step(cluster, [])
+    cluster.run(11_000)
+    assert worker.ask("KEYS *queue*") == worker.ask("KEYS kvnode:*") == []
+
+
+def step_slowly(cluster: Cluster, ms: float) -> None:
+    cluster.now_ms += ms
+    for host in cluster.hosts.values():
+        host.turn()
+    cluster._step()
+
+
+def test_requests_wait_for_a_transaction_that_outlasts_their_timeout() -> None:
+    cluster = led_by("A")
+    cluster.hosts["A"].work_ms = 10
+    own = cluster.client("A").send("MULTI", *["INCR n"] * 500, "EXEC", "GET n")
+    while cluster["A"].leader_service.large_write is None:
+        cluster._step()
+    began_ms = cluster.now_ms
+    others = [cluster.client(id).send(request) for id in "AB" for request in ("EXISTS other", "SET k v")]
+    while cluster["A"].leader_service.large_write is not None:
+        step_slowly(cluster, 50)
+    assert cluster.now_ms - began_ms > 5_000
+    cluster.run(100)
+    assert (own.take()[-1], [client.take() for client in others]) == (b"500", [[0], [b"OK"]] * 2)
+
+
+def test_a_read_waits_while_its_follower_applies_a_large_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 2)
+    cluster = led_by("A")
+    cluster.client("A").send([b"EVAL", b"for i = 1, 500 do redis.call('SET', 'key' .. i, i) end", b"0"])
+    while not cluster["B"].applier.is_halfway:
+        step_slowly(cluster, 1)
+    began_ms, reader = cluster.now_ms, cluster.client("B").send("GET key500")
+    while not reader.replies:
+        step_slowly(cluster, 100)
+    assert cluster.now_ms - began_ms > 5_000
+    assert reader.take() == [b"500"]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [b"redis.call('SET', 'k', string.rep('x', 2e6))", b"for i = 1, 3000 do redis.call('SET', 'k', i) end"],
+    ids=["checking", "applying"],
+)
+def test_the_pulse_thread_covers_a_follower_that_gets_a_large_record(script: bytes) -> None:
+    cluster = led_by("A")
+    cluster.client("A").send([b"EVAL", script, b"0"])
+    assert cluster["B"].long_turns._timed_turn < 0
+    cluster.run(100)
+    assert cluster["B"].long_turns._timed_turn > 0
+
+
+def test_a_request_gets_only_the_time_that_the_leader_was_busy() -> None:
+    cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "B", wire.DATA])
     client = cluster.client("B").send("SET k v")
-    cluster.run(wait_ms - 100)
+    cluster.run(3_000)
+    cluster.inject("A", "B", wire.Busy(1_000))
+    cluster.inject("C", "B", wire.Busy(1_000))
+    cluster.run(1_900)
     assert client.take() == []
     cluster.run(200)
     assert client.take()[0].startswith("-UNKNOWN")
 
 
-def test_a_follower_does_not_wait_longer_for_a_silent_leader() -> None:
-    cluster = led_by("A", script_time_max_ms=10_000)
-    cluster.hold("B")
-    client = cluster.client("B").send("SET k v")
-    cluster.run(4_100)
-    assert client.take()[0].startswith("-UNKNOWN")
+def test_a_write_at_the_leader_waits_for_a_follower_that_is_busy_with_a_large_record() -> None:
+    cluster = led_by("A")
+    cluster.run(300)
+    cluster.stop_disk("B", "C")
+    client = cluster.client("A").send("SET k v")
+    for _ in range(6):
+        cluster.run(1_000)
+        pulse(cluster, "B", 1_000)
+    cluster.start_disk("B")
+    cluster.settle()
+    assert client.take() == [b"OK"]
+
+
+def test_a_follower_of_an_earlier_release_gets_no_busy_message(cluster: Cluster) -> None:
+    cluster["A"].peers.links.dialed["B", wire.CONTROL].info = PeerInfo(supported=2)
+    cluster.hold("A>B A>C")
+    cluster.hosts["A"].work_ms = 10
+    cluster.client("A").send(ENDLESS)
+    long_turn(cluster, 5_000)
+    cluster.hosts["A"].turn()
+    assert cluster.messages("A>B", wire.Busy) == []
+    assert sum(busy.duration_ms for busy in cluster.messages("A>C", wire.Busy)) > 4_000

@@ -13,6 +13,7 @@ from kvnode.node import tail as tails
 from kvnode.node import wire
 from kvnode.node.tail import Tail
 from kvnode.raft import messages as m
+from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Cluster, led_by
 
 OURS = cluster_id("ABC")
@@ -139,7 +140,7 @@ def test_a_connection_that_replaces_another_carries_on() -> None:
     host = cluster.hosts["A"]
     link = cluster.links["B", "A", "data"]
     host.post("on_accepted", 99, "B again")
-    host.post("on_link_bytes", 99, frame([*GOOD, None, None, 2, None, 2, ""]))
+    host.post("on_link_bytes", 99, frame([*GOOD, None, None, SUPPORTED, None, SUPPORTED, ""]))
     host.turn()
     assert host.outputs.link_closes == [link.ids[host]]
     host.post("on_link_closed", link.ids[host])
@@ -152,7 +153,7 @@ def test_a_connection_that_was_dialed_anew_carries_on_when_the_old_one_ends() ->
     host = cluster.hosts["A"]
     old = cluster.links["A", "B", "data"].ids[host]
     host.post("on_dialed", 98, "B", "data", "B again")
-    host.post("on_link_bytes", 98, frame(["welcome", wire.VERSION, 2, ""]))
+    host.post("on_link_bytes", 98, frame(["welcome", wire.VERSION, SUPPORTED, ""]))
     host.post("on_link_closed", old)
     host.turn()
     assert cluster["A"].peers.is_up("B")

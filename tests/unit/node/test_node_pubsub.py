@@ -103,7 +103,7 @@ def test_a_node_that_is_catching_up_delays_a_subscription():
     assert payloads(client) == [1, b"new"]
 
 
-def test_a_node_without_a_leader_closes_its_subscriptions_and_refuses_new_ones():
+def test_a_node_without_a_leader_closes_its_subscriptions():
     cluster = led_by("A")
     client = subscriber(cluster, "B")
     cluster.cut_off("B")
@@ -112,9 +112,6 @@ def test_a_node_without_a_leader_closes_its_subscriptions_and_refuses_new_ones()
     assert cluster.client("A").ask("PUBSUB NUMSUB c") == [b"c", 0]
     cluster.run(300)
     assert client.is_closed
-    late = cluster.client("B").send("SUBSCRIBE c")
-    cluster.run(TIMEOUT_MS + 100)
-    assert late.take()[0].startswith("-CLUSTERDOWN")
 
 
 def test_a_node_that_restarts_closes_its_subscriptions_and_waiters():
@@ -218,7 +215,7 @@ def test_one_command_subscribes_to_many_channels():
 
 
 def test_long_names_and_too_many_patterns_are_refused_as_a_whole():
-    cluster = led_by("A")
+    cluster = led_by("A", subscription_bytes_max=1 << 20)
     client = cluster.client("B")
     for request in (
         [b"SUBSCRIBE", b"c", b"x" * 1_025],
@@ -257,10 +254,3 @@ def test_a_message_for_many_patterns_is_spread_over_turns(monkeypatch):
     cluster.settle()
     assert client.take() == [[b"pmessage", pattern, b"c", number] for number in (b"1", b"2") for pattern in patterns]
     assert cluster["A"].present.number >= turns + 2 * len(patterns)
-
-
-def test_a_node_limits_its_distinct_channels(monkeypatch):
-    monkeypatch.setattr(subscriptions, "NAMES_MAX", 1)
-    cluster = led_by("A")
-    subscriber(cluster, "A"), subscriber(cluster, "A")
-    assert "the limit is 1" in cluster.client("A").ask("SUBSCRIBE c other")

@@ -15,11 +15,13 @@ from kvnode.net.frames import frame
 from kvnode.node import wire
 from kvnode.node.info import members
 from kvnode.runtime import addresses
+from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Cluster, Host, led_by
 
 
 def accept(host: Host, link_id: int, run_id: Any) -> None:
-    hello = [wire.MAGIC, wire.VERSION, cluster_id("ABC"), "C", "A", "control", None, None, 2, None, 2, "", run_id]
+    hello = [wire.MAGIC, wire.VERSION, cluster_id("ABC"), "C", "A", "control"]
+    hello += [None, None, SUPPORTED, None, SUPPORTED, "", run_id]
     host.post("on_accepted", link_id, "somewhere:1")
     host.post("on_link_bytes", link_id, frame(hello))
     host.turn()
@@ -27,7 +29,7 @@ def accept(host: Host, link_id: int, run_id: Any) -> None:
 
 def dial(host: Host, link_id: int, channel: str, run_id: str) -> None:
     host.post("on_dialed", link_id, "C", channel, "C:1")
-    host.post("on_link_bytes", link_id, frame(["welcome", wire.VERSION, 2, "", run_id]))
+    host.post("on_link_bytes", link_id, frame(["welcome", wire.VERSION, SUPPORTED, "", run_id]))
     host.turn()
 
 

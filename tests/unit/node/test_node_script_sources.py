@@ -106,7 +106,7 @@ def test_a_connection_keeps_a_script_that_only_the_leader_had():
 @both_roles
 def test_a_transaction_with_an_evicted_script_is_discarded_whole(at, monkeypatch):
     monkeypatch.setattr(script_sources, "RECENT_BYTES_MAX", 20_300)
-    cluster = led_by("A")
+    cluster = led_by("A", script_memory_bytes_max=64 << 20)
     client = cluster.client(at)
     pipeline(client, eval_(CREDIT), eval_(LONG))
     evict_caches(cluster)
@@ -239,7 +239,7 @@ def test_script_exists_sees_the_earlier_commands_of_its_transaction(at):
 )
 def test_a_script_limit_that_redis_lacks_rolls_back_the_whole_transaction(at, command, error, monkeypatch):
     monkeypatch.setattr(scripts, "LOADED_SCRIPTS_MAX", 0)
-    client = led_by("A").client(at)
+    client = led_by("A", script_memory_bytes_max=64 << 20).client(at)
     reply = transaction(client, "DECR debit", command)
     assert isinstance(reply, str)
     assert error in reply

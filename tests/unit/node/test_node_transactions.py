@@ -6,9 +6,9 @@ import pytest
 
 from kvnode.node import applying
 from kvnode.store import evaluation
-from kvnode.store.commands.running import CHANGED_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.commands.transactions import ANSWERED, pack
+from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Client, led_by
 
 
@@ -123,7 +123,7 @@ def test_a_script_that_ran_over_its_time_has_done_nothing(at: str) -> None:
     script = b"redis.call('SET', KEYS[1], 'half') while true do end"
     assert client.ask([b"EVAL", script, b"1", b"k"]).startswith("-ERR script aborted: it ran for more than")
     assert client.ask("GET k") is None
-    assert cluster.log("A") == [("VERSION", 2)]
+    assert cluster.log("A") == [("VERSION", SUPPORTED)]
 
 
 # MULTI to EXEC in one write, as pipelines of client libraries send it
@@ -278,7 +278,7 @@ def test_a_careless_script_is_answered(script: bytes, reply: bytes | str) -> Non
 def test_keys_count_for_what_a_transaction_changes_and_a_refused_one_for_nothing() -> None:
     client = led_by("A", "A").client("A")
     key = "k" * 64_000
-    client.ask([b"SET", b"large", bytes(CHANGED_BYTES_MAX // 4 - 64_000)])
+    client.ask([b"SET", b"large", bytes(client.host.up.config.transaction_bytes_max // 4 - 64_000)])
     commands = ["COPY large copy REPLACE"] * 4 + [f"SET {key} 1 EX 100"] * 3
     assert str(execute(client, *commands)).startswith("-ERR the command, transaction or script writes too much data")
     assert execute(client, "EXISTS copy") == [0]
@@ -308,7 +308,7 @@ def test_a_long_transaction_pauses_for_others_and_is_done_once() -> None:
 
 
 def test_one_that_takes_too_long_has_done_nothing() -> None:
-    client = led_by("A").client("A")
+    client = led_by("A", transaction_time_max_ms=2_000).client("A")
     client.host.work_ms = 10
     assert str(execute(client, *["INCR n"] * 300)).startswith("-ERR transaction took too long")
     assert client.ask("INCR n") == 1

@@ -275,7 +275,7 @@ def test_a_malformed_append_is_refused(position: int, junk: Any) -> None:
 
 def test_every_message_has_its_lane() -> None:
     forwarding = wire.Forward, wire.LoggedForward, wire.ForwardReplies, wire.ForwardScripts, wire.Fence
-    channels = dict.fromkeys((m.Append, *forwarding, wire.SubscriberCounts), "data")
+    channels = dict.fromkeys((m.Append, *forwarding, wire.ReplyPart, wire.SubscriberCounts), "data")
     channels |= dict.fromkeys((wire.Fetch, wire.Fetched, wire.FetchCheckpoint, wire.CheckpointPiece), "records")
     for kind in wire._TYPES:
         assert wire.channel_of(object.__new__(kind)) == channels.get(kind, "control")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -85,7 +86,7 @@ def test_what_needs_data_is_refused(client: LoadingClient) -> None:
 def test_every_command_of_sessions_is_answered() -> None:
     rows = [row for command in COMMANDS for row in (command, *command.subcommands) if row.kind is Kind.SESSION]
     assert len(rows) > 60
-    for row in rows:
+    for row in [row for row in rows if not row.subscribes]:
         words = row.name.replace("|", " ").split()
         assert len(ask(Clients().client(), " ".join([*words, *["0"] * (abs(row.arity) - len(words))]))) == 1, row.name
 
@@ -176,3 +177,25 @@ def test_a_path_with_bytes_that_are_no_utf_8(client: LoadingClient) -> None:
 def test_select_is_answered_even_when_other_commands_exceed_the_limit(client: LoadingClient) -> None:
     *_, echo, select = ask(client, *["ECHO x"] * 2_000, "select 3")
     assert (echo[:8], select, client.session.database) == ("-LOADING", b"OK", 3)
+
+
+@pytest.mark.parametrize("command", ["SUBSCRIBE news", "BLPOP k 0", "XREAD BLOCK 0 STREAMS k $"])
+def test_blocking_commands_and_subscriptions_wait_unless_the_client_is_kvclient(command: str) -> None:
+    clients = Clients()
+    waiting, own = clients.client(), clients.client()
+    assert (ask(waiting, "ECHO 1", command, "ECHO 2"), ask(waiting, "ECHO 3"), is_over(waiting)) == ([b"1"], [], False)
+    assert ask(own, "CLIENT SETINFO LIB-NAME kvclient", command)[1].startswith("-LOADING")
+    assert (ask(waiting, *["PING"] * 200_000), is_over(waiting)) == ([], True)
+
+
+@pytest.mark.parametrize(
+    ("command", "closes_when_unavailable", "is_closed"),
+    [("SUBSCRIBE news", 0, False), ("SUBSCRIBE news", 1, True), ("BLPOP k 0", 0, True)],
+)
+def test_only_a_subscription_waits_past_the_request_timeout(command, closes_when_unavailable, is_closed) -> None:
+    clients = Clients()
+    clients.config = replace(clients.config, request_timeout_ms=0, close_when_unavailable=closes_when_unavailable)
+    client = clients.client()
+    ask(client, command)
+    client.close_if_overdue()
+    assert is_over(client) == is_closed

@@ -83,7 +83,7 @@ def test_a_script_is_aborted_at_the_time_limit(text: str) -> None:
     scripts = Scripts(40, 64 * MIB, TickingClock())
     with pytest.raises(CommandError) as caught:
         run(text, scripts=scripts)
-    assert caught.value.text == "ERR script aborted: it ran for more than 40 ms (script_time_max_ms)"
+    assert caught.value.text.startswith("ERR script aborted: it ran for more than 40 ms; raise script_time_max_ms")
     assert next_script_works(scripts)
 
 
@@ -123,11 +123,10 @@ def test_the_clock_is_checked_more_often_with_large_arguments() -> None:
 @pytest.mark.parametrize("item", ["1", "type"], ids=["success", "error"])
 def test_the_clock_is_checked_more_often_again_after_a_codec(item: str) -> None:
     """The final loop is shorter than a codec's interval between hooks."""
-    clock = TickingClock(step_s=1.0)
-    scripts = Scripts(10**9, 64 * MIB, clock)
-    source = (
-        f"pcall(cjson.encode, {{'a', 'b', {item}}}) local t = os.clock() for i = 1, 500 do end return os.clock() - t"
-    )
+    clock = TickingClock(step_s=0.0001)
+    scripts = Scripts(1_000, 64 * MIB, clock)
+    loop = "local t = os.clock() for i = 1, 500 do end return (os.clock() - t) / 0.0001"
+    source = f"pcall(cjson.encode, {{'a', 'b', {item}}}) {loop}"
     readings = scripts.run(scripts.load(source.encode()), [], [bytes(16 * MIB)], Commands())
     assert isinstance(readings, int)
     assert readings > 30

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.store.glob import RUNS_AT_ONCE, STEPS_MAX, Pattern, matcher
+from kvnode.store.glob import RUNS_AT_ONCE, STEPS_MAX, Pattern, Subject, literals_of, matcher
 
 LETTERS = b"ab*?[]^-\\"
 
@@ -32,9 +32,12 @@ def drain(pattern: Pattern, keys: Sequence[bytes]) -> tuple[list[bytes], int]:
 
 
 def matching(pattern: bytes, keys: list[bytes]) -> list[bytes]:
-    """The keys that match, as both ways find them."""
+    """The keys that match, as all three ways find them."""
     found, pauses = select(pattern, keys)
     assert found == list(filter(matcher(pattern), keys)), pattern
+    assert found == [key for key in keys if Subject(key).matches(pattern)], pattern
+    literals = literals_of(pattern)
+    assert all(key.startswith(literals[0]) and literal in key for key in found for literal in literals), pattern
     assert pauses == 0
     return found
 

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from kvnode.net.replies import encode
+from kvnode.versions import SUPPORTED
 from tests.support.leader import Leader
 from tests.support.recorded_redis import label_of
 from tests.support.redis_server import Connection
@@ -110,7 +111,7 @@ def ask_without_blocking(server: Connection, args: list[bytes]) -> bytes:
 
 
 def compare(redis, protocol: int, steps: int) -> None:
-    random, leader = Random(protocol), Leader()
+    random, leader = Random(protocol), Leader(version=SUPPORTED)
     redis.prepare("HELLO", protocol)
     for request in ("SET text abc", "ZADD one 0.1 m"):
         redis.prepare(*request.split())

@@ -34,6 +34,11 @@ def test_a_table_and_its_copies_change_independently(monkeypatch, seed):
         if random.random() < 0.02:
             count = random.choice([0, random.randrange(len(model) + 1)])
             tables = [*tables[-2:], (table.without_first(count), dict(sorted(model.items())[count:]))]
+        elif random.random() < 0.03:
+            cut = [(value, each) for each, value in sorted(model.items()) if each >= name][: random.randrange(15)]
+            assert table.cut(name, len(cut)) == cut
+            for _, each in cut:
+                del model[each]
         elif random.random() < (0.8 if step // 500 % 2 else 0.2):
             assert table.put(name, None) == model.pop(name, None)
         else:

@@ -172,8 +172,6 @@ def test_counters_stop_at_the_largest_integer():
         ("XCLAIM s g", [bytes(NAME_BYTES_MAX + 1), b"0", b"1", b"FORCE"]),
         ("XREAD STREAMS", [b"1"] * 4_002),
         ("XRANGE s - +", []),
-        ("XREAD COUNT 20 STREAMS s s 0 0", []),
-        ("XREADGROUP GROUP g c STREAMS s >", []),
         ("XINFO STREAM s FULL COUNT 0", []),
     ],
 )

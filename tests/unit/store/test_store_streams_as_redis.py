@@ -10,6 +10,7 @@ import pytest
 from kvnode.net.replies import encode
 from kvnode.store.commands import stream_slices
 from kvnode.store.types import sorted_table, streams
+from kvnode.versions import SUPPORTED
 from tests.support.comparison import NOW_MS, Comparison
 from tests.support.leader import Leader
 
@@ -127,7 +128,7 @@ def test_random_commands_reply_as_in_redis(live_redis, monkeypatch, seed):
         monkeypatch.setattr(sorted_table, "CHUNK_MAX", 4)
         monkeypatch.setattr(stream_slices, "SLICE_ROWS", 5)
         monkeypatch.setattr(streams, "TRIMMED_SINGLY_MAX", 1)
-    random, leader, protocol = Random(seed), Leader(), 2 + seed % 2
+    random, leader, protocol = Random(seed), Leader(version=SUPPORTED), 2 + seed % 2
     words = Words(random)
     leader.keyspace.now_ms = NOW_MS
     leader.ask("SET", "text", "abc")

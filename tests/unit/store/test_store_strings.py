@@ -81,7 +81,7 @@ def test_mget_has_a_reply_limit() -> None:
     evaluation = Evaluation(KeySpace(Limits(reply_bytes_max=7)))
     run(evaluation, "SET a 1234")
     assert run(evaluation, "MGET a b") == [b"1234", None]
-    with pytest.raises(CommandError, match=r"reply is too long \(8 bytes, the limit is 7: output_bytes_max\)"):
+    with pytest.raises(CommandError, match=r"reply is too long \(8 bytes, the limit is 7\); raise output_bytes_max"):
         run(evaluation, "MGET a a")
 
 

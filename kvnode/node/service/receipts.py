@@ -1,0 +1,171 @@
+"""Redelivery of blocking pops: a node confirms the pops that it has delivered, and the leader returns the others.
+
+A pop on a key that matches `redeliver_keys` leaves a receipt (store/commands/receipts.py). The client's node *confirms*
+the pop by deleting the receipt. docs/design/queues.md has the details.
+
+Safety: A receipt is deleted only if its reply was written to an open connection. A departed client, an unknown outcome
+and a dead node therefore need no handling: the element returns.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import chain, islice
+from typing import Final
+
+from kvnode import versions
+from kvnode.access.patterns import PatternSet
+from kvnode.net.requests import Requests
+from kvnode.node.sessions.session import Attempt, Command, RequestBatch, Session
+from kvnode.node.sessions.sessions import Sessions
+from kvnode.parsing import key_patterns
+from kvnode.reply import CommandError
+from kvnode.store.commands.blocking import AnyElement, Wait
+from kvnode.store.commands.receipts import RECEIPTS, RETURN, protected
+from kvnode.store.commands.spec import WORDS_AT_ONCE
+from kvnode.store.types.hashes import HASH
+
+HOLD_MS: Final = 1_000
+"""The time after a reply in which the worker can record its job, before the pop is confirmed."""
+CONFIRM_MS_MIN: Final = 200
+"""A shorter timeout could end a confirmation before the sweep that starts it."""
+SCAN_MS: Final = 5_000
+"""The leader returns the receipts that it finds in two scans in a row."""
+SCANNED_MAX: Final = 50_000
+"""The receipts of one database that a scan examines. There is about one for each worker connection."""
+IDS_AT_ONCE: Final = WORDS_AT_ONCE - 2
+"""A wider HDEL would be refused on a full disk."""
+
+
+class Receipts:
+    def __init__(self, sessions: Sessions, nonce: int) -> None:
+        """`nonce` differs on every start, so that ids never collide with those of an earlier run."""
+        self._sessions = sessions
+        self._turn = sessions.turn
+        self._prefix = b"%b-%x-" % (sessions.config.id.encode(), nonce)
+        self._last_number = 0
+        self._setting, self._patterns = "", PatternSet(())
+        self._delivered: dict[bytes, tuple[float, int]] = {}  # the time of the reply and the database, oldest first
+        self._seen: dict[int, set[bytes]] = {}  # the ids that the last scan found, by database
+        self._scan_due_ms = 0.0
+        self._warned: set[str] = set()
+
+    @property
+    def _now_ms(self) -> float:
+        """A clock that stands still while the leader runs a long command, in which no pop can be confirmed."""
+        return self._turn.now_ms - self._sessions.extended_ms
+
+    # At the client's node
+
+    def protects(self, wait: Wait) -> bool:
+        """Whether a blocking command is a pop that names a matching key. A rotation removes nothing from its list."""
+        setting = self._sessions.config.redeliver_keys
+        if setting != self._setting:
+            self._setting, self._patterns = setting, PatternSet(key_patterns(setting))
+        first = wait.demands[0] if wait.demands else None
+        if not setting or not isinstance(first, AnyElement) or wait.destination == first.key:
+            return False
+        if wait.destination is not None and self._patterns.matches(wait.destination):
+            return True
+        return any(self._patterns.matches(demand.key) for demand in wait.demands)
+
+    def new_id(self) -> bytes:
+        """Return the id for an attempt's receipt, or b"" if the cluster version has no receipts."""
+        if self._sessions.applier.keyspace.level < versions.RECEIPTS:
+            return b""
+        self._last_number += 1
+        return b"%b%010x" % (self._prefix, self._last_number)
+
+    def wrap(self, session: Session, pop: Command, receipt_id: bytes) -> Command:
+        """Return the pop that leaves a receipt. It also confirms the connection's last pop, which saves a commit."""
+        delivered = self._delivered.get(session.receipt_id)
+        if delivered is None or delivered[1] != session.database:
+            session.receipt_id = b""
+        return protected(pop, receipt_id, session.receipt_id)
+
+    def on_delivered(self, session: Session, receipt_id: bytes) -> None:
+        """Note that a pop's reply is being written to an open connection."""
+        self._delivered.pop(session.receipt_id, None)
+        self._delivered[receipt_id] = self._now_ms, session.database
+        # Safety: A pop that is already queued does not show that the client has received this reply.
+        session.receipt_id = b"" if session.batches or session.unchecked else receipt_id
+
+    def sweep(self) -> None:
+        # Safety: A node that is shutting down may have turned away the connection on which the worker records its job.
+        if self._delivered and not self._sessions.is_draining:
+            self._confirm()
+        if self._sessions.raft.leading is not None and self._now_ms >= self._scan_due_ms:
+            self._scan()
+
+    def _confirm(self) -> None:
+        """Safety: The confirmation times out before any command that the worker has sent after the reply.
+
+        A worker whose command fails for lack of a quorum drops its job, so that job must return."""
+        timeout_ms = max(self._sessions.config.request_timeout_ms, CONFIRM_MS_MIN)
+        until_ms = self._now_ms - min(HOLD_MS, timeout_ms / 4)
+        due: dict[int, list[bytes]] = {}
+        oldest_ms = until_ms
+        for receipt_id, (replied_ms, database) in self._delivered.items():
+            if replied_ms > until_ms:
+                break
+            oldest_ms = min(oldest_ms, replied_ms)
+            due.setdefault(database, []).append(receipt_id)
+        for database, ids in due.items():
+            for receipt_id in ids:
+                del self._delivered[receipt_id]
+            commands = [[b"HDEL", RECEIPTS, *ids[at : at + IDS_AT_ONCE]] for at in range(0, len(ids), IDS_AT_ONCE)]
+            probe = self._attempt(database, [[b"EXISTS", RECEIPTS]], oldest_ms + timeout_ms - self._now_ms)
+            probe.on_done = partial(self._delete, commands, oldest_ms + timeout_ms)
+            self._sessions.take_attempt(probe)
+
+    def _delete(self, commands: list[Command], end_ms: float, probe: Attempt) -> None:
+        """Safety: A read must have shown that there is still a quorum. A leader that has lost it would log the
+        deletion, which then commits when the quorum returns, however late that is."""
+        if probe.reply.startswith(b":"):
+            self._sessions.take_attempt(self._attempt(probe.database, commands, end_ms - self._now_ms))
+
+    def _attempt(self, database: int, commands: list[Command], timeout_ms: float) -> Attempt:
+        attempt = Attempt(Session(0, "receipts", Requests(), self._turn.now_ms))
+        attempt.database = database
+        attempt.batches.append(RequestBatch(commands, self._turn.now_ms + timeout_ms, 0))
+        return attempt
+
+    # On the leader
+
+    def on_leader_change(self) -> None:
+        """A new leader starts afresh, which gives the other nodes time to confirm their pops."""
+        self._seen = {}
+
+    def _scan(self) -> None:
+        applier = self._sessions.applier
+        if applier.is_halfway or applier.keyspace.level < versions.RECEIPTS:
+            return
+        self._scan_due_ms = self._now_ms + SCAN_MS
+        before, self._seen = self._seen, {}
+        for database in applier.keyspace.databases:
+            try:
+                receipts = HASH.read(applier.keyspace.lookup_in(database, RECEIPTS))
+            except CommandError:
+                self._warn(f"{RECEIPTS.decode()} in database {database} is not a hash; delete that key")
+                continue
+            ids = self._seen[database] = set(islice(chain.from_iterable(receipts.dicts), SCANNED_MAX))
+            if old := ids & before.get(database, set()):
+                # The newest pop is undone first, so that a node's elements regain their order.
+                commands = [[RETURN, receipt_id] for receipt_id in sorted(old, reverse=True)]
+                attempt = self._attempt(database, commands, SCAN_MS)
+                attempt.on_done = self._on_returned
+                self._sessions.take_attempt(attempt)
+
+    def _on_returned(self, attempt: Attempt) -> None:
+        lines = attempt.reply.split(b"\r\n")
+        if count := sum([int(line[1:]) for line in lines if line.startswith(b":")]):
+            self._sessions.redelivered += count
+            self._turn.log_event("warning", "popped elements returned", {"count": count, "db": attempt.database})
+        errors = [line for line in lines if line.startswith((b"-ERR ", b"-WRONGTYPE "))]
+        if errors:
+            self._warn(f"{errors[0].partition(b' ')[2].decode()}; its receipt stays in database {attempt.database}")
+
+    def _warn(self, reason: str) -> None:
+        if reason not in self._warned:
+            self._warned.add(reason)
+            self._turn.log_event("warning", "popped elements cannot return", {"reason": reason})

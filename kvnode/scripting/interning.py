@@ -1,0 +1,169 @@
+"""Passes many similar strings to Lua in linear time.
+
+Lua 5.1 keeps one copy of each string in a hash table, and hashes at most 32 evenly spaced bytes of it. Jobs that differ
+only in an id therefore share a chain, and Lua compares each new one with all the others. Redis changes the hash in its
+copy of Lua. lupa has no such option, so this module saves Lua the search: it remembers what a long chain holds, and
+empties the bucket while Lua creates a string that is not among those. It then links the chain behind the new string.
+The table is exactly as Lua would have left it.
+
+Safety: this reads and writes Lua's private structures (lstate.h and lobject.h), which have not changed since 5.1.5, the
+last release of 5.1. It does nothing unless they have the expected contents.
+
+Safety: Lua must not collect garbage or resize the table while a chain is unlinked. Either event also changes the
+chains, so all that is known about them is then discarded. Otherwise a chain only grows at its head.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from ctypes import POINTER, c_char_p, c_int, c_size_t, c_ubyte, c_uint, c_void_p
+from typing import Any, Final
+
+from lupa import lua51
+
+from kvnode.invariant import invariant
+
+SIMILAR_MIN: Final = 32
+"""Lua searches a chain itself until this many strings with the same hashed bytes have been passed."""
+SAMPLES_MAX: Final = 10_000
+GC_PAUSE: Final = 200
+"""Lua's default. Each collection sets the next threshold to a multiple of this, which is an even number."""
+
+_OBJECT_HEADER: Final = (("next", c_void_p), ("type", c_ubyte), ("marked", c_ubyte))
+
+
+class _String(ctypes.Structure):
+    """TString. The string's bytes follow it."""
+
+    _fields_ = (*_OBJECT_HEADER, ("reserved", c_ubyte), ("hash", c_uint), ("size", c_size_t))
+
+
+class _Thread(ctypes.Structure):
+    """The start of lua_State."""
+
+    _fields_ = (*_OBJECT_HEADER, ("status", c_ubyte), ("top_and_base", c_void_p * 2), ("shared", c_void_p))
+
+
+class _Shared(ctypes.Structure):
+    """The start of global_State. `gc_phase` is 0 between two collections."""
+
+    _fields_ = (
+        ("buckets", POINTER(c_void_p)),
+        ("string_count", c_uint),
+        ("bucket_count", c_int),
+        ("allocator", c_void_p * 2),
+        ("white", c_ubyte),
+        ("gc_phase", c_ubyte),
+        ("sweep_position", c_int),
+        ("gc_lists", c_void_p * 6),
+        ("buffer", c_size_t * 3),
+        ("gc_threshold_bytes", c_size_t),
+        ("total_bytes", c_size_t),
+        ("estimate_and_debt", c_size_t * 2),
+        ("gc_pause", c_int),
+    )
+
+
+def _load_api() -> Any:
+    """Return lupa's copy of Lua's C API, or None if this build of lupa does not export it."""
+    if ctypes.sizeof(c_void_p) != 8:  # Other platforms may pad a TString.
+        return None
+    try:
+        api = ctypes.PyDLL(lua51.__file__)
+        api.lua_pushlstring.argtypes, api.lua_pushlstring.restype = (c_void_p, c_char_p, c_size_t), None
+        api.lua_tolstring.argtypes, api.lua_tolstring.restype = (c_void_p, c_int, c_void_p), c_void_p
+        api.lua_settop.argtypes, api.lua_settop.restype = (c_void_p, c_int), None
+    except (OSError, AttributeError):
+        return None
+    return api
+
+
+_API: Final = _load_api()
+_NEW_THREAD: Final = b"local thread = coroutine.create(function() end) return {thread}, tostring(thread)"
+
+
+class _Chain:
+    """A bucket of Lua's table. `hashes` has Python's hash of each string in it, from the address `head` on."""
+
+    def __init__(self, bucket: int) -> None:
+        self.bucket = bucket
+        self.head: int | None = None
+        self.hashes: set[int] = set()
+
+    def catch_up(self, head: int | None) -> None:
+        """Add the strings that Lua has put in front of the known ones."""
+        at = head
+        while at is not None and at != self.head:
+            string = _String.from_address(at)
+            self.hashes.add(hash(ctypes.string_at(at + ctypes.sizeof(_String), string.size)))
+            at = string.next
+        self.head = head
+
+
+class Interner:
+    """Create it before the sandbox removes Lua's globals. `searches_saved` counts the strings that it has created."""
+
+    def __init__(self, lua: Any) -> None:
+        self.searches_saved = 0
+        self._lua = lua  # The addresses below are valid while the runtime and the thread's table exist.
+        self._thread_table, name = lua.execute(_NEW_THREAD)
+        self._thread = int(name.split()[-1], 16)
+        self._shared = self._find_shared()
+        self._counts: dict[tuple[int, bytes], int] = {}  # by a string's length and the bytes that Lua hashes
+        self._chains: dict[tuple[int, bytes], _Chain] = {}  # the same
+        self._bucket_count = 0
+
+    def _find_shared(self) -> _Shared | None:
+        if _API is None or self._lua.lua_implementation != b"Lua 5.1":
+            return None
+        shared = _Shared.from_address(_Thread.from_address(self._thread).shared)
+        is_expected = shared.gc_pause == GC_PAUSE and shared.total_bytes == self._lua.get_memory_used(total=True)
+        return shared if is_expected else None
+
+    def forget(self) -> None:
+        self._counts.clear()
+        self._chains.clear()
+
+    def intern(self, string: bytes) -> None:
+        """Put a string of at least 32 bytes at the head of its chain, where Lua finds it at once if it is passed next.
+
+        Safety: the caller must have checked that Lua has space for the string."""
+        step = len(string) // 32 + 1
+        sample = len(string), string[: step - 2 : -step]
+        if len(self._counts) >= SAMPLES_MAX:
+            self._counts.clear()
+        count = self._counts[sample] = self._counts.get(sample, 0) + 1
+        shared = self._shared
+        if count < SIMILAR_MIN or shared is None or not self._is_stable(shared):
+            return
+        chain = self._chains.get(sample)
+        if chain is None:
+            self._chains[sample] = _Chain(self._create(string).hash % shared.bucket_count)
+            return
+        buckets = shared.buckets
+        chain.catch_up(buckets[chain.bucket])
+        if hash(string) not in chain.hashes:
+            buckets[chain.bucket] = None
+            created = self._create(string)
+            invariant(buckets[chain.bucket] == ctypes.addressof(created), "Lua put a string into another bucket")
+            created.next, chain.head = chain.head, ctypes.addressof(created)
+            chain.hashes.add(hash(string))
+            self.searches_saved += 1
+
+    def _is_stable(self, shared: _Shared) -> bool:
+        """Return whether Lua can create one string without a collection or a resize. Drop the chains after either.
+
+        Lua does not count its collections. This makes the threshold odd, so an even one shows that there was one."""
+        if shared.gc_threshold_bytes % 2 == 0 or shared.bucket_count != self._bucket_count or shared.gc_phase:
+            self._chains.clear()
+            self._bucket_count = shared.bucket_count
+            shared.gc_threshold_bytes |= 1
+        has_room = shared.total_bytes < shared.gc_threshold_bytes and shared.string_count < shared.bucket_count
+        return bool(has_room and not shared.gc_phase)
+
+    def _create(self, string: bytes) -> _String:
+        """Make Lua find or create a string. Nothing refers to it, so the result is valid until the next collection."""
+        _API.lua_pushlstring(self._thread, string, len(string))
+        address = _API.lua_tolstring(self._thread, -1, None)
+        _API.lua_settop(self._thread, -2)
+        return _String.from_address(address - ctypes.sizeof(_String))

@@ -1,0 +1,139 @@
+"""Runs a job queue library's producer and workers, injects faults, and counts what happened to the jobs.
+
+A program gets its role and a JSON list of [host, port]. It connects to a single node directly, and uses several nodes
+as Sentinels. In the role `work`, it prints `ran N` whenever it runs job N. In the role `produce`, it reads job numbers
+from standard input and prints `sent N` for each. After a failed attempt it prints `error <text>` and tries again. At
+the end of its input, a program in WITH_RESULTS prints `result N` for each job whose stored result is correct.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.cluster.harness import eventually
+from tests.programs.launching import ENVIRONMENT, HERE, interpreter, kill_group
+
+WORKERS = 2
+WITH_RESULTS = ("celery_jobs.py", "bullmq-jobs.mjs")
+RECOVERY_S = 150
+"""How long a library may take to run a job again whose worker lost its connection. Celery checks every 100 s."""
+SETTLE_S = 12
+"""The time in which late duplicates are noticed. A receipt returns its job within 10 s."""
+NO_QUORUM_S = 7
+
+
+@dataclass(frozen=True)
+class Counts:
+    lost_jobs: int = 0
+    duplicates: int = 0
+    missing_results: int = 0
+    producer_errors: int = 0
+    worker_exits: int = 0
+
+
+class Application:
+    """One producer and its workers. A worker that exits is counted and restarted, as a supervisor would do."""
+
+    def __init__(self, program: str, nodes: list[tuple[str, int]], directory: Path) -> None:
+        self._command = [interpreter(program), HERE / program]
+        self._nodes = json.dumps(nodes)
+        self._directory = directory
+        self._producer = self._start("produce", subprocess.PIPE)
+        self._workers = [self._start("work") for _ in range(WORKERS)]
+        self.worker_exits = self._submitted = 0
+
+    def _start(self, role: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen:
+        command = [*self._command, role, self._nodes]
+        with (self._directory / f"{role}.out").open("ab") as out, (self._directory / f"{role}.log").open("ab") as log:
+            return subprocess.Popen(command, stdin=stdin, stdout=out, stderr=log, env=ENVIRONMENT, process_group=0)
+
+    def lines(self, role: str, word: str) -> list[str]:
+        return re.findall(rf"^{word} (.*)\n", (self._directory / f"{role}.out").read_text(), re.MULTILINE)
+
+    def submit(self, count: int) -> range:
+        numbers = range(self._submitted, self._submitted + count)
+        self._submitted += count
+        self._producer.stdin.write("".join(f"{number}\n" for number in numbers).encode())
+        self._producer.stdin.flush()
+        return numbers
+
+    def run_some(self, count: int) -> None:
+        """Submit jobs, and wait until a tenth of them have run."""
+        batch = self.submit(count)
+        eventually(
+            lambda: len(self.jobs_run().intersection(batch)) > count // 10,
+            f"the workers continue after job {batch.start} (see {self._directory})",
+            RECOVERY_S,
+            poll_s=0.05,
+        )
+
+    def jobs_run(self) -> set[int]:
+        assert self._producer.poll() is None, (self._directory / "produce.log").read_text()[-4000:]
+        for index, worker in enumerate(self._workers):
+            if worker.poll() is not None:
+                kill_group(worker)
+                self._workers[index] = self._start("work")
+                self.worker_exits += 1
+        return set(map(int, self.lines("work", "ran")))
+
+    def wait_for_all_jobs(self) -> None:
+        """Wait until every job has run, or no further one has for RECOVERY_S."""
+        count, deadline = -1, 0.0
+        while (current := len(self.jobs_run())) < self._submitted and (current > count or time.monotonic() < deadline):
+            if current > count:
+                count, deadline = current, time.monotonic() + RECOVERY_S
+            time.sleep(0.2)
+        time.sleep(SETTLE_S)
+
+    def finish(self) -> Counts:
+        ran = self.jobs_run()
+        assert len(self.lines("produce", "sent")) == self._submitted
+        self._producer.stdin.close()
+        assert self._producer.wait(RECOVERY_S) == 0, (self._directory / "produce.log").read_text()[-4000:]
+        results = set(map(int, self.lines("produce", "result")))
+        return Counts(
+            lost_jobs=len(set(range(self._submitted)) - ran),
+            duplicates=len(self.lines("work", "ran")) - len(ran),
+            missing_results=len(ran - results) if self._command[1].name in WITH_RESULTS else 0,
+            producer_errors=len(self.lines("produce", "error")),
+            worker_exits=self.worker_exits,
+        )
+
+    def close(self) -> None:
+        for process in (self._producer, *self._workers):
+            kill_group(process)
+        self._producer.stdin.close()
+
+
+# Faults. Through Sentinel, the leader is the clients' own node.
+
+
+def kill_leader(cluster, leader: str) -> None:
+    cluster.kill(leader)
+    cluster.wait_for_leader()
+    cluster.start(leader)
+
+
+def lose_quorum(cluster, leader: str, seconds: float = NO_QUORUM_S) -> None:
+    followers = [id for id in cluster.ids if id != leader]
+    cluster.kill(*followers)
+    time.sleep(seconds)
+    cluster.start(*followers)
+
+
+def kill_all(cluster, leader: str) -> None:
+    cluster.kill(*cluster.ids)
+    cluster.start(*cluster.ids)
+
+
+def restart_leader(cluster, leader: str) -> None:
+    cluster.stop(leader)
+    cluster.start(leader)
+
+
+FAULTS = (kill_leader, lose_quorum, kill_leader, kill_all, restart_leader)

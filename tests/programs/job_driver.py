@@ -1,0 +1,37 @@
+"""What the Python producers and workers share. job_application.py describes the arguments and the output."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from collections.abc import Callable
+
+from redis import Redis, Sentinel
+
+ROLE, NODES = sys.argv[1], json.loads(sys.argv[2])
+
+
+def connect() -> Redis:
+    return Redis(*NODES[0]) if len(NODES) == 1 else Sentinel(NODES).master_for("mymaster")
+
+
+def report(line: str) -> None:
+    os.write(1, f"{line}\n".encode())  # A worker may redirect sys.stdout to its log.
+
+
+def produce(send: Callable[[int], object]) -> list[int]:
+    """Send a job for each number on standard input, and return the numbers."""
+    numbers = []
+    for number in map(int, sys.stdin):
+        while True:
+            try:
+                send(number)
+                break
+            except Exception as error:
+                report(f"error {error!r}")
+                time.sleep(0.1)
+        report(f"sent {number}")
+        numbers.append(number)
+    return numbers
