@@ -23,7 +23,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from kvnode.log.space import mebibytes
+from kvnode.log.space import UNLIMITED, Space, mebibytes
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.raft.leader import Leader
@@ -33,6 +33,8 @@ FREE_SPACE_STABLE_MS: Final = 500.0
 repeatedly would change the node's reported state and move leadership each time."""
 TRANSFER_RETRY_MS: Final = 5000.0
 """How long to refuse writes after a failed leadership transfer before retrying it. Writes wait during a transfer."""
+COPIES_SHARE: Final = 8
+"""Receipts may use the margin of a full disk, divided by this number, until a checkpoint has reclaimed the space."""
 
 # Server log events: the disk has filled up (FULL), or has free space again (ROOM).
 FULL: Final = (
@@ -50,6 +52,9 @@ class DiskHealth:
         self.raft = raft
         self.bytes_needed = 0
         """How much more disk space this node needs, or 0 if it needs none or the amount is unknown."""
+        self.copied_bytes = 0
+        """What receipts and returned elements have added to the log on a full disk since the newest checkpoint."""
+        self._space = UNLIMITED
         self._needs_rollback = False
         self._full_since_ms = turn.now_ms
         self._room_since_ms = inf  # when space became free, until `FREE_SPACE_STABLE_MS` has passed
@@ -73,6 +78,16 @@ class DiskHealth:
     def on_room(self) -> None:
         if not self.raft.has_disk_space:
             self._room_since_ms = self.turn.now_ms
+
+    def on_space(self, space: Space) -> None:
+        if space.seq != self._space.seq:
+            self.copied_bytes = 0
+        self._space = space
+
+    @property
+    def copy_bytes_left(self) -> int:
+        """Safety: Copies of popped elements must not take the space that deletions and the next checkpoint need."""
+        return max(0, min(self._space.margin, self._space.free) // COPIES_SHARE - self.copied_bytes)
 
     def given(self) -> None:
         """Start the stall timer if records are waiting to be written."""

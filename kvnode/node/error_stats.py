@@ -7,6 +7,7 @@ reply that the leader has encoded for a follower counts at the follower.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Final
 
 from kvnode.settings import WORK_LIMITS
@@ -21,6 +22,8 @@ _OWN_CODES: Final = """
 OWN_CODES: Final = frozenset(_OWN_CODES.split())
 """These are counted under their own names even beyond CODES_MAX, because alerts depend on them."""
 TEMPORARY_CODES: Final = ("CLUSTERDOWN", "LOADING", "UNKNOWN")
+NO_SPACE: Final = (b"-MISCONF ", b"-OOM ", b"-EXECABORT Transaction discarded because of: OOM ")
+"""The errors for a full disk and for `maxmemory`."""
 ELEMENTS_MAX: Final = 100_000
 """Errors behind this many elements of one reply are not counted, because finding them would stall the node."""
 
@@ -42,13 +45,17 @@ class ErrorStats:
     """`counts` maps the first word of an error, its code, to the number of such replies.
 
     `limits` maps each setting in WORK_LIMITS to the number of errors that it has caused. `unlogged` has the latest such
-    error of each setting, until the node writes it to the server log."""
+    error of each setting, until the node writes it to the server log.
+
+    `lacks_space`: the replies of the last `count` include a NO_SPACE error. The session then calls `on_no_space` with
+    the time at which it started, unless it has done so before."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
         self.limits: dict[str, int] = dict.fromkeys(WORK_LIMITS, 0)
         self.unlogged: dict[str, str] = {}
-        self._has_temporary = False
+        self.lacks_space = self._has_temporary = False
+        self.on_no_space: Callable[[float], None] = lambda started_ms: None
 
     @property
     def total(self) -> int:
@@ -59,7 +66,7 @@ class ErrorStats:
         whether any of them has one of TEMPORARY_CODES.
 
         `scans_all`: the replies are joined or wrapped, so their first bytes say nothing."""
-        self._has_temporary = False
+        self.lacks_space = self._has_temporary = False
         for command, data in zip(commands, replies):  # noqa: B905 (mypyc inlines zip only without `strict`)
             if scans_all or data.startswith(b"-") or _may_nest_errors(command[0]):
                 self.scan(data)
@@ -78,6 +85,7 @@ class ErrorStats:
             kind = data[at]
             if kind == _ERROR:
                 self._add(_code_of(data[at + 1 : min(end, at + 1 + CODE_BYTES_MAX)]), 1)
+                self.lacks_space |= data.startswith(NO_SPACE, at)
                 self._count_limit(data[at + 1 : min(end, at + 1 + TEXT_BYTES_MAX)])
             elif kind in (_BULK, _VERBATIM) and end - at < 12:
                 size = data[at + 1 : end]

@@ -262,3 +262,28 @@ def test_what_is_deleted_makes_room(small_disks: SmallDisks) -> None:
         eventually(lambda: cluster.ask(id, "SET", f"after {id}", "x") is True, f"{id} takes writes again")  # noqa: B023
     assert client.dbsize() == len(cluster.ids)
     wait_for_room(cluster, *cluster.ids)
+
+
+def test_workers_empty_a_queue_that_has_filled_the_disks(small_disks: SmallDisks) -> None:
+    """Each pop logs a copy of its job as a receipt, so the checkpoints must keep up."""
+    cluster, pushed, taken = small_disks, 0, set()
+    client = cluster.client(cluster.followers()[0])
+
+    def fill() -> bool:
+        nonlocal pushed
+        try:
+            while True:
+                client.lpush("queue:jobs", b"%020000d" % pushed)
+                pushed += 1
+        except redis.ResponseError as error:
+            return str(error).startswith("MISCONF")
+
+    def work() -> bool:
+        with suppress(redis.ConnectionError):  # A follower with a full disk closes the connections that wait.
+            while popped := client.brpop("queue:jobs", 1):
+                taken.add(int(popped[1][-9:]))
+        return taken >= set(range(pushed))
+
+    eventually(fill, "the disks are full")
+    eventually(work, "the workers have taken every job", 120)
+    wait_for_room(cluster, *cluster.ids)

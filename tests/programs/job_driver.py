@@ -14,7 +14,10 @@ ROLE, NODES = sys.argv[1], json.loads(sys.argv[2])
 
 
 def connect() -> Redis:
-    return Redis(*NODES[0]) if len(NODES) == 1 else Sentinel(NODES).master_for("mymaster")
+    """Neither of these clients retries a command, unlike one made by `Redis()`."""
+    if len(NODES) == 1:
+        return Redis.from_url("redis://{}:{}".format(*NODES[0]))
+    return Sentinel(NODES).master_for("mymaster")
 
 
 def report(line: str) -> None:

@@ -91,7 +91,4 @@ def test_workers_outlive_a_minute_without_a_quorum(
         application.wait_for_all_jobs()
         counts = application.finish()
     print(f"{library}: {counts}")
-    assert counts.lost_jobs == 0
-    assert "ResponseError" not in (tmp_path / "work.log").read_text()
-    # A busy RQ worker exits on any lost connection. So does Celery 5.7 at times, while it closes its channels.
-    assert counts.worker_exits == 0 or (is_busy and library != "bullmq")
+    assert (counts.lost_jobs, counts.worker_exits) == (0, 0)

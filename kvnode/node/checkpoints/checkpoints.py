@@ -325,6 +325,7 @@ class Checkpoints:
 
     def on_space(self, space: Space) -> None:
         before, self._space = self._space, space
+        self._disk.on_space(space)
         if self._unfit_bytes and before.free + before.unfinished < self._unfit_bytes <= space.free:
             self._fold_due_ms = -inf
 

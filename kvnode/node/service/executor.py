@@ -39,11 +39,14 @@ class Executor:
     `has_read`: they accessed the key space, which even an error reply can reveal. `wrote`: they added to the open
     batch. `is_full`: that batch must be proposed. `is_stuck`: the next command must wait, because too much of the log
     is uncommitted or it raised NotYet. `takes_long`: it must run in slices. `is_cut_short`: the forwarded request must
-    end here (see UNLOGGED_BYTES_MAX). `written`: the number of commands up to the last one that wrote."""
+    end here (see UNLOGGED_BYTES_MAX). `written`: the number of commands up to the last one that wrote.
+
+    `bytes_left` limits the effects of writes other than SET. One that exceeds it is undone, and counts as long."""
 
     def __init__(self, sessions: Sessions, batches: Batches, slow_log: SlowLog) -> None:
         self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = self.is_cut_short = False
         self.written = 0
+        self.bytes_left = NEVER
         self._sessions = sessions
         self._raft = sessions.raft
         self._turn = sessions.turn
@@ -211,9 +214,16 @@ class Executor:
             raise TakesLong("ERR the write needs more than one time slice")
         try:
             check_collection_changes(evaluation, spec)
+            if self.bytes_left != NEVER:
+                self._spend(evaluation.bytes - savepoint[2])
         except CommandError:
             evaluation.roll_back_to(savepoint)
             raise
+
+    def _spend(self, size: int) -> None:
+        if size > self.bytes_left:
+            raise TakesLong("ERR the write is too large for a full disk")
+        self.bytes_left -= size
 
     def _runs_later(self, error: CommandError, batch: RequestBatch) -> bool:
         """Whether the command that raised `error` is tried again instead of failing."""

@@ -40,7 +40,7 @@ class FollowerService:
         self,
         sessions: Sessions,
         peers: Peers,
-        free: Callable[[Session, RequestBatch], bool],
+        free: Callable[[Session, RequestBatch, CommandSpec], bool],
         sender: ForwardSender,
         reads: Reads,
         waits: Waits,
@@ -180,7 +180,7 @@ class FollowerService:
         if refusal is None or spec.kind is Kind.READ:  # a read here is waiting for an expired key to be deleted
             return False
         if spec.frees and not spec.is_wide(batch.commands[batch.position]):
-            if self._free(session, batch):
+            if self._free(session, batch, spec):
                 return True
             if self._sessions.disk.uncommitted_ms < self._sessions.config.heartbeat_ms:
                 return False  # The records before it may still commit.

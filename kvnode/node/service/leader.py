@@ -16,7 +16,7 @@ from kvnode.invariant import InvariantError
 from kvnode.net.replies import encode_in_slices
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.service.batches import Batches
-from kvnode.node.service.executor import Executor
+from kvnode.node.service.executor import NEVER, Executor
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
@@ -37,7 +37,7 @@ from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.commands.databases import in_database
 from kvnode.store.commands.running import run_in_slices
-from kvnode.store.commands.spec import READ, WRITE, Reading
+from kvnode.store.commands.spec import READ, WRITE, CommandSpec, Reading
 from kvnode.store.commands.table import resolve
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.journal import OPEN
@@ -106,17 +106,26 @@ class LeaderService:
             and not self.evaluation.is_rolling_back
         )
 
-    def free(self, session: Session, batch: RequestBatch) -> bool:
+    def free(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Run a command that frees space although the disk is full. Return False if it must wait.
 
-        Its record is small enough for the reserved disk space (see runtime/log_writer.py)."""
+        Its record is small enough for the reserved disk space (see runtime/log_writer.py). The internal commands are
+        those of receipts, which log whole elements and therefore have a budget."""
         if isinstance(session, RemoteSession) and session.unlogged_bytes() > FREEING_REPLY_BYTES_MAX:
             self._sessions.cut_short(session)
             return True
-        if not self._can_evaluate() or not self._run_data_commands(session, batch, 1):
+        if not self._can_evaluate():
             return False
-        if self._executor.takes_long:  # Its record could exceed the reserved space.
-            self._sessions.answer(self._sessions.start(session, batch), CommandError(self._sessions.disk.refusal or ""))
+        disk, executor = self._sessions.disk, self._executor
+        executor.bytes_left = budget = disk.copy_bytes_left if spec.internal_name else NEVER
+        has_run = self._run_data_commands(session, batch, 1)
+        if spec.internal_name:
+            disk.copied_bytes += budget - executor.bytes_left
+        executor.bytes_left = NEVER
+        if not has_run:
+            return False
+        if executor.takes_long:  # Its record could exceed the reserved space.
+            self._sessions.answer(self._sessions.start(session, batch), CommandError(disk.refusal or ""))
         else:
             self._has_freed = True
         return True

@@ -29,6 +29,9 @@ HOLD_MS: Final = 1_000
 """The time after a reply in which the worker can record its job, before the pop is confirmed."""
 CONFIRM_MS_MIN: Final = 200
 """A shorter timeout could end a confirmation before the sweep that starts it."""
+WORKER_PATIENCE_MS: Final = 120_000
+"""With `close_when_unavailable`, the commands of a connection that has received a job wait this much longer. An RQ
+worker exits if its connection closes while it has a job."""
 SCAN_MS: Final = 5_000
 """The leader returns the receipts that it finds in two scans in a row."""
 SCANNED_MAX: Final = 50_000
@@ -49,6 +52,7 @@ class Receipts:
         self._seen: dict[int, set[bytes]] = {}  # the ids that the last scan found, by database
         self._scan_due_ms = 0.0
         self._warned: set[str] = set()
+        sessions.stats.errors.on_no_space = self._forget_since
 
     @property
     def _now_ms(self) -> float:
@@ -89,6 +93,16 @@ class Receipts:
         self._delivered[receipt_id] = self._now_ms, session.database
         # Safety: A pop that is already queued does not show that the client has received this reply.
         session.receipt_id = b"" if session.batches or session.unchecked else receipt_id
+        if session.closes_when_unavailable and not session.wants_errors:
+            session.patience_ms = WORKER_PATIENCE_MS
+
+    def _forget_since(self, started_ms: float) -> None:
+        """Safety: A connection that lacks space may be the one on which a worker records its job, which it then drops.
+
+        Only its first such error counts, and only for pops after it was opened. Producers that keep trying would
+        otherwise repeat every job, and the queue could never shrink."""
+        since_ms = started_ms - self._sessions.extended_ms
+        self._delivered = {id: each for id, each in self._delivered.items() if each[0] < since_ms}
 
     def sweep(self) -> None:
         # Safety: A node that is shutting down may have turned away the connection on which the worker records its job.

@@ -119,7 +119,7 @@ class Clients:
                 session.pipelines = True
             size = len(data)
             self.bytes_received += size
-            batch = RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms, size)
+            batch = RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms + session.patience_ms, size)
             session.queued_bytes += size
             if not session.is_held and need_no_check(session, commands):
                 if self._monitors.watching:
@@ -194,7 +194,7 @@ class Clients:
                 size = min(batch.size, sum([sum(map(len, command)) for command in checked]))
                 batch.size -= size
             # The time that the commands were held does not count toward their timeout.
-            passed = RequestBatch(checked, now_ms + self.config.request_timeout_ms, size)
+            passed = RequestBatch(checked, now_ms + self.config.request_timeout_ms + session.patience_ms, size)
             if self._monitors.watching:
                 self._monitors.add(session, passed)  # Safety: Monitors see only what has passed the gate.
             session.batches.append(passed)

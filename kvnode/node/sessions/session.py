@@ -171,6 +171,8 @@ class Session:
         self.subscriber: Subscriber | None = None  # set while the connection has subscriptions
         self.is_monitor = False
         self.receipt_id = b""  # the receipt that the next protected pop deletes
+        self.patience_ms = 0.0  # how much longer than `request_timeout_ms` its commands may wait
+        self.has_lacked_space = False
         self.errors: ErrorStats | None = None  # counts the error replies, if this is a client of a running node
         self.reset()
 
@@ -276,6 +278,9 @@ class Session:
                     if pending.is_joined or (data and MAY_HOLD_ERRORS[data[0]]):
                         if self.errors.count(pending.commands, pending.replies, pending.is_joined or self.tells_seq):
                             self._drop_temporary_error(pending)
+                        if self.errors.lacks_space and not self.has_lacked_space:
+                            self.has_lacked_space = True
+                            self.errors.on_no_space(self.started_ms)
                         break
             if replies is None:
                 replies = pending.replies  # usually the only one, so avoid a copy

@@ -1,9 +1,13 @@
 """Tests the redelivery of blocking pops on an in-process cluster. A is the first leader."""
 
+from dataclasses import replace
+
 import msgpack
 import pytest
 
-from kvnode.node.service.receipts import HOLD_MS, SCAN_MS
+from kvnode.log.space import UNLIMITED
+from kvnode.node.disk_health import COPIES_SHARE
+from kvnode.node.service.receipts import HOLD_MS, SCAN_MS, WORKER_PATIENCE_MS
 from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.failovers import any_fault
 from tests.unit.node.secured import log_in, secured
@@ -353,13 +357,116 @@ def test_maxmemory_refuses_neither_a_receipt_nor_a_return():
     assert queue(cluster) == "abc"
 
 
-def test_a_full_disk_refuses_neither_a_receipt_nor_a_return():
-    cluster = with_jobs()
+LOW_DISK = replace(UNLIMITED, free=COPIES_SHARE * 25_000, margin=COPIES_SHARE * 25_000)
+
+
+def fill_disks(cluster, space=LOW_DISK):
     cluster.fill_disk("A", "B", "C", reserve=100)
     for node in "CBA":
+        cluster.hosts[node].post("on_space", space)
         cluster.hosts[node].post("on_disk_full", "No space left on device")
     cluster.run(300)
     assert ask(cluster, "SET k v").startswith("-MISCONF")
+
+
+def exceed_maxmemory(cluster):
+    ask(cluster, "CONFIG SET maxmemory 1")
+
+
+@any_node
+def test_receipts_use_only_a_share_of_the_margin_between_two_checkpoints(node):
+    cluster = led_by("A")
+    ask(cluster, [b"RPUSH", b"queue:q", *[b"x" * 10_000] * 5])
+    fill_disks(cluster)
+    worker = cluster.client(node).send(*["BLPOP queue:q 0"] * 5)
+    cluster.run(500)
+    assert (len(worker.take()), ask(cluster, "LLEN queue:q")) == (2, 3)
+    for host in cluster.hosts.values():
+        host.post("on_space", replace(LOW_DISK, seq=1))
+    cluster.run(500)
+    assert len(worker.take()) == 2
+    assert ask(cluster, "DEL queue:q") == 1
+
+
+def test_a_protected_pop_leaves_the_reserve_of_a_completely_full_disk_to_deletions():
+    cluster = with_jobs()
+    fill_disks(cluster, replace(LOW_DISK, free=0))
+    worker = cluster.client("A").send("BLPOP queue:q 0")
+    cluster.run(500)
+    assert (worker.take(), ask(cluster, "LPOP queue:q")) == ([], b"a")
+    cluster.free_disk("A", "B", "C")
+    for node in "CBA":
+        cluster.hosts[node].post("on_disk_room")
+    cluster.run(2_000)
+    assert worker.take() == [[b"queue:q", b"b"]]
+
+
+@any_node
+@pytest.mark.parametrize("run_out", [fill_disks, exceed_maxmemory])
+@pytest.mark.parametrize(
+    "record", [["HSET unacked 1 a"], ["MULTI", "HSET unacked 1 a", "EXEC"]], ids=["plain", "multi"]
+)
+def test_a_job_returns_if_there_is_no_space_to_record_it(node, run_out, record):
+    cluster = with_jobs()
+    run_out(cluster)
+    recorder = cluster.client(node)
+    assert ask(cluster, "BLPOP queue:q 0", node) == [b"queue:q", b"a"]
+    assert [recorder.ask(command) for command in record][-1].startswith(("-MISCONF", "-OOM", "-EXECABORT"))
+    cluster.run(RETURN_MS)
+    assert queue(cluster) == "abc"
+
+
+def test_producers_that_lack_space_do_not_keep_a_queue_from_shrinking():
+    cluster = with_jobs()
+    exceed_maxmemory(cluster)
+    producer = cluster.client("B")
+    assert producer.ask("RPUSH queue:q d").startswith("-OOM")
+    assert ask(cluster, "BLPOP queue:q 0", "B") == [b"queue:q", b"a"]
+    cluster.run(10)
+    for client in (producer, cluster.client("B")):
+        assert client.ask("RPUSH queue:q d").startswith("-OOM")
+    cluster.run(RETURN_MS)
+    assert queue(cluster) == "bc"
+
+
+@any_node
+@pytest.mark.parametrize(("command", "reply"), [("INCR done", 1), ("LLEN other", 0)])
+def test_a_worker_with_a_job_waits_through_a_minute_without_a_quorum(node, command, reply):
+    cluster = with_jobs(close_when_unavailable=1)
+    worker, other, others = cluster.client(node), cluster.client(node), sorted(set("ABC") - {node})
+    worker.ask("BLPOP queue:q 0")
+    cluster.crash(*others)
+    worker.send(command), other.send("GET k")
+    cluster.run(60_000)
+    assert (other.is_closed, worker.is_closed) == (True, False)
+    cluster.start(*others)
+    cluster.run(3_000)
+    assert worker.take() == [reply]
+
+
+@pytest.mark.parametrize(
+    ("closes", "library", "command", "wait_ms"),
+    [
+        (1, "rq", "GET k", TIMEOUT_MS + WORKER_PATIENCE_MS),
+        (1, "rq", "BLPOP queue:q 0", TIMEOUT_MS + 1_000),
+        (1, "kvclient", "GET k", TIMEOUT_MS),
+        (0, "rq", "GET k", TIMEOUT_MS),
+    ],
+)
+def test_a_worker_does_not_stay_at_an_isolated_node(closes, library, command, wait_ms):
+    cluster = with_jobs(close_when_unavailable=closes)
+    worker = cluster.client("B")
+    worker.ask(f"CLIENT SETINFO LIB-NAME {library}")
+    worker.ask("BLPOP queue:q 0")
+    cluster.crash("A", "C")
+    worker.send(command)
+    cluster.run(wait_ms + 100)
+    assert worker.is_closed or worker.take()[0].startswith("-CLUSTERDOWN")
+
+
+def test_a_full_disk_refuses_neither_a_receipt_nor_a_return():
+    cluster = with_jobs()
+    fill_disks(cluster)
     cluster.hold("A>B A>C")
     client = cluster.client("A").send("BLPOP queue:q 0")
     cluster.settle()
