@@ -127,7 +127,7 @@ class Config:
     )
     subscription_bytes_max: int = _setting(
         64 * MIB,
-        "total size of a node's distinct channels and patterns, counting 32 bytes extra for each",
+        "total size of a node's distinct channels and patterns",
         KIB,
         16 * 1024 * MIB,
     )

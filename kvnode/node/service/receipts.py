@@ -29,7 +29,7 @@ HOLD_MS: Final = 1_000
 """The time after a reply in which the worker can record its job, before the pop is confirmed."""
 CONFIRM_MS_MIN: Final = 200
 """A shorter timeout could end a confirmation before the sweep that starts it."""
-WORKER_PATIENCE_MS: Final = 120_000
+WORKER_PATIENCE_MS: Final = 120_000.0
 """With `close_when_unavailable`, the commands of a connection that has received a job wait this much longer. An RQ
 worker exits if its connection closes while it has a job."""
 SCAN_MS: Final = 5_000
