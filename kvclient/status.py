@@ -84,7 +84,7 @@ def details(members: Sequence[Fields], main: Fields) -> list[str]:
     for fields in members:
         if needed := int(fields.get("disk_bytes_needed", 0)):
             lines.append(f"{fields['node']} needs {size(needed)} more disk space.")
-    lines += usage_lines(main) + _memory_limit(members, main)
+    lines += usage_lines(main) + _memory_limit(members, main) + _redelivery(members)
     return lines + _restorable(main) + _clock_skew(members) + _versions(members)
 
 
@@ -99,6 +99,15 @@ def _memory_limit(members: Sequence[Fields], main: Fields) -> list[str]:
         each = ", ".join(f"{node} {size(limit) if limit else 'none'}" for node, limit in limits.items())
         lines.append(f"maxmemory differs between members, and only the leader's applies: {each}.")
     return lines
+
+
+def _redelivery(members: Sequence[Fields]) -> list[str]:
+    """Return a warning if a job's protection depends on the node at which its worker pops it."""
+    patterns = {fields["node"]: str(fields["redeliver_keys"]) for fields in members if "redeliver_keys" in fields}
+    if len(set(patterns.values())) <= 1:
+        return []
+    each = ", ".join(f"{node} '{text}'" for node, text in patterns.items())
+    return [f"redeliver_keys differs between members, and each applies its own to its clients: {each}."]
 
 
 def _restorable(fields: Fields) -> list[str]:

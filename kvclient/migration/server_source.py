@@ -46,6 +46,7 @@ ASSUMED_ELEMENT_BYTES = 1000
 """The size of an element when sizes are guessed."""
 MGET_KEYS = 1000
 DATABASES_MAX = 10_000
+RECEIPTS = b"kvnode:receipts"
 FIELD_EXPIRY = "some of its fields have an expiry time, which cannot be copied; remove those with HPERSIST"
 
 Unread = Callable[[bytes, str | None], None]
@@ -113,6 +114,11 @@ class ServerSource:
                     if b":kvclient-" in b"".join(keys) and any(map(is_temporary, keys)):
                         report.warn(f"{self.server.name} holds temporary keys of an interrupted copy; they are skipped")
                         keys = [key for key in keys if not is_temporary(key)]
+                    if self.server.is_kvnode and RECEIPTS in keys:
+                        report.warn(
+                            f"database {db} of {self.server.name} has popped jobs in {RECEIPTS.decode()}, which only "
+                            "kvnode puts back into their queues. Stop the workers, wait 10 s and repeat the command"
+                        )
                     yield from self.fetch(db, keys, unread)
             except Uncopyable as error:
                 raise MigrationError(f"cannot list the keys of database {db}, because {error}") from None

@@ -186,6 +186,7 @@ class NodeStatus:
         yield "memory_bytes", info.resident_bytes()
         yield "dataset_bytes", self._applier.keyspace.memory
         yield "maxmemory_bytes", self.config.maxmemory
+        yield "redeliver_keys", self.config.redeliver_keys
         yield "members", info.members(self.config)
         yield "catch_up_entries_received", self._catch_up.entries_received
         yield "catch_up_bytes_received", self._catch_up.bytes_received

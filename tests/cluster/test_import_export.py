@@ -141,6 +141,12 @@ def test_hash_field_expiry_is_not_dropped_silently(cluster, tmp_path):
     assert clients(cluster)().execute_command("KEYS", "*") == [b"plain"]
 
 
+def test_an_export_warns_of_popped_jobs_that_redis_would_not_return(cluster, source):
+    clients(cluster)().execute_command("HSET", "kvnode:receipts", "id", "job")
+    code, _, errors = kvclient("export", source.url, *nodes(cluster))
+    assert (code, "has popped jobs in kvnode:receipts" in errors) == (0, True)
+
+
 def test_one_database_can_be_chosen(cluster, source):
     for db in (0, 1):
         source.client(db).execute_command("SET", "k", db)

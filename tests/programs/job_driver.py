@@ -13,11 +13,11 @@ from redis import Redis, Sentinel
 ROLE, NODES = sys.argv[1], json.loads(sys.argv[2])
 
 
-def connect() -> Redis:
+def connect(**options: object) -> Redis:
     """Neither of these clients retries a command, unlike one made by `Redis()`."""
     if len(NODES) == 1:
-        return Redis.from_url("redis://{}:{}".format(*NODES[0]))
-    return Sentinel(NODES).master_for("mymaster")
+        return Redis.from_url("redis://{}:{}".format(*NODES[0]), **options)
+    return Sentinel(NODES).master_for("mymaster", **options)
 
 
 def report(line: str) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from job_driver import ROLE, connect, produce
 from rq import Queue, Retry, Worker
 
-queue = Queue(connection=connect())
+# The short worker_ttl below makes an idle worker look for abandoned jobs sooner. The socket keeps RQ's default timeout.
+queue = Queue(connection=connect(socket_timeout=415))
 
 if ROLE == "produce":
     # A worker that loses its connection after it has started a job leaves it behind. RQ retries such a job on request.

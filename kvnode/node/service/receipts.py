@@ -34,10 +34,22 @@ WORKER_PATIENCE_MS: Final = 120_000.0
 worker exits if its connection closes while it has a job."""
 SCAN_MS: Final = 5_000
 """The leader returns the receipts that it finds in two scans in a row."""
+SENDING_MS_MAX: Final = 2_000
+"""How long a confirmation waits for a large reply to leave the node. With a longer wait, the leader would return the
+job, and a worker on a slow network would get it again and again."""
 SCANNED_MAX: Final = 50_000
 """The receipts of one database that a scan examines. There is about one for each worker connection."""
 IDS_AT_ONCE: Final = WORDS_AT_ONCE - 2
 """A wider HDEL would be refused on a full disk."""
+
+
+class Delivery:
+    """A pop whose reply was written at `first_ms`. `replied_ms` moves on while that reply has not left the node."""
+
+    def __init__(self, session: Session, now_ms: float) -> None:
+        self.session = session
+        self.database = session.database
+        self.first_ms = self.replied_ms = now_ms
 
 
 class Receipts:
@@ -48,7 +60,7 @@ class Receipts:
         self._prefix = b"%b-%x-" % (sessions.config.id.encode(), nonce)
         self._last_number = 0
         self._setting, self._patterns = "", PatternSet(())
-        self._delivered: dict[bytes, tuple[float, int]] = {}  # the time of the reply and the database, oldest first
+        self._delivered: dict[bytes, Delivery] = {}  # by receipt id, oldest first
         self._seen: dict[int, set[bytes]] = {}  # the ids that the last scan found, by database
         self._scan_due_ms = 0.0
         self._warned: set[str] = set()
@@ -62,15 +74,13 @@ class Receipts:
     # At the client's node
 
     def protects(self, wait: Wait) -> bool:
-        """Whether a blocking command is a pop that names a matching key. A rotation removes nothing from its list."""
+        """Whether a blocking command may pop from a matching key. A rotation removes nothing from its list."""
         setting = self._sessions.config.redeliver_keys
         if setting != self._setting:
             self._setting, self._patterns = setting, PatternSet(key_patterns(setting))
         first = wait.demands[0] if wait.demands else None
         if not setting or not isinstance(first, AnyElement) or wait.destination == first.key:
             return False
-        if wait.destination is not None and self._patterns.matches(wait.destination):
-            return True
         return any(self._patterns.matches(demand.key) for demand in wait.demands)
 
     def new_id(self) -> bytes:
@@ -83,14 +93,14 @@ class Receipts:
     def wrap(self, session: Session, pop: Command, receipt_id: bytes) -> Command:
         """Return the pop that leaves a receipt. It also confirms the connection's last pop, which saves a commit."""
         delivered = self._delivered.get(session.receipt_id)
-        if delivered is None or delivered[1] != session.database:
+        if delivered is None or delivered.database != session.database:
             session.receipt_id = b""
         return protected(pop, receipt_id, session.receipt_id)
 
     def on_delivered(self, session: Session, receipt_id: bytes) -> None:
         """Note that a pop's reply is being written to an open connection."""
         self._delivered.pop(session.receipt_id, None)
-        self._delivered[receipt_id] = self._now_ms, session.database
+        self._delivered[receipt_id] = Delivery(session, self._now_ms)
         # Safety: A pop that is already queued does not show that the client has received this reply.
         session.receipt_id = b"" if session.batches or session.unchecked else receipt_id
         if session.closes_when_unavailable and not session.wants_errors:
@@ -102,7 +112,7 @@ class Receipts:
         Only its first such error counts, and only for pops after it was opened. Producers that keep trying would
         otherwise repeat every job, and the queue could never shrink."""
         since_ms = started_ms - self._sessions.extended_ms
-        self._delivered = {id: each for id, each in self._delivered.items() if each[0] < since_ms}
+        self._delivered = {id: each for id, each in self._delivered.items() if each.replied_ms < since_ms}
 
     def sweep(self) -> None:
         # Safety: A node that is shutting down may have turned away the connection on which the worker records its job.
@@ -119,11 +129,20 @@ class Receipts:
         until_ms = self._now_ms - min(HOLD_MS, timeout_ms / 4)
         due: dict[int, list[bytes]] = {}
         oldest_ms = until_ms
-        for receipt_id, (replied_ms, database) in self._delivered.items():
-            if replied_ms > until_ms:
+        unsent: list[bytes] = []
+        for receipt_id, delivery in self._delivered.items():
+            if delivery.replied_ms > until_ms:
                 break
-            oldest_ms = min(oldest_ms, replied_ms)
-            due.setdefault(database, []).append(receipt_id)
+            if self._is_unsent(delivery):
+                unsent.append(receipt_id)
+            else:
+                oldest_ms = min(oldest_ms, delivery.replied_ms)
+                due.setdefault(delivery.database, []).append(receipt_id)
+        for receipt_id in unsent:
+            delivery = self._delivered.pop(receipt_id)
+            if not delivery.session.is_gone:
+                delivery.replied_ms = self._now_ms
+                self._delivered[receipt_id] = delivery
         for database, ids in due.items():
             for receipt_id in ids:
                 del self._delivered[receipt_id]
@@ -131,6 +150,11 @@ class Receipts:
             probe = self._attempt(database, [[b"EXISTS", RECEIPTS]], oldest_ms + timeout_ms - self._now_ms)
             probe.on_done = partial(self._delete, commands, oldest_ms + timeout_ms)
             self._sessions.take_attempt(probe)
+
+    def _is_unsent(self, delivery: Delivery) -> bool:
+        """Safety: A reply that is still in this node's memory is lost with the node or with its connection."""
+        session = delivery.session
+        return session.is_backed_up and (session.is_gone or self._now_ms - delivery.first_ms < SENDING_MS_MAX)
 
     def _delete(self, commands: list[Command], end_ms: float, probe: Attempt) -> None:
         """Safety: A read must have shown that there is still a quorum. A leader that has lost it would log the

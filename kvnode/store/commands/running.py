@@ -166,6 +166,7 @@ def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
             _check_overshoot(store, spec)
             check_collection_changes(store, spec)
             yield
+    check_collection_changes(store, spec)
     _check_overshoot(store, spec)
     return slices.reply
 

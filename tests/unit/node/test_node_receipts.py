@@ -5,6 +5,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
+from kvclient.status import details
 from kvnode.log.space import UNLIMITED
 from kvnode.node.disk_health import COPIES_SHARE
 from kvnode.node.service.receipts import HOLD_MS, SCAN_MS, WORKER_PATIENCE_MS
@@ -298,6 +299,48 @@ def test_a_moved_element_that_has_left_its_destination_does_not_return():
     pop_and_crash(cluster, "RPUSH busy other", "BLMOVE queue:q busy LEFT RIGHT 0", "LREM busy 1 a")
     cluster.run(RETURN_MS)
     assert (queue(cluster), ask(cluster, "LLEN busy"), ask(cluster, "EXISTS kvnode:receipts")) == ("bc", 1, 0)
+
+
+@pytest.mark.parametrize("count", [10, 30_000])
+def test_a_pop_whose_receipt_exceeds_the_limit_on_changes_is_rolled_back(count):
+    cluster = led_by("A", batch_bytes_max=100_000)
+    ask(cluster, [b"RPUSH", b"queue:q", *[b"x" * (300_000 // count)] * count])
+    assert ask(cluster, "CONFIG SET transaction_bytes_max 200000") == b"OK"
+    assert "raise transaction_bytes_max" in ask(cluster, f"BLMPOP 0 1 queue:q LEFT COUNT {count}")
+    assert (ask(cluster, "LLEN queue:q"), ask(cluster, "EXISTS kvnode:receipts")) == (count, 0)
+
+
+def test_the_destination_of_a_move_does_not_protect_its_source():
+    cluster = led_by("A")
+    pop_and_crash(cluster, "RPUSH tokens t", "BLMOVE tokens queue:held LEFT RIGHT 0")
+    cluster.run(RETURN_MS)
+    assert (ask(cluster, "LLEN tokens"), ask(cluster, "LLEN queue:held")) == (0, 1)
+
+
+@pytest.mark.parametrize(("end", "left"), [("crash", "abc"), ("close", "abc"), ("read", "bc"), ("read slowly", "bc")])
+def test_a_pop_is_not_confirmed_while_its_reply_is_still_in_the_node(end, left):
+    cluster = with_jobs()
+    client = cluster.client("B")
+    client.ask("BLPOP queue:q 0")
+    cluster.hosts["B"].post("on_client_backed_up", client.id, True)
+    cluster.run(1.5 * HOLD_MS)
+    if end == "crash":
+        cluster.crash("B")
+    elif end == "close":
+        client.close()
+    elif end == "read":
+        cluster.hosts["B"].post("on_client_backed_up", client.id, False)
+    cluster.run(RETURN_MS)
+    assert queue(cluster) == left
+
+
+def test_status_reports_patterns_that_differ_between_members():
+    cluster = led_by("A")
+    ask(cluster, "CONFIG SET redeliver_keys jobs:*", "B")
+    members = [dict(cluster[id].status._consensus()) for id in "AB"]
+    (line,) = [line for line in details(members, members[0]) if "redeliver_keys" in line]
+    assert line.endswith("huey.redis.*', B 'jobs:*'.")
+    assert not any("redeliver_keys" in line for line in details(members[:1], members[0]))
 
 
 def test_a_member_that_was_added_again_keeps_its_new_score():
