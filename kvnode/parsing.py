@@ -139,6 +139,10 @@ def parse_key_patterns(value: object) -> str:
     else:
         raise ValueError(f"{value!r} is not a list of patterns, such as 'queue:* jobs'")
     text = re.sub(r"[\x00-\x1f\x7f]", _escaped, " ".join(filter(None, patterns)))
+    if re.search(r"""^\[\s*["']""", text):
+        raise ValueError(f"{value!r} looks like an array; separate the patterns with spaces, such as 'queue:* jobs'")
+    if re.search(r"(?<!\\)\\x(?![0-9a-fA-F]{2})", text):
+        raise ValueError(f"{value!r} has a \\x that is not followed by two hexadecimal digits")
     if len(text) > KEY_PATTERNS_CHARS_MAX:
         raise ValueError(f"the patterns are too long ({len(text)} characters, the limit is {KEY_PATTERNS_CHARS_MAX})")
     return text

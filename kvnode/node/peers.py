@@ -17,7 +17,7 @@ from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import ReadRecords
 from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts, ReplyPart
-from kvnode.node.links import Link, Links, Message
+from kvnode.node.links import LARGE_FRAME_BYTES, Link, Links, Message
 from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
 from kvnode.node.wire import CONTROL, DATA, RECORDS
@@ -128,6 +128,8 @@ class Peers:
     def _send_replies(self, link: Link, replies: ForwardReplies) -> None:
         """Send the replies, in several messages if necessary to stay below the receiver's frame size limit."""
         data = wire.encode(replies)
+        if len(data) > LARGE_FRAME_BYTES:
+            self.links.on_large_frame()
         half = len(replies.outcomes) // 2
         if half and len(data) > REPLIES_BYTES_MAX:
             self._send_replies(link, ForwardReplies(replies.outcomes[:half]))
@@ -141,6 +143,7 @@ class Peers:
         request_id, done, data, last_write_seq = outcome
         writes = self._turn.outputs.link_writes
         for at in range(0, len(data), REPLY_PART_BYTES):
+            self.links.on_large_frame()
             writes.append((link.id, wire.encode(ReplyPart(request_id, data[at : at + REPLY_PART_BYTES]))))
         writes.append((link.id, wire.encode(ForwardReplies([[request_id, done, b"", last_write_seq]]))))
 
@@ -151,6 +154,8 @@ class Peers:
             return
         raw = self._tail.read(append.prev_seq, append.last_seq)
         if raw is not None and not queue:
+            if len(raw) > LARGE_FRAME_BYTES:
+                self.links.on_large_frame()
             self._turn.outputs.link_writes.append((link.id, wire.encode_append(append, raw)))
             return
         if queue and queue[-1].append.last_seq != append.prev_seq:

@@ -219,6 +219,14 @@ def test_key_patterns_are_read_as_people_write_them(tmp_path: Path, line: str) -
     assert load({}, {}, file).redeliver_keys == r"*\x06* jobs"
 
 
+@pytest.mark.parametrize(
+    ("text", "cause"), [('["a","b"]', "looks like an array"), (r"*\x6*", "two hexadecimal digits")]
+)
+def test_key_patterns_that_cannot_be_meant_are_refused(text: str, cause: str) -> None:
+    with pytest.raises(ConfigError, match=cause):
+        load({"id": "A", "redeliver_keys": text}, {})
+
+
 def test_access_files_are_relative_to_the_config_file_that_names_them(tmp_path: Path) -> None:
     file = write(tmp_path / "kvnode.toml", 'id = "A"\nacl_file = "users.acl"\n')
     config = load({"password_file": "password"}, {}, file)

@@ -16,6 +16,7 @@ from kvnode.latencies import Latencies
 from kvnode.log.record import encode as encode_record
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.forwarding.outcomes import OpenOutcomes
+from kvnode.node.links import LARGE_FRAME_BYTES
 from kvnode.node.sessions.session import CommitWaiters, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.turn import Turn
@@ -136,6 +137,8 @@ class Batches:
         waiters.last_seq = raft.index.last_seq + len(evaluation.effects)
         waiters.term = raft.term
         waiters.proposed_ms = self._turn.now_ms
+        if evaluation.bytes > LARGE_FRAME_BYTES:
+            evaluation.pulse()
         entries = evaluation.mark_logged(waiters.last_seq)
         previous, time_ms = raft.index.last_checksum, self._time.timestamp()
         record = encode_record(previous, first_seq, raft.term, time_ms, raft.commit_seq, entries, self.outcomes.take())

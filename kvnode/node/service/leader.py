@@ -312,6 +312,7 @@ class LeaderService:
             if not turn.has_time():
                 return
             turn.budget -= SLICE_COST
+            evaluation.pulse()  # A slice may join a reply or a receipt of many megabytes.
             try:
                 next(self.large_write)
             except StopIteration as stop:

@@ -129,7 +129,9 @@ def return_elements(store: Evaluation, args: list[bytes]) -> Reply:
     stored = HASH.read(store.lookup(RECEIPTS)).get(args[1])
     if stored is None or store.keyspace.is_expired(RECEIPTS):
         return 0
+    store.pulse()  # One receipt may hold a whole backlog.
     verb, key, destination, items = _parse(store, stored)
+    store.pulse()
     if verb == "ZADD":
         count = _return_members(store, key, items)
     else:

@@ -263,6 +263,20 @@ def test_the_pulse_thread_covers_a_follower_that_gets_a_large_record(script: byt
     assert cluster["B"].long_turns._timed_turn > 0
 
 
+@pytest.mark.parametrize(
+    "command", ["BLMPOP 0 1 queue:q LEFT COUNT 2", "LPOP queue:q 2", "XREADGROUP GROUP g c STREAMS s >"]
+)
+def test_the_pulse_thread_covers_a_leader_that_sends_a_large_record_or_reply(command: str) -> None:
+    cluster, value = led_by("A"), b"x" * 600_000
+    cluster.client("A").send("XGROUP CREATE s g 0 MKSTREAM")
+    for _ in range(2):
+        cluster.client("A").send([b"RPUSH", b"queue:q", value], [b"XADD", b"s", b"*", b"f", value])
+        cluster.run(100)
+    before = cluster["A"].present.number
+    cluster.client("B").ask(command)
+    assert cluster["A"].long_turns._timed_turn > before
+
+
 def test_a_request_gets_only_the_time_that_the_leader_was_busy() -> None:
     cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "B", wire.DATA])
