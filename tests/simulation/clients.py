@@ -5,7 +5,7 @@ Every written value is unique, so verdict.py can locate each reply in the log.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, NamedTuple
@@ -77,6 +77,22 @@ class Request:
 def answer_ms(commands: Iterable[list[bytes]]) -> float:
     """How long the last of them takes at most. A WAIT has time of its own from when its turn comes."""
     return ANSWER_MS_MAX * (1 + any(command[0][:5].upper() == b"WAIT" for command in commands))
+
+
+def after_timeout(connection: Connection, ms: float, check: Callable[..., None], *arguments: object) -> None:
+    """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines for long commands."""
+    host: Host = connection.ends[1]
+    node = host.node
+    before_ms = node.sessions.extended_ms if node else 0.0
+
+    def on_time() -> None:
+        more_ms = node.sessions.extended_ms - before_ms if node else 0.0
+        if more_ms > 0:
+            after_timeout(connection, more_ms * (1 + host.world.options.clock_drift), check, *arguments)
+        else:
+            check(*arguments)
+
+    host.world.after(ms, on_time)
 
 
 def some_node(hosts: Sequence[Host], random: Random) -> Host | None:
@@ -229,7 +245,7 @@ class Client:
             data += hiredis.pack_command(tuple(command))
         self.network.write(connection, 0, data)
         answer_ms_max = answer_ms(request.command for request in self.pending)
-        self.world.after(answer_ms_max, self._check_answered, connection, self.pending[-1])
+        after_timeout(connection, answer_ms_max, self._check_answered, connection, self.pending[-1])
 
     def _check_answered(self, connection: Connection, request: Request) -> None:
         """No command hangs: a node that lives answers in time, be it with an error."""

@@ -11,7 +11,7 @@ from kvnode.node.sessions.gate import changes_user
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Asked, Conversation, Unexpected
 from tests.simulation.checks import Checks
-from tests.simulation.clients import ANSWER_MS_MAX, answer_ms, some_node
+from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, answer_ms, some_node
 from tests.simulation.host import KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX, Host
 from tests.simulation.network import Connection, Network
 from tests.simulation.world import Violation, World
@@ -89,13 +89,13 @@ class Fuzzer:
             self._say(connection)
         chance = random.random()
         if talk.is_over:
-            self.world.after(self._answer_ms(), self._check_closed, connection)
+            after_timeout(connection, self._answer_ms(), self._check_closed, connection)
         elif chance < 0.02:
             self._leave(connection)
         elif chance < 0.04:
             talk.leave()
             self.network.finish(connection, 0)
-            self.world.after(self._answer_ms(), self._check_closed, connection)
+            after_timeout(connection, self._answer_ms(), self._check_closed, connection)
         elif chance < 0.06:
             connection.ends[1].on_backed_up(connection, is_backed_up=True)
             self.world.after(random.random() * 500, connection.ends[1].on_backed_up, connection, False)
@@ -109,7 +109,7 @@ class Fuzzer:
         data, self._rest = data[:end], data[end:]
         self._talk.sent(data)
         self.network.write(connection, 0, data)
-        self.world.after(self._answer_ms(), self._check_answered, connection, self._talk.count)
+        after_timeout(connection, self._answer_ms(), self._check_answered, connection, self._talk.count)
 
     def _answer_ms(self) -> float:
         """The commands behind a blocking one, or behind AUTH, HELLO or RESET, get a new deadline when it ends."""

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import hiredis
 
 from tests.simulation.checks import Checks
-from tests.simulation.clients import ANSWER_MS_MAX, some_node
+from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, some_node
 from tests.simulation.host import Host
 from tests.simulation.model import Message, Model
 from tests.simulation.network import Connection, Network
@@ -105,7 +105,7 @@ class Subscriber:
         assert self.connection is not None
         self.pending, self._sent_at_seq = command, self.checks.committed_seq
         self.network.write(self.connection, 0, hiredis.pack_command(tuple(command)))
-        self.world.after(ANSWER_MS_MAX, self._check_answered, self.connection, command)
+        after_timeout(self.connection, ANSWER_MS_MAX, self._check_answered, self.connection, command)
 
     def _check_answered(self, connection: Connection, command: list[bytes]) -> None:
         """A first subscription waits for as long as its node cannot catch up with a leader."""

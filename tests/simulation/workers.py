@@ -13,7 +13,7 @@ from typing import Any
 import hiredis
 
 from tests.simulation.checks import Checks
-from tests.simulation.clients import ANSWER_MS_MAX, some_node
+from tests.simulation.clients import ANSWER_MS_MAX, after_timeout, some_node
 from tests.simulation.host import Host
 from tests.simulation.network import Connection, Network
 from tests.simulation.queue_commands import Command
@@ -321,9 +321,9 @@ class Worker:
 
     def _expect_reply(self) -> None:
         """A blocking command may start an attempt just before its timeout, and XREAD needs two to resolve `$`."""
-        if self.pending and (call := self.pending[0]).timeout_ms != 0:
+        if self.connection is not None and self.pending and (call := self.pending[0]).timeout_ms != 0:
             wait_ms = ANSWER_MS_MAX if call.timeout_ms is None else 2 * (call.timeout_ms + ANSWER_MS_MAX)
-            self.world.after(wait_ms, self._check_answered, call)
+            after_timeout(self.connection, wait_ms, self._check_answered, call)
 
     def _check_answered(self, call: Call) -> None:
         connection = self.connection
