@@ -167,6 +167,7 @@ class LoadingClient(Host):
             and session.queue is None
             and not session.wants_errors
             and must_wait(command)
+            and session.permissions.check(resolve(command), command) is None  # A denial need not wait for the node.
         )
 
     def _keep_for_node(self, commands: list[Command], size: int) -> None:
