@@ -317,7 +317,7 @@ class ClientPort:
                 if b"HELLO" not in link.recv(1000):
                     link.sendall(b"-ERR Protocol error\r\n")
                     continue
-                link.sendall(b"%0\r\n")
+                link.sendall(b"%0\r\n+OK\r\n")
                 assert b"INFO" in link.recv(1000)
                 link.sendall(self._info)
 

@@ -24,7 +24,7 @@ def server(info: bytes) -> Iterator[int]:
     def serve() -> None:
         link, _ = listener.accept()
         with link:
-            for reply in (b"%0\r\n", b"$%d\r\n%b\r\n" % (len(info), info)):
+            for reply in (b"%0\r\n+OK\r\n", b"$%d\r\n%b\r\n" % (len(info), info)):
                 link.recv(1000)
                 link.sendall(reply)
             link.recv(1)

@@ -164,6 +164,7 @@ class FakeHub:
 
     def __init__(self) -> None:
         self.machine = SimpleNamespace(channels=("records",))
+        self.node = None
         self.links: dict[int, Any] = {}
         self.tls_guard = TlsGuard(asyncio.get_running_loop(), None)
         self.pending_handshakes: dict[int, Any] = {}
