@@ -13,8 +13,8 @@ from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 
-EFFECT_SURCHARGE_BYTES: Final = 8
-"""Each effect counts this much more, so that a record of tiny effects stays within the number that peers accept."""
+EFFECTS_MAX: Final = 3_000_000
+"""Keeps a record within the number of entries that peers accept. The default `transaction_bytes_max` allows fewer."""
 
 
 def _select(store: Evaluation, args: list[bytes]) -> Reply:
@@ -119,19 +119,18 @@ def _all_or_nothing(store: Evaluation, slices: Reading) -> Reading:
 
 def _check_changes(store: Evaluation) -> None:
     """Safety: The effects of a transaction or script must fit in one record."""
-    if _has_changed_too_much(store):
+    if len(store.effects) > EFFECTS_MAX:
+        raise CommandAborted(f"ERR the command, transaction or script makes more than {EFFECTS_MAX} changes")
+    if store.bytes > store.limits.transaction_bytes_max:
         limit = f"the limit is {store.limits.transaction_bytes_max} bytes"
         text = f"ERR the command, transaction or script writes too much data ({limit})"
         raise CommandAborted(over_limit(text, "transaction_bytes_max"))
 
 
-def _has_changed_too_much(store: Evaluation) -> bool:
-    return store.bytes + EFFECT_SURCHARGE_BYTES * len(store.effects) > store.limits.transaction_bytes_max
-
-
 def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
     """Safety: A request on a collection can have many effects that repeat the key. They must fit in one record."""
-    if _has_changed_too_much(store) and spec.group in ("list", "set", "sorted-set", "stream"):
+    is_too_large = store.bytes > store.limits.transaction_bytes_max or len(store.effects) > EFFECTS_MAX
+    if is_too_large and spec.group in ("list", "set", "sorted-set", "stream"):
         _check_changes(store)
 
 

@@ -9,7 +9,7 @@ import pytest
 from kvnode.log.record import encode
 from kvnode.node.record_validation import ENTRIES_MAX
 from kvnode.settings import SETTINGS
-from kvnode.store.commands.running import EFFECT_SURCHARGE_BYTES
+from kvnode.store.commands.running import EFFECTS_MAX
 from kvnode.store.evaluation import EFFECT_BYTES
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -92,8 +92,18 @@ def test_empty_elements_count_toward_the_size_of_a_transaction() -> None:
 
 
 def test_peers_accept_the_number_of_effects_in_the_largest_transaction() -> None:
-    batch_bytes, total_bytes = (
-        SETTINGS[name].metadata["maximum"] for name in ("batch_bytes_max", "transaction_bytes_max")
-    )
-    earlier = batch_bytes // EFFECT_BYTES * 3 // 2  # Every two effects of earlier commands may have a TX around them.
-    assert earlier + (total_bytes - batch_bytes) // (EFFECT_BYTES + EFFECT_SURCHARGE_BYTES) < ENTRIES_MAX
+    # Every two effects of the batch's earlier commands may have a TX around them.
+    wrappers = SETTINGS["batch_bytes_max"].metadata["maximum"] // EFFECT_BYTES // 2
+    assert EFFECTS_MAX + wrappers < ENTRIES_MAX
+
+
+def test_the_default_size_of_a_transaction_is_reached_before_its_number_of_effects() -> None:
+    assert SETTINGS["transaction_bytes_max"].default // EFFECT_BYTES < EFFECTS_MAX
+
+
+def test_a_script_may_write_up_to_the_limit() -> None:
+    cluster = led_by("A", "A", **SMALL, transaction_bytes_max=100 * (EFFECT_BYTES + len("kv")))
+    fill = [b"EVAL", b"for i = 1, ARGV[1] do redis.call('SET', 'k', 'v') end return 1", b"0"]
+    client = cluster.client("A")
+    assert client.ask([*fill, b"100"]) == 1
+    assert "writes too much data" in client.ask([*fill, b"101"])
