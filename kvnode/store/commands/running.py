@@ -129,8 +129,7 @@ def _check_changes(store: Evaluation) -> None:
 
 def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
     """Safety: A request on a collection can have many effects that repeat the key. They must fit in one record."""
-    is_too_large = store.bytes > store.limits.transaction_bytes_max or len(store.effects) > EFFECTS_MAX
-    if is_too_large and spec.group in ("list", "set", "sorted-set", "stream"):
+    if spec.group in ("list", "set", "sorted-set", "stream"):
         _check_changes(store)
 
 

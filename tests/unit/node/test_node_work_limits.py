@@ -6,11 +6,15 @@ from typing import Any
 
 import pytest
 
+from kvnode import versions
 from kvnode.log.record import encode
 from kvnode.node.record_validation import ENTRIES_MAX
+from kvnode.reply import CommandAborted
 from kvnode.settings import SETTINGS
-from kvnode.store.commands.running import EFFECTS_MAX
+from kvnode.store.commands.running import EFFECTS_MAX, check_collection_changes
+from kvnode.store.commands.table import resolve
 from kvnode.store.evaluation import EFFECT_BYTES
+from tests.support.leader import Leader
 from tests.support.small_cluster import Client, Cluster, led_by
 
 Requests = list[str | list[bytes]]
@@ -95,6 +99,16 @@ def test_peers_accept_the_number_of_effects_in_the_largest_transaction() -> None
     # Every two effects of the batch's earlier commands may have a TX around them.
     wrappers = SETTINGS["batch_bytes_max"].metadata["maximum"] // EFFECT_BYTES // 2
     assert EFFECTS_MAX + wrappers < ENTRIES_MAX
+
+
+def test_a_write_is_aborted_when_its_batch_has_too_many_effects() -> None:
+    leader, push = Leader(version=versions.COLLECTIONS), [b"RPUSH", b"l", b"x"]
+    leader.execute(*push)
+    leader.evaluation.effects += leader.evaluation.effects[-1:] * (EFFECTS_MAX - len(leader.evaluation.effects))
+    check_collection_changes(leader.evaluation, resolve(push))
+    leader.execute(*push)
+    with pytest.raises(CommandAborted, match="makes more than 3000000 changes"):
+        check_collection_changes(leader.evaluation, resolve(push))
 
 
 def test_the_default_size_of_a_transaction_is_reached_before_its_number_of_effects() -> None:
