@@ -116,7 +116,8 @@ class Clients:
         else:
             self.commands_received += len(commands)
             if len(commands) > 1 or session.pending_replies or session.batches:
-                session.pipelines = True
+                # kvclient sends its introduction together with HELLO, but may wait for each reply after that.
+                session.pipelines = session.pipelines or commands[-1] != INTRODUCTION
             size = len(data)
             self.bytes_received += size
             batch = RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms + session.patience_ms, size)

@@ -213,3 +213,16 @@ def test_forwarded_replies_are_cut_between_two_replies():
     kept = b"+OK\r\n$%d\r\n\r\n%b\r\n*2\r\n%%1\r\n:1\r\n_\r\n%b$-1\r\n*-1\r\n" % (len(error) + 2, error, error)
     assert replies_before_closing([[b"GET", b"k"]], [kept], True) is None
     assert replies_before_closing([[b"GET", b"k"]], [kept + error + b"+OK\r\n"], True) == [kept]
+
+
+@pytest.mark.parametrize(("second", "is_closed"), [(INTRODUCTION, True), ("PING", False)])
+def test_a_stopping_node_closes_kvclient_with_its_last_reply_and_keeps_serving_a_pipeline(second, is_closed):
+    cluster = led_by("A")
+    client = cluster.client("B")
+    client.send("HELLO 2", second)
+    cluster.run(10)
+    assert len(client.take()) == 2
+    client.send("SET k v")
+    cluster.hosts["B"].post("on_shutdown")
+    cluster.run(50)
+    assert outcome(client) == ([b"OK"], is_closed)
