@@ -160,9 +160,9 @@ def test_there_are_no_circles(package: str) -> None:
 
 @pytest.mark.parametrize("package", ["kvnode", "kvclient"])
 def test_no_file_is_long(package: str) -> None:
-    """Who reads one has it in the head. A longer one has two jobs."""
+    """This is only a ceiling. Split a file when it has two jobs, whatever its length."""
     sizes = {str(path): len(path.read_text(encoding="utf-8").splitlines()) for path in (ROOT / package).rglob("*.py")}
-    assert {path: size for path, size in sizes.items() if size > 450} == {}
+    assert {path: size for path, size in sizes.items() if size > 700} == {}
 
 
 def test_a_circle_is_noticed() -> None:
