@@ -138,7 +138,9 @@ def write_initial_checkpoint(
     place = directory / CHECKPOINTS
     make_directories(files, place)
     state = State(files, source, place / "restore", until_seq, report)
-    made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, state.entries())
+    # Safety: the new cluster chooses its own identity, so that two clusters from one backup refuse each other.
+    entries = (entry for entry in state.entries() if entry[0] != "IDENTITY")
+    made = write_checkpoint(files, directory, cluster_id, state.end, state.time_ms, entries)
     for name in files.listdir(place):
         if name.endswith(".tmp"):
             files.unlink(place / name)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import chain, takewhile
 from pathlib import Path
 
-from kvnode.log.checkpoint import StoredState
+from kvnode.log.checkpoint import PREAMBLE, StoredState
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 
@@ -32,6 +33,14 @@ class Source:
     has_log: bool
     state: StoredState | None
     records: Callable[[], Iterator[Record]]
+
+
+def identity_of(source: Source) -> str:
+    """Return the cluster identity in a source, or "" if it has none. Raises BadRecord or OSError."""
+    state = chain.from_iterable(source.state.blocks() if source.state else ())
+    preamble = takewhile(lambda entry: entry[0] in PREAMBLE, state)
+    entries = chain(preamble, chain.from_iterable(record.entries for record in source.records()))
+    return next((str(entry[1], "ascii", "replace") for entry in entries if entry[0] == "IDENTITY"), "")
 
 
 def latest(sources: Iterable[Source]) -> Source:

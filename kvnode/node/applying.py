@@ -99,6 +99,7 @@ class Applier:
         self.applied_seq = seq
         self.keyspace.apply((("FLUSHALL",), ("LEVEL", versions.CHECKPOINTS)))
         self.keyspace.flush_scripts()
+        self.keyspace.identity = ""
         return self.keyspace.apply
 
     def recover(self, record: Record) -> None:
@@ -162,7 +163,7 @@ class Applier:
         self.on_applied(record)
         if is_checkpoint(record):
             self.checkpoint_seq = record.last_seq
-        elif record.entries[0][0] in ("LEVEL", "VERSION"):
+        elif record.entries[0][0] in ("LEVEL", "VERSION", "IDENTITY"):
             self.keyspace.take(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
 
     def _next_effects(self, record: Record) -> Sequence[Entry]:

@@ -19,11 +19,12 @@ from kvnode.store.types.registry import TYPES
 
 
 class KeySpace(Contents):
-    """`level` is the cluster version."""
+    """`level` is the cluster version. `identity` is the cluster identity, or "" if none has been logged."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
         super().__init__(limits)
         self.level = 0
+        self.identity = ""
         self.on_script_flush: Callable[[], None] = lambda: None
 
     def raise_level(self, level: int) -> None:
@@ -128,6 +129,12 @@ def _level(keyspace: KeySpace, entry: Entry) -> None:
     keyspace.raise_level(level)
 
 
+def _identity(keyspace: KeySpace, entry: Entry) -> None:
+    """Safety: the first identity stays. A leader may log another one before it has applied the first."""
+    _, identity = entry
+    keyspace.identity = keyspace.identity or str(identity, "ascii", "replace")
+
+
 def _script_load(keyspace: KeySpace, entry: Entry) -> None:
     _, source = entry
     keyspace.put_script(sha_of(source), source)
@@ -157,6 +164,7 @@ MARKERS: Final[dict[str, Effect]] = {
     "CHECKPOINT": Effect(_nothing, level=versions.CHECKPOINTS),
     "LEVEL": Effect(_level, "level:int", level=1),
     "VERSION": Effect(_level, "version:int"),
+    "IDENTITY": Effect(_identity, "identity", level=versions.IDENTITIES),
 }
 """These change no key and are never part of a TX."""
 SCRIPT_EFFECTS: Final[dict[str, Effect]] = {

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import msgpack
 
+from kvnode import versions
 from kvnode.invariant import InvariantError
 from kvnode.store.database import DATABASES
 from kvnode.store.effects import Entry
@@ -39,16 +40,20 @@ TRIPLE_OVERHEAD_BYTES: Final = 260
 
 
 class Preamble:
-    """The changes to the state that belongs to no key: the cluster version and the loaded scripts."""
+    """The changes to the state that belongs to no key: the cluster version, its identity and the loaded scripts."""
 
     def __init__(self) -> None:
         self._level = 0
+        self._identity = b""
         self._scripts: set[bytes] = set()
         self._flushed_scripts = False
 
     def add(self, entry: Entry) -> None:
         if entry[0] == "VERSION":
             self._level = max(self._level, entry[1])
+        elif entry[0] == "IDENTITY":
+            self._level = max(self._level, versions.IDENTITIES)
+            self._identity = self._identity or entry[1]
         elif entry[0] == "SCRIPTLOAD":
             self._scripts.add(entry[1])
         else:
@@ -59,17 +64,21 @@ class Preamble:
         """Read the start of the previous checkpoint. Return the new preamble and that checkpoint's keys.
 
         Safety: below version 2 there is no preamble, because members compare checkpoint digests with release 0.2.0."""
-        level, scripts = self._level, set(self._scripts)
+        level, identity, scripts = self._level, self._identity, set(self._scripts)
         keys: Iterator[Entry] = iter(())
         for entry in before:
             if entry[0] == "VERSION":
                 level = max(level, entry[1])
+            elif entry[0] == "IDENTITY":
+                identity = entry[1]
             elif entry[0] != "SCRIPTLOAD":
                 keys = chain([entry], before)
                 break
             elif not self._flushed_scripts:
                 scripts.add(entry[1])
         preamble: list[Entry] = [("VERSION", level)] if level else []
+        if identity:
+            preamble.append(("IDENTITY", identity))
         preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]
         return preamble, keys
 
@@ -103,7 +112,7 @@ class Changes:
             elif verb == "FLUSHALL":
                 for number in range(DATABASES):
                     self._flush(number)
-            elif verb == "VERSION" or verb in SCRIPT_EFFECTS:
+            elif verb in ("VERSION", "IDENTITY") or verb in SCRIPT_EFFECTS:
                 self._preamble.add(entry)
             elif verb not in MARKERS and verb not in MESSAGE_EFFECTS:
                 raise InvariantError(f"cannot compact entry into a checkpoint: {entry!r:.200}")
