@@ -128,8 +128,12 @@ def check_ca(ca: Credential) -> None:
 
 
 def is_trusted(ca: Credential, trusted_pem: bytes) -> bool:
-    """Whether the certificate with which `ca` signs is among those in `trusted_pem`."""
-    return _signer(ca)[0] in _load(trusted_pem)
+    """Whether `trusted_pem` has an unexpired certificate with the subject and the key of `ca`."""
+    signer, now = _signer(ca)[0], datetime.now(UTC)
+    return any(
+        cert.subject == signer.subject and cert.public_key() == signer.public_key() and now < cert.not_valid_after_utc
+        for cert in _load(trusted_pem)
+    )
 
 
 def summarize(pem: bytes) -> list[Summary]:
@@ -183,14 +187,14 @@ def _sign(
 
 
 def _signer(ca: Credential) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
-    """Return the CA's key and the certificate that belongs to it. `ca.cert_pem` may also contain other CAs."""
+    """Return the CA's key and its certificate that expires last. `ca.cert_pem` may also contain other CAs."""
     try:
         key = serialization.load_pem_private_key(ca.key_pem, password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         raise CertificateError("the CA's key is not an unencrypted private key in PEM format") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise CertificateError("the CA's key is neither an ECDSA nor an RSA key")
-    for cert in _load(ca.cert_pem):
+    for cert in sorted(_load(ca.cert_pem), key=lambda each: each.not_valid_after_utc, reverse=True):
         if cert.public_key() == key.public_key():
             if not _is_ca(cert):
                 raise CertificateError("the certificate is not that of a CA")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from kvnode.certificates import create_ca, issue
 
@@ -36,6 +40,16 @@ class Authority:
         """The three TLS file settings of a member."""
         cert, key = self.member(id, **issue_options)
         return {"tls_cert_file": str(cert), "tls_key_file": str(key), "tls_ca_file": str(self.ca_file)}
+
+    def reissued(self, first_day, last_day) -> bytes:
+        """Another certificate with the CA's name and key. The days count from now."""
+        old = x509.load_pem_x509_certificate(self.credential.cert_pem)
+        period = (datetime.now(UTC) + timedelta(days) for days in (first_day, last_day))
+        builder = x509.CertificateBuilder(
+            old.issuer, old.subject, old.public_key(), x509.random_serial_number(), *period, list(old.extensions)
+        )
+        key = serialization.load_pem_private_key(self.credential.key_pem, None)
+        return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
     def _write(self, name, credential) -> Files:
         paths = (self.directory / f"{name}-{number}.crt" for number in count(1))

@@ -16,11 +16,14 @@ from typing import Any, Final
 from kvnode.config import Config
 from kvnode.members import MEMBER_URI
 from kvnode.runtime.tls_files import KeyPair, TlsError, read_certificates
+from kvnode.runtime.tls_renewals import Holder, Periods, holder_of, periods_of, renewed_until
 
 __all__ = ["PeerCertificate", "Tls", "TlsError", "format_time", "load_tls", "peer_client_context", "uris_of"]
 
 NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the ssl module has no name."""
+INVALID_PERIOD: Final = (9, 10)
+"""OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 INVALID_PURPOSE: Final = 26
 """OpenSSL's X509_V_ERR_INVALID_PURPOSE."""
 REMEMBERED_MAX: Final = 20 * 1024
@@ -36,7 +39,7 @@ class PeerCertificate:
     """The verified certificate of the other side. `chain` holds it and its issuers, and `expires_s` applies to all."""
 
     uris: tuple[str, ...]
-    chain: frozenset[bytes]
+    chain: frozenset[Holder]
     expires_s: float
 
 
@@ -44,13 +47,14 @@ class PeerCertificate:
 class Tls:
     """The certificates and modes that are in effect.
 
-    `trusted` holds the certificates of the CA file, and `issuers` those that this node's own certificate depends on."""
+    `trusted` and `periods` describe the CAs in the CA file. This node's own certificate depends on `issuers`."""
 
     for_clients: ssl.SSLContext
     for_accepting: ssl.SSLContext
     for_dialing: ssl.SSLContext
-    trusted: frozenset[bytes]
-    issuers: tuple[bytes, ...]
+    trusted: frozenset[Holder]
+    periods: Periods
+    issuers: tuple[Holder, ...]
     clients: str
     client_certificates: str
     peers: str
@@ -71,8 +75,8 @@ class Tls:
                 raise ValueError("the resumed session is too old")
             return self._verified[leaf]
         chain = _verified_chain(session)
-        expires_s = min(_time_of(fields, "notAfter") for fields in chain.values())
-        certificate = PeerCertificate(uris_of(session.getpeercert()), frozenset(chain), expires_s)
+        expires_s = min(_expiry_times(chain, self.periods))
+        certificate = PeerCertificate(uris_of(session.getpeercert()), frozenset(map(holder_of, chain)), expires_s)
         if session.version() == "TLSv1.2":
             self._verified[leaf] = certificate
             if len(self._verified) > REMEMBERED_MAX:
@@ -93,19 +97,21 @@ def load_tls(config: Config) -> Tls | None:
         return made
 
     chain = _verify_own_certificate(config, context(is_server=True), context(is_server=False))
-    own, *issuers = chain.values()
+    own, periods = next(iter(chain.values())), periods_of(trusted)
+    own_end_s, *issuer_ends_s = _expiry_times(chain, periods)
     return Tls(
         for_clients=context(is_server=True, needs_certificate=config.tls_client_certificates == "required"),
         for_accepting=context(is_server=True),
         for_dialing=context(is_server=False),
-        trusted=frozenset(trusted),
-        issuers=tuple(chain)[1:],
+        trusted=frozenset(periods),
+        periods=periods,
+        issuers=tuple(map(holder_of, chain))[1:],
         clients=config.tls_clients,
         client_certificates=config.tls_client_certificates,
         peers=config.tls_peers,
         serial=own["serialNumber"].lower().lstrip("0") or "0",
-        expires_s=_time_of(own, "notAfter"),
-        ca_expires_s=min(_time_of(fields, "notAfter") for fields in issuers or [own]),
+        expires_s=own_end_s,
+        ca_expires_s=min(issuer_ends_s, default=own_end_s),
     )
 
 
@@ -154,7 +160,7 @@ def _verify_own_certificate(config: Config, accepting: ssl.SSLContext, dialing: 
     """Verify the certificate as other members will, and return its chain."""
     cannot = f"cannot use the certificate file {config.tls_cert_file}"
     try:
-        chain = _verified_chain(_handshake_in_memory(accepting, dialing))
+        chain = _own_chain(accepting, dialing)
         periods = [(_time_of(fields, "notBefore"), _time_of(fields, "notAfter")) for fields in chain.values()]
     except ssl.SSLCertVerificationError as error:
         if error.verify_code == INVALID_PURPOSE:
@@ -184,10 +190,22 @@ def _verify_own_certificate(config: Config, accepting: ssl.SSLContext, dialing: 
     return chain
 
 
-def _handshake_in_memory(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> ssl.SSLObject:
-    """Connect two contexts, ignoring validity periods, and return the dialing side. Raises SSLError."""
+def _own_chain(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> Chain:
+    """Return the chain of a real handshake, or else one with an invalid period, so that an error can name the date.
+
+    OpenSSL prefers a CA's renewal to its expired certificate only while it checks the periods."""
+    try:
+        return _verified_chain(_handshake_in_memory(accepting, dialing))
+    except ssl.SSLCertVerificationError as error:
+        if error.verify_code not in INVALID_PERIOD:
+            raise
     for context in (accepting, dialing):
         context.verify_flags |= NO_CHECK_TIME
+    return _verified_chain(_handshake_in_memory(accepting, dialing))
+
+
+def _handshake_in_memory(accepting: ssl.SSLContext, dialing: ssl.SSLContext) -> ssl.SSLObject:
+    """Connect two contexts, and return the dialing side. Raises SSLError."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     client, server = dialing.wrap_bio(back, there), accepting.wrap_bio(there, back, server_side=True)
     for side in (client, server) * 3:
@@ -202,6 +220,12 @@ def _verified_chain(session: Any) -> Chain:
     SSLObject has a method for this only from Python 3.13 on, and that one does not return the fields."""
     chain = session._sslobj.get_verified_chain()
     return {ssl.PEM_cert_to_DER_cert(each.public_bytes()): each.get_info() for each in chain}
+
+
+def _expiry_times(chain: Chain, periods: Periods) -> list[int]:
+    """Return when each certificate of a chain stops working. Renewals in the CA file take over from an issuer."""
+    (_, own_end_s), *issuers = ((each, _time_of(fields, "notAfter")) for each, fields in chain.items())
+    return [own_end_s, *(renewed_until(each, end_s, periods) for each, end_s in issuers)]
 
 
 def _time_of(fields: dict[str, Any], name: str) -> int:

@@ -276,6 +276,17 @@ def test_a_renewal_closes_nothing_but_removing_a_ca_closes_its_connections(serve
     assert not server.received()
 
 
+def test_the_renewal_of_a_ca_closes_nothing(server):
+    authority = server.authority
+    callers = [Caller(server, authority.client("app")).establish()]
+    link = Caller(server, authority.member("B"), LinkConnection).establish()
+    authority.ca_file.write_bytes(authority.reissued(-9, -1) + authority.reissued(-2, 100))
+    server.reload()
+    callers += [link, Caller(server, authority.client("later")).establish()]
+    assert not any(caller.is_closed for caller in callers)
+    assert not link.accepted.is_outdated("B")
+
+
 def test_a_certificate_from_a_new_ca_replaces_the_links_member_by_member(server, tmp_path):
     old, new, both = server.authority, Authority(tmp_path / "new"), tmp_path / "both.pem"
     both.write_bytes(old.ca_file.read_bytes() + new.ca_file.read_bytes())

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from kvclient import TLS
-from kvnode.certificates import Credential, issue
+from kvnode.certificates import Credential, is_trusted, issue, summarize
 from kvnode.config import Config
 from kvnode.runtime.tls import TlsError, load_tls
 from tests.certificates import Authority
@@ -114,6 +114,48 @@ def test_kvclient_trusts_an_intermediate_ca_without_its_root(tmp_path):
             side.do_handshake()
     client.do_handshake()
     assert client.getpeercert()["issuer"] == ((("commonName", "middle"),),)
+
+
+@pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.parametrize(
+    ("periods", "days_left"),
+    [
+        ([(-9, -1), (-2, 100)], 100),
+        ([(-9, 1), (-2, 100)], 100),
+        ([(-9, 10), (5, 100), (90, 20_000)], 20_000),
+        ([(-9, 10), (20, 100)], 10),
+    ],
+    ids=["expired", "about to expire", "renewed ahead", "gap"],
+)
+def test_a_ca_lasts_as_long_as_its_renewals(authority, periods, days_left, step):
+    authority.ca_file.write_bytes(b"".join(authority.reissued(*period) for period in periods[::step]))
+    tls = load(*authority.member("A"), authority.ca_file)
+    assert round((tls.ca_expires_s - NOW.timestamp()) / 86_400) == days_left
+
+
+def test_a_ca_with_the_same_name_and_another_key_is_no_renewal(tmp_path):
+    ours, other = make_ca("root", 10), make_ca("root", 100)
+    own = issue(ours, member="A")
+    both, ca = tmp_path / "both.pem", tmp_path / "ca.pem"
+    both.write_bytes(own.key_pem + own.cert_pem)
+    ca.write_bytes(ours.cert_pem + other.cert_pem)
+    tls = load(both, both, ca)
+    assert (len(tls.trusted), tls.ca_expires_s) == (2, int((NOW + timedelta(10)).timestamp()))
+
+
+def test_the_certificate_that_has_really_expired_is_named(authority):
+    ca = authority.ca_file
+    ca.write_bytes(authority.reissued(-9, -1))
+    assert "the certificate of its CA expired on" in refusal(*authority.member("A"), ca)
+    ca.write_bytes(authority.reissued(-9, -1) + authority.reissued(-2, 100))
+    assert "it expired on" in refusal(*authority.member("A", days=1, not_before=NOW - timedelta(2)), ca)
+
+
+def test_a_renewed_ca_issues_certificates(authority):
+    expired, expiring, renewed = (authority.reissued(-9, last_day) for last_day in (-1, 1, 100))
+    ca = Credential(expired + expiring + renewed, authority.credential.key_pem)
+    assert summarize(issue(ca, member="A").cert_pem)[0].not_after == summarize(renewed)[0].not_after
+    assert [is_trusted(ca, each) for each in (expired, expiring, expired + renewed)] == [False, True, True]
 
 
 def test_each_mistake_is_reported_with_its_file(authority, tmp_path):
