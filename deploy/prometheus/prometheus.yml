@@ -17,7 +17,7 @@ scrape_configs:
       # cert_file: prometheus.crt
       # key_file: prometheus.key
     basic_auth:
-      # kvnode user add metrics +info --acl-file users.acl > metrics.password
+      # kvnode user add metrics +info --acl-file users.acl --save-password metrics.password
       username: metrics
       password_file: metrics.password
     static_configs:

@@ -27,8 +27,8 @@ SHORT_PASSWORD_BYTES = 16
 EXIT_CODES = """\b
 Exit codes:
   0  success
-  1  the user exists or is missing, or the file could not be written
-  2  invalid usage, rules, configuration or ACL file
+  1  the user exists or is missing, a file could not be written, or you answered no
+  2  invalid usage, rules, configuration or file, or the change needs --yes
 """
 
 
@@ -42,6 +42,13 @@ _password_option = click.option(
     metavar="FILE",
     help="Read the password from FILE (- for standard input) instead of generating it.",
 )
+_save_option = click.option(
+    "--save-password",
+    metavar="FILE",
+    help="Write the generated password to FILE instead of printing it, and only if the command succeeds. An existing "
+    "FILE must hold a password of this user, which is kept as FILE.previous.",
+)
+_yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation if the change leaves no admin.")
 
 
 @click.group(short_help="Add, remove and list the users in an ACL file.")
@@ -57,20 +64,24 @@ def user() -> None:
 @user.command(epilog=EXIT_CODES, context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]})
 @click.argument("name")
 @click.argument("rules", nargs=-1)
+@_save_option
 @_password_option
 @click.option("--replace", "replaces", is_flag=True, help="Replace the rules and the passwords of an existing user.")
 @click.option("--keep-passwords", is_flag=True, help="Replace only the rules of an existing user.")
+@_yes_option
 @_file_options
 def add(
     name: str,
     rules: tuple[str, ...],
+    save_password: str | None,
     password_file: str | None,
     replaces: bool,
     keep_passwords: bool,
+    yes: bool,
     acl_file: str | None,
     file: Path | None,
 ) -> None:
-    """Add a user and print its generated password.
+    """Add a user, and save or print its generated password.
 
     The password is shown only once, because the file stores only its SHA-256. RULES have Redis's ACL syntax; quote the
     ones with ~, &, *, | or #.
@@ -81,7 +92,7 @@ def add(
 
     \b
     Examples:
-      kvnode user add app > app.password
+      kvnode user add app --save-password app.password
       kvnode user add shop '~shop:*' '&shop:*' -keys
       kvnode user add admin '~*' '&*' +@all
       kvnode user add shop '~shop:*' +@read --keep-passwords
@@ -89,6 +100,7 @@ def add(
     """
     from kvnode.access.users import DEFAULT
     from kvnode.cli.user_file import editing
+    from kvnode.cli.user_guards import confirm_if_last_admin
     from kvnode.cli.user_rules import build_user, parse_name, split_rules
 
     if "-h" in (name, *rules):
@@ -116,7 +128,9 @@ def add(
         elif given or (new.is_on and not has_password_rule):
             generated = b"" if given else _generate_password()
             new = _with_password(new, given or generated)
-        _save(acl, new, generated)
+        if not (yes or node_password_file):
+            confirm_if_last_admin(acl, username, new)
+        _save(acl, new, generated, save_password)
     _say(f"{'Added' if old is None else 'Replaced'} the user {name} in {path}: {_summary(new)}")
     if old is None and not words:
         _say("It may use all keys, channels and commands, except FLUSHALL, FLUSHDB, SWAPDB and the admin commands.")
@@ -131,11 +145,19 @@ def add(
 
 @user.command(epilog=EXIT_CODES, short_help="Change a user's password without downtime.")
 @click.argument("name")
+@_save_option
 @_password_option
 @click.option("--finish", is_flag=True, help="Remove all passwords except the one that was added last.")
 @_file_options
-def rotate(name: str, password_file: str | None, finish: bool, acl_file: str | None, file: Path | None) -> None:
-    """Give a user another password and print it. The old passwords stay valid.
+def rotate(
+    name: str,
+    save_password: str | None,
+    password_file: str | None,
+    finish: bool,
+    acl_file: str | None,
+    file: Path | None,
+) -> None:
+    """Give a user another password, and save or print it. The old passwords stay valid.
 
     Once every node has the file and every client has the new password, run the command again with --finish. Nodes then
     close the connections that logged in with an old password.
@@ -152,7 +174,7 @@ def rotate(name: str, password_file: str | None, finish: bool, acl_file: str | N
         if not old.needs_password or not old.hashes:
             raise Failure(f"the user {name} has no password to rotate; set one with `kvnode user add --replace`")
         new = replace(old, hashes=old.hashes[-1:]) if finish else _with_password(old, given or generated)
-        _save(acl, new, generated)
+        _save(acl, new, generated, save_password)
     if finish:
         _say(f"The user {name} in {path} now has only its newest password ({len(old.hashes) - 1} removed).")
     else:
@@ -163,14 +185,19 @@ def rotate(name: str, password_file: str | None, finish: bool, acl_file: str | N
 
 @user.command(epilog=EXIT_CODES)
 @click.argument("name")
+@_yes_option
 @_file_options
-def remove(name: str, acl_file: str | None, file: Path | None) -> None:
+def remove(name: str, yes: bool, acl_file: str | None, file: Path | None) -> None:
     """Remove a user. Nodes then close its connections."""
     from kvnode.cli.user_file import editing
+    from kvnode.cli.user_guards import confirm_if_last_admin
 
     path, node_password_file = _paths(acl_file, file)
     with editing(path) as acl:
-        acl.write(_existing(acl, name).name, None)
+        username = _existing(acl, name).name
+        if not (yes or node_password_file):
+            confirm_if_last_admin(acl, username, None)
+        acl.write(username, None)
     _say(f"Removed the user {name} from {path}.")
     if name == "default" and not node_password_file:
         warn(
@@ -254,17 +281,25 @@ def _with_password(old: User, password: bytes) -> User:
     return replace(old, hashes=(*(each for each in old.hashes if each != new), new))
 
 
-def _save(acl: UserFile, new: User, generated: bytes) -> None:
+def _save(acl: UserFile, new: User, generated: bytes, save_password: str | None) -> None:
     from kvnode.access.rules import describe
+    from kvnode.cli.user_guards import PasswordFile
 
-    old = acl.users.get(new.name)
+    if save_password is not None and not generated:
+        raise Refusal("this command generates no password, so --save-password has nothing to save")
+    target = None if save_password is None else PasswordFile(save_password, acl, acl.users.get(new.name))
     acl.write(new.name, describe(new))
     try:
-        if generated:
+        if target is not None:
+            target.write(generated)
+        elif generated:
             click.echo(generated.decode())
     except BaseException:  # Nobody has the password.
-        acl.write(new.name, None if old is None else describe(old))
+        acl.revert()
+        _say(f"The change to {acl.path} was rolled back.")
         raise
+    if target is not None:
+        _say(target.describe())
 
 
 # Output. Standard output has only the password or the list, so that scripts can capture it.

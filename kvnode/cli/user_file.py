@@ -33,7 +33,7 @@ class UserFile:
     def __init__(self, path: Path, *, may_be_missing: bool = False) -> None:
         self.path = path
         try:
-            self._data = _read(path)
+            self._data = self._original = _read(path)
             if self._data is None and not may_be_missing:
                 raise Refusal(f"the ACL file {path} does not exist; check the path")
             self.users = parse_users(self._data) if self._data else {}
@@ -57,6 +57,16 @@ class UserFile:
             click.echo(f"Created the ACL file {self.path}. It has no other users.", err=True)
             warn_if_not_owner(self.path.parent)
         self._data, self.users = data, users
+
+    def revert(self) -> None:
+        """Put the file back as it was before `write`. This must be the last call inside `editing`."""
+        try:
+            if self._original is None:
+                self.path.resolve().unlink()
+            else:
+                self._replace(self._original)
+        except OSError as error:
+            raise Failure(f"cannot roll back the change to the ACL file {self.path}: {error.strerror}") from None
 
     def _changed(self, name: bytes, line: bytes | None) -> bytes:
         data = self._data or b""

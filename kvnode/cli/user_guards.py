@@ -1,0 +1,103 @@
+"""Keeps `kvnode user` from erasing the only copy of a password, or removing the last admin by accident."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from kvnode.access.users import DEFAULT, OPEN, User, hash_password
+from kvnode.cli.cert_files import write_files
+from kvnode.cli.common import Failure, Refusal
+from kvnode.cli.user_file import UserFile
+from kvnode.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
+from kvnode.store.commands.table import resolve
+
+ADMIN_REQUESTS = {
+    "BGSAVE": [b"BGSAVE"],
+    "CONFIG SET": [b"CONFIG", b"SET", b"name", b"value"],
+    "FAILOVER": [b"FAILOVER"],
+}
+"""The commands with which the `kvnode` tools administer a cluster."""
+
+
+class PasswordFile:
+    """The file of --save-password. Raises Refusal unless it is missing, is empty or has a password of `user`."""
+
+    def __init__(self, name: str, acl: UserFile, user: User | None) -> None:
+        if name.strip() in ("", "-"):
+            raise Refusal("--save-password needs the name of a file; without the option, the password is printed")
+        self._path, self._previous = Path(name), Path(f"{name}.previous")
+        if os.path.realpath(acl.path) in map(os.path.realpath, (self._path, self._previous)):
+            raise Refusal(f"{acl.path} is the ACL file; save the password under another name")
+        self._old = self._read()
+        if self._old and not _is_password_of(user, self._old):  # Safety: It may be the only copy of another password.
+            raise Refusal(
+                f"{name} exists and does not hold a password of this user in {acl.path}, so nothing was changed. "
+                "Choose another name, or delete the file if you no longer need it"
+            )
+
+    def _read(self) -> bytes | None:
+        try:
+            if not self._path.exists():
+                return None
+            if not self._path.is_file():
+                raise Refusal(f"cannot save the password in {self._path}: it is not a regular file")
+            with self._path.open("rb") as file:
+                return file.read(16 * PASSWORD_BYTES_MAX)
+        except OSError as error:
+            raise Refusal(f"cannot read {self._path}: {error.strerror}") from None
+
+    def write(self, password: bytes) -> None:
+        """The old password is kept, because a node accepts no other until it has the new ACL file. Raises Failure."""
+        if self._old == b"":  # A shell's redirection leaves an empty file that anyone may read.
+            with suppress(OSError):
+                self._path.chmod(0o600)
+        files = ({self._previous: self._old} if self._old else {}) | {self._path: password + b"\n"}
+        write_files(files, replace=() if self._old is None else files)
+
+    def describe(self) -> str:
+        kept = f", and the old one in {self._previous}" if self._old else ""
+        return f"Saved the password in {self._path}{kept}."
+
+
+def _is_password_of(user: User | None, data: bytes) -> bool:
+    try:
+        return user is not None and hash_password(parse_password(decode_file(data))) in user.hashes
+    except ValueError:
+        return False
+
+
+def confirm_if_last_admin(acl: UserFile, name: bytes, new: User | None) -> None:
+    """Ask before a change after which no user in the file may run an admin command. `new` is None for a removal.
+
+    A default user that the file omits is an admin that can be lost, but it does not make up for another one, because
+    a protected node refuses it. A file without users is new, and has no admin to lose. Raises Failure."""
+    old = acl.users.get(name, OPEN.by_name[DEFAULT] if name == DEFAULT and acl.users else None)
+    remaining = {**acl.users, name: new}.values()
+    lost = [
+        command
+        for command, request in ADMIN_REQUESTS.items()
+        if _may_run(old, request) and not any(_may_run(each, request) for each in remaining)
+    ]
+    if not lost:
+        return
+    problem = (
+        f"the user {os.fsdecode(name)} is the last admin: after this change, no user in {acl.path} may run "
+        f"{' or '.join(lost)}"
+    )
+    if not sys.stdin.isatty():
+        raise Refusal(f"{problem}. Add another admin first, or confirm with --yes")
+    # `click.confirm` would write to standard output, which is reserved for the password.
+    click.echo(f"kvnode: {problem}. Continue? [y/N] ", nl=False, err=True)
+    if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
+        raise Failure("nothing was changed")
+
+
+def _may_run(user: User | None, request: list[bytes]) -> bool:
+    if user is None or not user.is_on or (user.needs_password and not user.hashes):
+        return False
+    return user.permissions.check(resolve(request), request) is None
