@@ -407,6 +407,10 @@ def _http_conflicts(config: Config) -> Iterator[str]:
 
 def _contradictions(config: Config) -> Iterator[str]:
     """Yield an error for each pair of settings whose values conflict."""
+    if unknown := config.gone_ids - {peer.id for peer in config.peers}:
+        yield f"gone_members: {min(unknown)!r} is not the id of another member"
+    elif config.gone_ids and 2 * len(config.gone_ids) >= len(config.members):
+        yield "gone_members: the remaining members are not a quorum; restore with a shorter member list instead"
     for name, relation, other, reason in _BOUNDS:
         value, bound = getattr(config, name), getattr(config, other)
         if value < {"at least twice": 2 * bound, "above": bound + 1, "at least": bound}[relation]:

@@ -55,6 +55,7 @@ class Config:
     cluster_name: str = _setting(
         "", "name that distinguishes clusters with the same member ids; part of the cluster id"
     )
+    gone_members: str = _setting("", "ids of members that are gone for good, for which a restored member does not wait")
     cluster_version_max: int = _setting(
         versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
     )
@@ -166,6 +167,10 @@ class Config:
     def peers(self) -> tuple[Member, ...]:
         """The other members, sorted by id."""
         return tuple(member for member in self.members if member.id != self.id)
+
+    @property
+    def gone_ids(self) -> set[str]:
+        return set(self.gone_members.replace(",", " ").split())
 
     @property
     def member_ids(self) -> tuple[str, ...]:
