@@ -107,6 +107,7 @@ def load(
         sources.faults.extend(_contradictions(config))
         sources.faults.extend(_incomplete_tls(config, sources))
         sources.faults.extend(_http_conflicts(config))
+        sources.faults.extend(_sentinel_port_conflicts(config))
     if sources.faults:
         raise ConfigError(sources.faults)
     return config
@@ -391,14 +392,34 @@ def _incomplete_tls(config: Config, sources: _Sources) -> Iterator[str]:
         yield 'tls_client_certificates = "required" needs tls_clients = "required", because a plain client has none'
 
 
+def _ports(config: Config, member: Member) -> Iterator[tuple[str, str, int]]:
+    yield "client", member.host, member.client_port
+    yield "peer", member.peer_host, member.peer_port
+    if config.sentinel_port_offset:
+        yield "Sentinel", member.host, member.client_port + config.sentinel_port_offset
+
+
+def _sentinel_port_conflicts(config: Config) -> Iterator[str]:
+    """Yield an error for each member whose Sentinel port is out of range or is another port of the cluster."""
+    offset = config.sentinel_port_offset
+    for member in config.members if offset else ():
+        wanted = member.client_port + offset
+        fault = f"sentinel_port_offset ({offset}) gives member {member.id} the port {wanted}"
+        if wanted > 65535:
+            yield f"{fault}, which is above 65535"
+        for other in config.members:
+            for kind, host, port in _ports(config, other):
+                if kind != "Sentinel" and (host, port) == (member.host, wanted):
+                    yield f"{fault}, which is the {kind} port of member {other.id}"
+
+
 def _http_conflicts(config: Config) -> Iterator[str]:
     """Yield an error if the HTTP port is a port of the cluster."""
     if not config.http:
         return
     http = parse_address(config.http)
     for member in config.members:
-        ports = ("client", member.host, member.client_port), ("peer", member.peer_host, member.peer_port)
-        for kind, host, port in ports:
+        for kind, host, port in _ports(config, member):
             hosts = {http.host, config.listen or host} if member.id == config.id else set()
             is_same_host = len(hosts) == 1 or hosts & {"0.0.0.0", "::"} or hosts == {"localhost", "127.0.0.1"}
             if port == http.port and (host == http.host or is_same_host):

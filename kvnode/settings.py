@@ -59,12 +59,14 @@ class Config:
     cluster_version_max: int = _setting(
         versions.SUPPORTED, "hold the cluster version at this number to allow a rollback", 0, versions.SUPPORTED
     )
-    listen: str = _setting("", "host to bind both ports to, such as 0.0.0.0 or ::; if empty, this member's own hosts")
+    listen: str = _setting(
+        "", "host to bind all ports but HTTP to, such as 0.0.0.0 or ::; if empty, this member's own hosts"
+    )
     http: str = _setting("", "address for metrics, probes and the live page: HOST:PORT, or :PORT for loopback")
     protected: int = _setting(0, "refuse to run with an unprotected port that is not on loopback", 0, 1)
     password_file: str = _setting("", "file with the password of the default user; or set KVNODE_PASSWORD")
     acl_file: str = _setting("", "file with users and their permissions, in Redis's ACL syntax")
-    tls_cert_file: str = _setting("", "this node's certificate (PEM), which turns on TLS for both ports")
+    tls_cert_file: str = _setting("", "this node's certificate (PEM), which turns on TLS for all ports")
     tls_key_file: str = _setting("", "private key (PEM) of tls_cert_file")
     tls_ca_file: str = _setting("", "certificates (PEM) of the CAs that are trusted to identify members and clients")
     tls_clients: str = _setting("required", "TLS for clients, if there is a certificate: optional or required")
@@ -73,6 +75,12 @@ class Config:
         "required", "mutual TLS between members, if there is a certificate: accept, dial or required"
     )
     sentinel_service_name: str = _setting("mymaster", "name under which Sentinel clients look up the leader")
+    sentinel_port_offset: int = _setting(
+        0, "open a Sentinel port at the client port plus this number; 0 disables it", 0, 65_534
+    )
+    report_as_master: int = _setting(
+        0, "report every serving node as master, for clients with one address or behind a load balancer", 0, 1
+    )
     log_level: str = _setting("info", "server log level: " + ", ".join(LOG_LEVELS))
     log_format: str = _setting(
         "auto", "server log format: text, logfmt, or auto (text on a terminal, otherwise logfmt)"

@@ -9,6 +9,7 @@ x-node: &node
   user: "${OWNER_UID:?write .env as docs/DEPLOYMENT.md describes}:10001"
   environment:
     KVNODE_MAXMEMORY: 256MiB
+    KVNODE_REPORT_AS_MASTER: "true" # Some clients with one address refuse a follower.
   mem_limit: 1536m # Twice maxmemory, plus 1 GiB.
   ulimits:
     nofile: 65536

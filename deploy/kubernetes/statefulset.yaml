@@ -56,6 +56,7 @@ spec:
             - {name: KVNODE_TLS_CERT_FILE, value: /etc/kvnode/$(KVNODE_ID).crt}
             - {name: KVNODE_TLS_KEY_FILE, value: /etc/kvnode/$(KVNODE_ID).key}
             - {name: KVNODE_MAXMEMORY, value: 1GiB}
+            - {name: KVNODE_REPORT_AS_MASTER, value: "true"} # The Service also sends clients to followers.
           resources:
             # Memory is twice maxmemory, plus 1 GiB. There is no CPU limit, because throttling delays heartbeats.
             requests: {cpu: "1", memory: 3Gi}

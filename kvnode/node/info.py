@@ -109,6 +109,7 @@ class ReplicationInfo:
     is_syncing     on a slave: it is catching up with the leader, so reads would have to wait
     is_shutting_down     the process is shutting down
     seq            the applied seq
+    poses_as_master      the node reports itself as master even if it is a follower (`report_as_master`)
     """
 
     is_master: bool = False
@@ -118,11 +119,21 @@ class ReplicationInfo:
     is_syncing: bool = False
     is_shutting_down: bool = False
     seq: int = 0
+    poses_as_master: bool = False
+
+    @property
+    def says_master(self) -> bool:
+        return self.is_master or self.poses_as_master
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether clients should be sent to this node."""
+        return (self.is_master or self.is_linked) and not self.is_syncing and not self.is_shutting_down
 
 
 def replication(here: ReplicationInfo) -> Fields:
-    """Yield the Replication section. `serving` is a kvnode addition: whether clients should be sent to this node."""
-    if here.is_master:
+    """Yield the Replication section. `is_leader` and `serving` are kvnode's additions for load balancers."""
+    if here.says_master:
         yield "role", "master"
     else:
         yield "role", "slave"
@@ -139,12 +150,13 @@ def replication(here: ReplicationInfo) -> Fields:
         address = f"ip={slave.host},port={slave.client_port}"
         yield f"slave{number}", f"{address},state=online,offset={seq},lag={int(silence_ms / 1000)}"
     yield "master_repl_offset", here.seq
-    yield "serving", int((here.is_master or here.is_linked) and not here.is_syncing and not here.is_shutting_down)
+    yield "is_leader", int(here.is_master)
+    yield "serving", int(here.is_serving)
 
 
 def role(here: ReplicationInfo) -> Reply:
     """Return the reply to ROLE."""
-    if here.is_master:
+    if here.says_master:
         return ["master", here.seq, [[slave.host, str(slave.client_port), str(seq)] for slave, seq, _ in here.slaves]]
     host, port = (here.master.host, here.master.client_port) if here.master else ("", 0)
     return ["slave", host, port, "connected" if here.is_linked else "connect", here.seq]

@@ -180,8 +180,9 @@ class ClientConnection(Connection):
     unfinished handshakes count toward `clients_max`.
     """
 
-    def __init__(self, hub: Hub) -> None:
+    def __init__(self, hub: Hub, is_sentinel: bool = False) -> None:
         super().__init__(hub.tls_guard, CLIENT, "")
+        self.is_sentinel = is_sentinel
         self.id = hub.next_id()
         self.hub = hub
         self.loading: LoadingClient | None = None
@@ -193,12 +194,13 @@ class ClientConnection(Connection):
         self.hub.clients[self.id] = self
         if self.hub.node is not None:
             self.is_known = True
-            self._post("on_client", self.address, _local_host(transport))
+            self._post("on_client", self.address, _local_host(transport), None, self.is_sentinel)
         elif len(self.hub.clients) > self.hub.config.clients_max:
             self.transport.abort()
         else:
             hub = self.hub
             self.loading = LoadingClient(hub.config, hub.access, hub.loading, self.transport, self.id, self.address)
+            self.loading.session.is_sentinel = self.is_sentinel
             hub.loading[self.id] = self.loading
 
     def _post(self, handler: str, *arguments: object) -> None:

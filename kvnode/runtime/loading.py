@@ -20,10 +20,12 @@ from kvnode.net.requests import Requests
 from kvnode.node import info
 from kvnode.node.commands.connection import NOTHING
 from kvnode.node.commands.host import CommandContext, Host
+from kvnode.node.commands.sentinel import turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.error_stats import ErrorStats
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
+from kvnode.node.sessions.sentinel_access import denial_of
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.unavailable import must_wait
 from kvnode.reply import OK, CommandError, Reply
@@ -166,8 +168,9 @@ class LoadingClient(Host):
             session.permissions is not None
             and session.queue is None
             and not session.wants_errors
+            and not session.is_sentinel
             and must_wait(command)
-            and session.permissions.check(resolve(command), command) is None  # A denial need not wait for the node.
+            and not denial_of(session, session.permissions, resolve(command), command)  # A denial need not wait.
         )
 
     def _keep_for_node(self, commands: list[Command], size: int) -> None:
@@ -193,6 +196,9 @@ class LoadingClient(Host):
                 self.session.scripts.add(sha_of(command[1]), command[1])
             if spec.name in ("MULTI", "EXEC", "DISCARD") or (queue is not None and spec.name not in ("RESET", "QUIT")):
                 return self._transact(queue, spec.name, refusal)
+            if turns_away(self, self.session, spec, command):
+                self.session.is_ending = True
+                return NOTHING
             if not spec.loading:
                 return refusal
             reply = answer(self, self.session, spec, command)

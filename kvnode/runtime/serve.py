@@ -14,6 +14,7 @@ import signal
 import socket
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, cast
 
 import google_crc32c
@@ -64,6 +65,9 @@ def serve(config: Config, origin: Origin) -> int:
     me = config.me
     access_files = AccessFiles(config, origin)  # Safety: The users are known before a port opens.
     clients = _listen(config.listen or me.host, me.client_port)
+    sentinel_port = me.client_port + config.sentinel_port_offset
+    if config.sentinel_port_offset:  # Safety: As one of `clients`, it gets the same protection and limits.
+        clients += _listen(config.listen or me.host, sentinel_port, " for Sentinel clients")
     peers = _listen(config.listen or me.peer_host, me.peer_port)
     http = _listen(*parse_address(config.http), " for HTTP") if config.http else []
     access_files.check_exposure(Exposure(*(not _are_on_loopback(each) for each in (clients, peers, http))))
@@ -150,7 +154,12 @@ async def _serve(
         protocol = lambda: cast(asyncio.Protocol, make(runtime.hub))  # noqa: E731
         return [await loop.create_server(protocol, sock=each, backlog=BACKLOG) for each in listeners]
 
-    runtime.client_servers = await serve_at(clients, ClientConnection)
+    for listener in clients:
+        address = Address(*listener.getsockname()[:2])
+        is_sentinel = address.port != config.me.client_port
+        runtime.client_servers += await serve_at([listener], partial(ClientConnection, is_sentinel=is_sentinel))
+        if is_sentinel:
+            logger.info("listening for Sentinel clients", address=str(address))
     peer_servers = await serve_at(peers, LinkConnection)
     http_servers: list[asyncio.Server] = []  # They stay open during a graceful shutdown, so that /readyz reports it.
     if http:

@@ -112,13 +112,13 @@ def hello(host: Host, session: Session, args: Command) -> Reply:
     elif session.permissions is None:
         raise CommandError(HELLO_NEEDS_AUTH)
     session.protocol, session.name = protocol, name
+    role = b"master" if host.reported_role(session).says_master else b"replica"
     return {
         b"server": b"redis",
         b"version": info.REDIS_VERSION.encode(),
         b"proto": protocol,
         b"id": session.id,
-        b"mode": b"standalone",
-        b"role": b"master" if context.replication_info.is_master else b"replica",
+        **({b"mode": b"sentinel"} if session.is_sentinel else {b"mode": b"standalone", b"role": role}),
         b"modules": [],
     }
 

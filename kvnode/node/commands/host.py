@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 
 from kvnode.access.users import DEFAULT
@@ -51,6 +51,18 @@ class Host(ABC):
     def topology(self) -> info.Topology:
         """Return the cluster as this node sees it. Without a running node, no member is reachable."""
         return info.Topology()
+
+    def expects_leader(self) -> bool:
+        """Whether an election may soon give this node a leader."""
+        return False
+
+    def reported_role(self, session: Session) -> info.ReplicationInfo:
+        """Return the role for ROLE, HELLO and INFO. kvclient gets the real one, because the tools act on it."""
+        context = self.context()
+        here = context.replication_info
+        if context.config.report_as_master and here.is_serving and not session.wants_errors:
+            return replace(here, poses_as_master=True)
+        return here
 
     def is_blocked(self, session: Session) -> bool:
         """Whether the client is in a blocking command."""
@@ -134,6 +146,9 @@ class NodeHost(Host):
 
     def topology(self) -> info.Topology:
         return self.status.topology()
+
+    def expects_leader(self) -> bool:
+        return self.status.expects_leader()
 
     def close_when_answered(self, session: Session) -> None:
         self.sessions.close_when_answered(session)

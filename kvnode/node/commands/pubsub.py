@@ -55,7 +55,7 @@ def subscribe(host: NodeHost, session: Session, args: Command) -> Reply:
     if not subscriptions.is_current:
         raise CommandError(NOT_CURRENT)
     host.store.limits.check_channel(max(args[1:], key=len))
-    subscriptions.check_room(kind, args[1:])
+    subscriptions.check_room(session, kind, args[1:])
     confirmations = []
     for name in _take_names(host, session, args):
         subscriptions.subscribe(session, kind, name)

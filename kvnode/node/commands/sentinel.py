@@ -5,8 +5,7 @@ are the other Sentinels. Replies come from the node's own knowledge. A stale rep
 forwards commands.
 
 During an election, the commands that name the master wait for the result, because redis-py fails if no Sentinel names
-one. If a node has no quorum or the election takes too long, each command gives the reply that makes clients ask the
-next node.
+one. If a node has no quorum or the election takes too long, each command does what makes clients ask the next node.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.info import Fields, Topology
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, NullArray, Reply, Status
-from kvnode.store.commands.spec import SESSION, command
+from kvnode.store.commands.spec import SESSION, CommandSpec, command
 
 REPLICA_PRIORITY: Final = 100
 """Redis's default. All members are equally eligible to become the leader."""
@@ -41,10 +40,22 @@ def _is_service_name(host: Host, name: bytes) -> bool:
     return name == host.context().config.sentinel_service_name.encode()
 
 
+def turns_away(host: Host, session: Session, spec: CommandSpec, args: Command) -> bool:
+    """Whether to close the connection in place of a reply, because this node can name no leader.
+
+    No reply to GET-MASTER-ADDR-BY-NAME makes every client ask the next node: Predis gives up after a null, and redis-rb
+    4 after an error. The Sentinel port closes at any command, because Lettuce moves on only if its handshake fails, and
+    redis-rs accepts an empty list as the answer."""
+    asks_for_address = spec.name == "SENTINEL|GET-MASTER-ADDR-BY-NAME" and _is_service_name(host, args[2])
+    if not (asks_for_address or session.is_sentinel) or session.wants_errors or host.topology().master is not None:
+        return False
+    return spec.waits_for_election or not host.expects_leader()
+
+
 @command(
     "SENTINEL|GET-MASTER-ADDR-BY-NAME name",
     SESSION,
-    "Return the leader's host and port, or null if this node knows no leader",
+    "Return the leader's host and port, or close the connection if this node knows no leader",
     loading=True,
     waits_for_election=True,
 )
@@ -90,9 +101,7 @@ def replicas(host: Host, session: Session, args: Command) -> Reply:
     config, topology = host.context().config, host.topology()
     leader = topology.master
     replies: list[Reply] = []
-    for member in config.members:
-        if member == leader:
-            continue
+    for member in _replicas(config, leader):
         is_up = member.id in topology.serving
         fields = {
             **_instance(config, session, member, "slave", is_up=is_up),
@@ -154,8 +163,25 @@ def info_fields(host: Host, session: Session) -> Fields:
     yield "sentinel_tilt", 0
     if leader is not None:
         ip, port = announced_address(config, session, leader)
-        counts = f"slaves={len(config.peers)},sentinels={len(config.members)}"
+        counts = f"slaves={len(_replicas(config, leader))},sentinels={len(config.members)}"
         yield "master0", f"name={config.sentinel_service_name},status=ok,address={ip}:{port},{counts}"
+
+
+def port_sections(host: Host, session: Session) -> dict[str, Fields]:
+    """Return the sections of INFO on the Sentinel port."""
+    config, sections = host.context().config, host.sections(set())
+    own = {"redis_mode": "sentinel", "tcp_port": config.me.client_port + config.sentinel_port_offset}
+    return {
+        "Server": (dict(sections["Server"]) | own).items(),
+        "Clients": sections["Clients"],
+        "CPU": sections["CPU"],
+        "Sentinel": info_fields(host, session),
+    }
+
+
+def _replicas(config: Config, leader: Member | None) -> list[Member]:
+    """Clients reject a replica that reports itself as master. If none is listed, most read from the master."""
+    return [] if config.report_as_master else [member for member in config.members if member != leader]
 
 
 def _describe_master(config: Config, session: Session, topology: Topology, leader: Member) -> Reply:
@@ -164,7 +190,7 @@ def _describe_master(config: Config, session: Session, topology: Topology, leade
         **_instance(config, session, leader, "master", is_up=True),
         "role-reported": "master",
         "config-epoch": topology.term,
-        "num-slaves": len(config.peers),
+        "num-slaves": len(_replicas(config, leader)),
         "num-other-sentinels": len(config.peers),
         "quorum": _quorum(config),
     }
@@ -177,7 +203,7 @@ def _instance(config: Config, session: Session, member: Member, role: str, *, is
     return {
         "name": {"master": config.sentinel_service_name, "slave": address, "sentinel": member.id}[role],
         "ip": address.host,
-        "port": address.port,
+        "port": address.port + (config.sentinel_port_offset if role == "sentinel" and session.is_sentinel else 0),
         "runid": member.id,
         "flags": role if is_up else f"s_down,{role},disconnected",
         "down-after-milliseconds": config.election_timeout_ms,

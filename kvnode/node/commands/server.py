@@ -107,7 +107,10 @@ def cluster(host: Host, session: Session, args: Command) -> Reply:
 @command("INFO [section [section ...]]", SESSION, "Report this node's state and statistics as text", loading=True)
 def info_(host: Host, session: Session, args: Command) -> Reply:
     wanted = {printable(name).lower() for name in args[1:]}
+    if session.is_sentinel:
+        return Verbatim(info.text(sentinel.port_sections(host, session), wanted))
     sections = {**host.sections(wanted), "Security": host.security_fields()}
+    sections["Replication"] = info.replication(host.reported_role(session))
     if "sentinel" in wanted:  # INFO ALL omits it, or monitoring tools would take the node for a Sentinel.
         sections["Sentinel"] = sentinel.info_fields(host, session)
     return Verbatim(info.text(sections, wanted))
@@ -122,11 +125,13 @@ def time(host: Host, session: Session, args: Command) -> Reply:
 @command(
     "ROLE",
     SESSION,
-    "Return this node's role (master on the leader, otherwise slave) and replication position",
+    "Return this node's role (master, slave or sentinel) and replication position",
     loading=True,
 )
 def role(host: Host, session: Session, args: Command) -> Reply:
-    return info.role(host.context().replication_info)
+    if session.is_sentinel:
+        return ["sentinel", [host.context().config.sentinel_service_name]]
+    return info.role(host.reported_role(session))
 
 
 @command("BGSAVE [SCHEDULE]", SESSION, "Start a checkpoint (snapshot) on every node in the background", no_multi=True)

@@ -15,9 +15,11 @@ from kvnode.net.replies import RESP3, encode
 from kvnode.node.pubsub.barriers import NO_LIMIT, Barriers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL
+from kvnode.node.pubsub.patterns import Patterns
 from kvnode.node.sessions.session import Session, Subscriber
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError, Reply, over_limit
+from kvnode.store.commands.publish import SENTINEL_CHANNELS
 from kvnode.store.effects import Entry
 
 NAME_BYTES: Final = 32
@@ -58,6 +60,8 @@ class Subscriptions:
         self.backlog: deque[Entry] = deque()
         self.is_current = False
         self.by_name: list[dict[bytes, dict[Session, None]]] = [{} for _ in KINDS]
+        self._sentinel_by_name: list[dict[bytes, dict[Session, None]]] = [{} for _ in KINDS]
+        self._sentinel_patterns = Patterns(lambda: sessions.applier.evaluation.pulse())
         self._sessions = sessions
         self._turn = sessions.turn
         self._backlog_bytes = 0
@@ -70,12 +74,16 @@ class Subscriptions:
 
     # Subscribing
 
-    def check_room(self, kind: int, names: list[bytes]) -> None:
+    def _table(self, session: Session, kind: int) -> dict[bytes, dict[Session, None]]:
+        """Safety: Subscribers on the Sentinel port are kept apart, because channel rules do not restrict them."""
+        return self._sentinel_by_name[kind] if session.is_sentinel else self.by_name[kind]
+
+    def check_room(self, session: Session, kind: int, names: list[bytes]) -> None:
         """Raise CommandError if new subscriptions would exceed this node's limits.
 
         Safety: Below version 3, a member may run a release that compiles every pattern of the cluster and tries all of
         them on each new channel. With more patterns, one message would stall it until its watchdog ends it."""
-        sessions, known = self._sessions, self.by_name[kind]
+        sessions, known = self._sessions, self._table(session, kind)
         limit = sessions.config.subscription_bytes_max
         is_old = kind == PATTERN and sessions.applier.keyspace.level < versions.MANY_PATTERNS
         if not is_old and self._bytes + NAME_BYTES_MIN * len(names) + PATTERN_WEIGHT * sum(map(len, names)) <= limit:
@@ -102,12 +110,16 @@ class Subscriptions:
             self.count += 1
             self.barriers.exempt(session)
         session.subscriber.names[kind][name] = None
-        if name not in self.by_name[kind]:
-            self.by_name[kind][name] = {}
+        table = self._table(session, kind)
+        if name not in table:
+            table[name] = {}
             self._count_name(kind, name, 1)
-        subscribers = self.by_name[kind][name]
+            if session.is_sentinel and kind == PATTERN:
+                self._sentinel_patterns.add(name)
+        subscribers = table[name]
         subscribers[session] = None
-        self.counts.set_local(kind, name, len(subscribers))
+        if not session.is_sentinel:
+            self.counts.set_local(kind, name, len(subscribers))
 
     def unsubscribe(self, session: Session, kind: int, name: bytes) -> None:
         subscriber = session.subscriber
@@ -117,12 +129,16 @@ class Subscriptions:
         if not any(subscriber.names):
             session.subscriber = None
             self.count -= 1
-        subscribers = self.by_name[kind][name]
+        table = self._table(session, kind)
+        subscribers = table[name]
         del subscribers[session]
         if not subscribers:
-            del self.by_name[kind][name]
+            del table[name]
             self._count_name(kind, name, -1)
-        self.counts.set_local(kind, name, len(subscribers))
+            if session.is_sentinel and kind == PATTERN:
+                self._sentinel_patterns.remove(name)
+        if not session.is_sentinel:
+            self.counts.set_local(kind, name, len(subscribers))
 
     def unsubscribe_all(self, session: Session) -> None:
         if (subscriber := session.subscriber) is not None:
@@ -142,6 +158,8 @@ class Subscriptions:
             verb: str = entry[0]
             if verb == "TX":
                 self._collect(entry[1], seq)
+            elif verb == "PUBLISH" and entry[1] in SENTINEL_CHANNELS:
+                pass  # Safety: A leader that runs an older release lets clients publish Sentinel's events.
             elif verb == "PUBLISH" or verb == "SPUBLISH":
                 self.backlog.append(entry)
                 self._seqs.append(seq)
@@ -182,12 +200,14 @@ class Subscriptions:
     def announce(self, channel: bytes, message_for: Callable[[Session], bytes]) -> None:
         """Send a message that is not in the log to this node's subscribers.
 
-        The pattern `*` does not receive it, because applications use that pattern for their own messages."""
-        for session in self.by_name[CHANNEL].get(channel, {}):
-            self._send({session: None}, [b"message", channel, message_for(session)])
-        for pattern in self.counts.patterns.matching(channel):
-            for session in self.by_name[PATTERN].get(pattern, {}) if pattern != b"*" else {}:
-                self._send({session: None}, [b"pmessage", pattern, channel, message_for(session)])
+        On the client port, the pattern `*` does not receive it, because applications use that for their messages."""
+        for tables, patterns in (self.by_name, self.counts.patterns), (self._sentinel_by_name, self._sentinel_patterns):
+            for session in tables[CHANNEL].get(channel, {}):
+                self._send({session: None}, [b"message", channel, message_for(session)])
+            for pattern in patterns.matching(channel):
+                for session in tables[PATTERN].get(pattern, {}):
+                    if session.is_sentinel or pattern != b"*":
+                        self._send({session: None}, [b"pmessage", pattern, channel, message_for(session)])
         self._flush()
 
     def _send(self, subscribers: dict[Session, None] | None, elements: list[Reply]) -> None:

@@ -13,7 +13,7 @@ from kvnode.node.commands.connection import LATER, NOTHING
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.pubsub import check_allowed
 from kvnode.node.commands.scripts import replicated
-from kvnode.node.commands.sentinel import announce_switch
+from kvnode.node.commands.sentinel import announce_switch, turns_away
 from kvnode.node.commands.table import answer
 from kvnode.node.service.reads import Reads
 from kvnode.node.sessions.session import RequestBatch, Session
@@ -88,7 +88,11 @@ class NodeCommands:
         began = stats.clock() if cost or times_all else 0.0
         reply: Reply | Reading
         try:
-            reply = answer(self.host, session, spec, command)
+            if turns_away(self.host, session, spec, command):
+                self.host.close_when_answered(session)
+                reply = NOTHING
+            else:
+                reply = answer(self.host, session, spec, command)
         except CommandError as error:
             if isinstance(error, Throttled) and not session.is_ending and pending.deadline_ms > self._turn.now_ms:
                 session.put_back(pending)

@@ -54,7 +54,14 @@ class Clients:
             "on_client_gone": self._sessions.forget_client,
         }
 
-    def on_client(self, session_id: int, address: str, local_host: str = "", session: Session | None = None) -> None:
+    def on_client(
+        self,
+        session_id: int,
+        address: str,
+        local_host: str = "",
+        session: Session | None = None,
+        is_sentinel: bool = False,
+    ) -> None:
         """Accept or reject a connection. `session` is its existing state if it was opened while the node was
         loading."""
         self.connections_received += 1
@@ -62,6 +69,7 @@ class Clients:
         if session is None:
             requests = Requests(self.config.request_bytes_max, self.config.arguments_max)
             session = Session(session_id, address, requests, self._turn.now_ms)
+            session.is_sentinel = is_sentinel
             self._gate.log_out(session, self._turn.now_ms)
         if len(sessions.clients) >= self.config.clients_max or sessions.is_draining:
             self.connections_rejected += 1

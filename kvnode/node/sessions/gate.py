@@ -16,9 +16,11 @@ from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config import Config
 from kvnode.net.refused import Refused
 from kvnode.node.sessions.description import describe
+from kvnode.node.sessions.sentinel_access import SENTINEL_PORT_COMMANDS, denial_of
 from kvnode.node.sessions.session import Command, Session
 from kvnode.node.sessions.unavailable import INTRODUCTION
 from kvnode.reply import CommandError
+from kvnode.store.commands.arguments import keyword, printable
 from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.table import resolve, unknown_command
 from kvnode.store.commands.transactions import commands_in
@@ -49,7 +51,7 @@ def changes_user(name: bytes) -> bool:
 def need_no_check(session: Session, commands: list[Command]) -> bool:
     """The hot path: return True if all commands are allowed and none can change the user."""
     permissions = session.permissions
-    if permissions is None:
+    if permissions is None or session.is_sentinel:
         return False
     for command in commands:
         if permissions.is_unrestricted:
@@ -84,7 +86,7 @@ class Gate:
             self._record(session, Denial(AUTH, b"AUTH"), "toplevel", self.access.name_to_log(name, password), now_ms)
             raise CommandError(WRONG_PASSWORD)
         # Safety: A reload checks only the current user, so a subscription could otherwise outlive its own.
-        if any(user.permissions.check(resolve(command), command) is not None for command in _subscriptions(session)):
+        if any(denial_of(session, user.permissions, resolve(command), command) for command in _subscriptions(session)):
             raise CommandError("NOPERM that user may not have this connection's subscriptions; unsubscribe first")
         if session.is_monitor and user.permissions.check(resolve(MONITOR), MONITOR) is not None:
             raise CommandError("NOPERM that user may not run MONITOR; send RESET first")
@@ -99,13 +101,16 @@ class Gate:
             return _check_unauthenticated(session, command)
         if command[0].startswith(b"\0"):  # Safety: Internal commands wrap others, which would not be checked.
             return Refused(unknown_command(command).text)
+        if session.is_sentinel and command[0] and keyword(command[0]) not in SENTINEL_PORT_COMMANDS:
+            hint = f"the client port is {self._config.me.client_port}"
+            return Refused(f"ERR unknown command '{printable(command[0])}' on the Sentinel port; {hint}")
         if permissions.is_unrestricted or permissions.allows_quickly(command) or command == INTRODUCTION:
             return command
         try:
             spec = resolve(command)
         except CommandError:
             return command  # It fails in the same way when it runs.
-        denial = permissions.check(spec, command)
+        denial = denial_of(session, permissions, spec, command)
         if denial is None:
             return command
         self._record(session, denial, "toplevel" if session.queue is None else "multi", session.username, now_ms)
@@ -150,7 +155,7 @@ class Gate:
                 spec = resolve(command)
             except CommandError:
                 continue
-            if not spec.internal_name and user.permissions.check(spec, command) is not None:
+            if not spec.internal_name and denial_of(session, user.permissions, spec, command) is not None:
                 return False
         return True
 

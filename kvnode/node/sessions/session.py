@@ -140,6 +140,7 @@ class Session:
         self.id = session_id
         self.address = address
         self.local_host = ""  # the IP address of this machine that the client connected to, if known
+        self.is_sentinel = False  # the client connected to the Sentinel port
         self.requests = requests
         self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
         self.batches: list[RequestBatch] = []  # commands that have not run yet

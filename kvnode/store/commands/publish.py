@@ -2,13 +2,31 @@
 
 from __future__ import annotations
 
-from kvnode.reply import Reply
+from typing import Final
+
+from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.spec import WRITE, command
 from kvnode.store.evaluation import Evaluation
+
+SENTINEL_CHANNELS: Final = frozenset(
+    b"""+switch-master switch-master +slave +replica +sentinel +sdown -sdown +odown -odown +tilt -tilt +reboot +set
+    +monitor -monitor +reset-master +new-epoch +vote-for-leader +try-failover +elected-leader +selected-slave
+    +promoted-slave +convert-to-slave +fix-slave-config +role-change -role-change +config-update-from -dup-sentinel
+    +redirect-to-master +sentinel-address-switch +sentinel-address-update +sentinel-invalid-addr +slave-reconf-sent
+    +slave-reconf-sent-be -slave-reconf-sent-timeout +slave-reconf-inprog +slave-reconf-done +replica-reconf-done
+    +failover-state-select-slave +failover-state-send-slaveof-noone +failover-state-wait-promotion
+    +failover-state-reconf-slaves +failover-end +failover-end-for-timeout -failover-abort-not-elected
+    -failover-abort-no-good-slave -failover-abort-slave-timeout""".split()
+)
+"""The channels of Redis Sentinel's events, and the other spellings that its clients subscribe to.
+
+Safety: Only the node publishes on these. A client would log in at any server that a forged event names."""
 
 
 @command("PUBLISH channel message", WRITE, "Send a message to the subscribers on all nodes, and return their number")
 def publish(store: Evaluation, args: list[bytes]) -> Reply:
+    if args[1] in SENTINEL_CHANNELS:
+        raise CommandError(f"ERR the channel '{args[1].decode()}' is reserved for Sentinel's events")
     return _log(store, "PUBLISH", args[1], args[2])
 
 

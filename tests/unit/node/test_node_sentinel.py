@@ -10,8 +10,10 @@ import pytest
 
 from tests.support.small_cluster import Client, Cluster, led_by
 from tests.unit.node.corrupt_logs import filled, flip, is_set_aside
+from tests.unit.node.secured import pipeline
 
 ADDRESSES = {id: [b"host", b"%d" % (3000 + number)] for number, id in enumerate("ABCDE")}
+CLOSED = "the connection closed without a reply"
 NO_SUCH_MASTER = "-ERR No such master with that name"
 
 
@@ -24,11 +26,13 @@ def flags(client: Client, subcommand: str) -> dict[str, str]:
 
 
 def master_at(cluster: Cluster, id: str) -> Any:
-    return cluster.client(id).ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    client = cluster.client(id)
+    replies = pipeline(client, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+    return CLOSED if client.is_closed and not replies else replies[0]
 
 
 def assert_names_no_master(client: Client) -> None:
-    assert client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster") is None
+    assert master_at(client.host.cluster, client.host.id) == CLOSED
     assert client.ask("SENTINEL MASTERS") == []
     assert client.ask("SENTINEL MASTER mymaster").startswith("-CLUSTERDOWN ")
     assert client.ask("INFO sentinel") == b"# Sentinel\r\nsentinel_masters:0\r\nsentinel_tilt:0\r\n"
@@ -94,9 +98,9 @@ def test_an_isolated_node_names_no_master_and_no_usable_replica(id: str, is_sile
     if is_silent:
         cluster.hold(id)
         cluster.run(1010)
-        client.send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
+        waiting = cluster.client(id).send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
         cluster.run(2300)
-        assert client.take() == [None]
+        assert (waiting.take(), waiting.is_closed) == ([], True)
     else:
         cluster.cut_off(id)
     assert_names_no_master(client)
@@ -115,7 +119,7 @@ def test_after_an_election_timeout_no_node_sends_clients_to_a_partitioned_leader
     assert cluster["B"].raft.leader == "A"
     waiting = cluster.client("B").send("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
     while cluster.leaders in ([], ["A"]):
-        assert master_at(cluster, "A") is None
+        assert master_at(cluster, "A") == CLOSED
         assert waiting.replies == []
         cluster.run(100)
     cluster.run(100)
@@ -231,3 +235,41 @@ def test_a_member_in_repair_is_down_and_does_not_count_toward_the_quorum(tmp_pat
     assert_names_no_master(client)
     assert flags(client, "SENTINELS")["B"] == "s_down,sentinel,disconnected"
     assert client.ask("SENTINEL CKQUORUM mymaster").startswith("-NOQUORUM 1 usable")
+
+
+def test_only_the_replies_before_an_unanswered_question_are_sent() -> None:
+    cluster = led_by("A")
+    cluster.cut_off("B")
+    requests = "ECHO before", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "ECHO after"
+    assert pipeline(cluster.client("B"), *requests) == [b"before"]
+    own = pipeline(cluster.client("B"), "CLIENT SETINFO LIB-NAME kvclient", *requests)
+    assert own == [b"OK", b"before", None, b"after"]
+
+
+def roles(client: Client) -> tuple[bytes, ...]:
+    """Return the role according to ROLE, HELLO and INFO."""
+    return client.ask("ROLE")[0], client.ask("HELLO")[-3], client.ask("INFO").rpartition(b"\nrole:")[2].split()[0]
+
+
+def test_report_as_master_applies_only_while_a_node_serves() -> None:
+    cluster = led_by("A", report_as_master=1)
+    cluster.run(100)
+    for id in "ABC":
+        client = cluster.client(id)
+        assert roles(client) == (b"master",) * 3
+        assert b"is_leader:%d\r\nserving:1" % (id == "A") in client.ask("INFO replication")
+    cluster.cut_off("C")
+    assert roles(client) == (b"slave", b"replica", b"slave")
+    assert {b"serving:0", b"master_link_status:down"} <= set(client.ask("INFO replication").split())
+
+
+def test_report_as_master_misleads_neither_tools_nor_sentinel_clients() -> None:
+    cluster = led_by("A", report_as_master=1)
+    cluster.run(100)
+    client = cluster.client("B")
+    assert master_at(cluster, "B") == ADDRESSES["A"]
+    assert flags(client, "REPLICAS") == {}
+    assert fields(client.ask("SENTINEL MASTER mymaster"))["num-slaves"] == "0"
+    assert b"role:follower" in client.ask("INFO raft")
+    client.ask("CLIENT SETINFO LIB-NAME kvclient")
+    assert roles(client) == (b"slave", b"replica", b"slave")

@@ -92,11 +92,20 @@ def test_every_command_of_sessions_is_answered() -> None:
 
 
 def test_sentinel_names_no_master_and_no_usable_replica(client: LoadingClient) -> None:
-    assert ask(client, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "SENTINEL MASTERS") == [None, []]
+    assert ask(client, "SENTINEL MASTERS") == [[]]
     master, quorum, replicas = ask(client, *(f"SENTINEL {name} mymaster" for name in ("MASTER", "CKQUORUM", "SLAVES")))
     assert master.startswith("-CLUSTERDOWN ")
     assert quorum.startswith("-NOQUORUM ")
     assert [each[each.index(b"flags") + 1] for each in replicas] == [b"s_down,slave,disconnected"] * 3
+    assert ask(client, "ECHO a", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "ECHO b") == [b"a"]
+    assert is_over(client)
+
+
+@pytest.mark.parametrize("first", ["HELLO 3", "PING", "SENTINEL MASTERS"])
+def test_the_sentinel_port_closes_connections(client: LoadingClient, first: str) -> None:
+    client.session.is_sentinel = True
+    assert ask(client, first) == []
+    assert is_over(client)
 
 
 def test_a_transaction_is_refused_whole(client: LoadingClient) -> None:
