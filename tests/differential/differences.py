@@ -186,7 +186,8 @@ DIFFERENCES = (
     ),
     Difference(
         "PUBLISH SPUBLISH",
-        "A [logged write](QUEUES.md#publish-and-subscribe). The reply counts the subscribers of all nodes.",
+        "A [logged write](QUEUES.md#publish-and-subscribe). The reply counts the subscribers of all nodes. "
+        "`PUBLISH` refuses the channels of [Sentinel's events](FAILOVER.md#events).",
         is_same=True,
     ),
     Difference("PUBSUB", "Covers the subscribers of all nodes. Not allowed in a script.", is_same=True),
