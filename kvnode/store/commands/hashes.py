@@ -101,12 +101,12 @@ def hsetnx(store: Evaluation, args: list[bytes]) -> Reply:
 def _put(store: Evaluation, args: list[bytes]) -> int:
     """Set the fields of an HSET request, and return how many are new."""
     limits = store.limits
-    key_bytes_max, value_bytes_max = limits.key_bytes_max, limits.value_bytes_max
-    if len(args[1]) > key_bytes_max:
+    value_bytes_max = limits.value_bytes_max
+    if len(args[1]) > limits.key_bytes_max:
         limits.check(args[1], b"")  # raises
-    for i in range(2, len(args), 2):
-        if len(args[i]) > key_bytes_max or len(args[i + 1]) > value_bytes_max:
-            limits.check(args[i], args[i + 1])  # raises
+    for i in range(2, len(args)):
+        if len(args[i]) > value_bytes_max:
+            limits.check_value_bytes(len(args[i]))  # raises
     HASH.check(store.lookup(args[1]))
     store.require_version_1()
     added: int = store.take(("HSET", *args[1:]))

@@ -22,7 +22,7 @@ from kvnode.store.types.tables import PACKED_COUNT_MAX
 from kvnode.store.view import View
 from tests.key_space import committed_content, content
 from tests.support import forms
-from tests.support.leader import drain
+from tests.support.leader import Leader, drain
 from tests.unit.store.modeling import LIMITS, NUMBERS, Node, is_int64, request, request_on
 
 MANY = {b"%d" % number: b"v%d" % number for number in range(5 * SPREAD_MIN)}
@@ -140,14 +140,14 @@ class Model:
 
 
 def sizes(field: bytes, value: bytes) -> list[tuple[int, str, int]]:
-    return [(len(value), "value", 24), (len(field), "key", 8)]
+    return [(len(field), "value", 24), (len(value), "value", 24)]
 
 
 LARGE = dict(list(MANY.items())[: SPREAD_MIN + 1])
 """One field more than a small hash has: it grows and shrinks across the border."""
 
 KEY = st.sampled_from([b"a", b"b", b"large", b"large", b"too long a key"])
-FIELD = st.sampled_from([b"0", b"1", b"2", b"x", b"", b"too long a field"])
+FIELD = st.sampled_from([b"0", b"1", b"2", b"x", b"", b"longer than a key", b"a field that is far too long"])
 VALUE = st.sampled_from([*NUMBERS, b"", b"a value of 25 bytes, alas"])
 
 
@@ -403,3 +403,13 @@ def test_random_fields_report_the_uncommitted_record_that_they_saw(args: tuple[b
         assert ask(view, b"HRANDFIELD", b"h", *args)
         assert view.seen == seen
         evaluation.journal.commit(1)
+
+
+@pytest.mark.parametrize(
+    "line", ["HSET k ? v", "HSETNX k ? v", "HINCRBY k ? 1", "HINCRBYFLOAT k ? 1", "SADD k ?", "ZADD k 1 ?", "RPUSH k ?"]
+)
+def test_an_element_has_the_size_limit_of_a_value(line: str) -> None:
+    leader = Leader(Limits(value_bytes_max=100_000))
+    assert leader.ask(*line.replace("?", "x" * 100_000).split()) in (1, b"1")
+    assert "value_bytes_max" in leader.ask(*line.replace("?", "x" * 100_001).split())
+    leader.assert_state_is_reproducible()
