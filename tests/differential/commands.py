@@ -30,6 +30,18 @@ WAITING = {"timeout", "BLOCK"}
 """Arguments that could make a command block forever if they were mutated."""
 MAY_STORE_DIFFERENT_VALUES = {"SPOP", "INCRBYFLOAT", "HINCRBYFLOAT"}
 """Commands that may store different values on the two servers. Their key is deleted right afterward."""
+FILLS = {
+    "string": ["SET ? 10", "SET ? hello"],
+    "hash": ["HSET ? f 1 g 2.5 h abc"],
+    "list": ["RPUSH ? f g 1 f h 2.5 f", "RPUSH ? 3 1 10 2.5 1"],
+    "set": ["SADD ? f g h 1", "SADD ? 1 2 10 -1"],
+    "sorted-set": ["ZADD ? 0 e 0 f 0 g 0 h", "ZADD ? 0 e 1 f 2.5 g 1e17 h", "ZADD ? 1 g 1 h 2 1 3 f 4 i"],
+    "stream": [
+        "XADD ? 1-1 f 1; XADD ? 1-2 g 2; XADD ? 2-0 h 3; XGROUP CREATE ? g1 0; XGROUP CREATE ? g2 1-1; "
+        "XREADGROUP GROUP g1 c1 COUNT 2 STREAMS ? >"
+    ],
+}
+"""Commands that give the key `?` a value for each group. Random commands alone rarely build one of several elements."""
 
 
 class Speaker:
@@ -46,6 +58,9 @@ class Speaker:
         groups = list(self._rows)
         chosen = random.choices(groups, [len(rows) for rows in self._rows.values()], k=2)
         commands: list[Command] = []
+        if random.random() < 0.5:
+            commands = [command for key in KEYS[:3] for command in self._fill(key, random.choice(chosen))]
+            count += len(commands)
         exec_at = None
         while len(commands) < count:
             if len(commands) == exec_at:
@@ -56,12 +71,20 @@ class Speaker:
             command = self.right(row)
             if random.random() < 0.15 and not WAITING & {*_names(row.arguments)}:
                 command = self._wrong(command)
+            if _overflows_in_redis(row.name, command):
+                continue
             commands.append(command)
+            if row.name == "EXEC" and len(command) > 1:
+                commands.append([b"UNWATCH"])  # Outside a transaction, only Redis has done so.
             if row.name == "MULTI":
                 exec_at = len(commands) + random.randrange(6)
             if row.name in MAY_STORE_DIFFERENT_VALUES and len(command) > 1:
                 commands.append([b"DEL", command[1]])
         return commands
+
+    def _fill(self, key: bytes, group: str) -> list[Command]:
+        fills = FILLS.get(group) or self._random.choice(list(FILLS.values()))
+        return [line.split() for line in self._random.choice(fills).encode().replace(b"?", key).split(b";")]
 
     def right(self, row: CommandSpec) -> Command:
         """Return a command that follows the syntax in `row`."""
@@ -141,6 +164,12 @@ class Speaker:
 
     def _in_some_case(self, word: bytes) -> bytes:
         return self._random.choice((word, word, word.lower(), word.title()))
+
+
+def _overflows_in_redis(name: str, command: Command) -> bool:
+    """Whether the lowest integer may overflow in Redis's own arithmetic, which differences.py lists."""
+    option = {"LPOS": b"RANK", "BITFIELD": b"SAT"}.get(name)
+    return b"-9223372036854775808" in command and option in map(bytes.upper, command)
 
 
 def _begins_with_token(arg: Arg) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from math import isclose
 from pathlib import Path
 
@@ -20,10 +20,13 @@ Explains = Callable[[list[bytes], Typed, Typed], bool]
 """Given a command, kvnode's reply and Redis's reply, returns whether they differ in the intended way."""
 
 ALL = "all"
+UNEQUAL_FIELDS = (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes")
 
 
 def _is_limit_error(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
-    return ours[0] == "-" and b", the limit is " in ours[1]
+    """Only a large offset makes a generated command exceed a limit."""
+    has_offset = command[0].upper() in (b"SETRANGE", b"SETBIT", b"BITFIELD")
+    return has_offset and ours[0] == "-" and ours[1].startswith(b"ERR value is too long")
 
 
 def _quotes_bytes(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
@@ -47,23 +50,18 @@ def _is_close(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
 
 
 def _is_same_without_times(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
-    """Compare replies that contain idle times or timestamps, apart from their integers. Unit tests compare those."""
+    """Compare replies apart from idle times, timestamps and the sizes of radix trees. Unit tests compare the times."""
 
     def masked(reply: Typed) -> object:
         kind, value = reply
-        return kind, list(map(masked, value)) if isinstance(value, list) else kind == ":" or value
+        if not isinstance(value, list):
+            return reply
+        if "".join(each[0] for each in value) in ("$$::", "$::"):  # a pending entry, with its time and its count
+            return kind, value[:-2], value[-1]
+        pairs = pairwise([("", None), *value])
+        return kind, [each[0] if name in UNEQUAL_FIELDS else masked(each) for (_, name), each in pairs]
 
     return masked(ours) == masked(theirs)
-
-
-def _has_equal_scores(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
-    if ours[0] != "*" or theirs[0] != "*":
-        return False
-    items = (reply[1][1][1] for reply in (ours, theirs))
-    mine, other = (
-        [(name, float(score[1])) for name, score in zip(each[::2], each[1::2], strict=True)] for each in items
-    )
-    return sorted(mine) == sorted(other)
 
 
 def _is_reordered(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
@@ -109,6 +107,13 @@ DIFFERENCES = (
     Difference("KEYS", "Returns the keys in sorted order.", is_same=True),
     Difference("LCS", "Each value is limited to 64 KiB, and the product of their lengths to 16,777,216.", is_same=True),
     Difference("BITFIELD BITFIELD_RO", "At most 2,000 arguments.", is_same=True),
+    Difference("BITFIELD", "`SAT` turns a signed value near -2^63 into the minimum, not the maximum.", is_same=True),
+    Difference("LPOS", "A rank of -2^63 finds nothing.", is_same=True),
+    Difference(
+        "ZRANGE ZRANGESTORE ZRANGEBYLEX ZREVRANGEBYLEX ZLEXCOUNT ZREMRANGEBYLEX",
+        "If the scores of a large set put its names out of order, a range of names is unspecified in both servers.",
+        is_same=True,
+    ),
     Difference("BITOP", "At most 1,997 source keys and 64 MiB of input.", is_same=True),
     Difference("HGETALL HKEYS HVALS", "Fields are sorted by name, not in insertion order.", is_same=True),
     Difference("SMEMBERS SUNION SINTER SDIFF", "Members are sorted.", is_same=True),
@@ -150,7 +155,6 @@ DIFFERENCES = (
         "`ALPHA` compares bytes, whatever the locale. A set is sorted even with `BY nosort`.",
         _is_reordered,
     ),
-    Difference("ZSCAN", "Scores from 1e17 on always have an exponent.", _has_equal_scores),
     Difference("ZADD ZINCRBY", "A score of -0 is stored as 0.", is_same=True),
     Difference("XADD XTRIM", "`~` trims in batches of up to 100 entries, so the counts can differ.", is_same=True),
     Difference(

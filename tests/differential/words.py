@@ -65,6 +65,7 @@ SCRIPTS = (
 BY_NAME = {
     "BLOCK": (b"1", b"2", b"-1", b"x"),  # 0 would block forever
     "bit": (b"0", b"1", b"1", b"2"),
+    "consumer": (b"c1", b"c1", b"c2", b""),
     "cursor": (b"0", b"0", b"0", b"x"),
     "db": DATABASES,
     "destination-db": DATABASES,

@@ -19,7 +19,7 @@ from kvnode.store.commands.scored import (
 from kvnode.store.commands.scores import parse_score_bound
 from kvnode.store.commands.spec import READ, WRITE, Reading, command, finish
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.types.sorted_sets import SortedSet
+from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet
 from kvnode.store.view import View
 
 BY_RANK: Final = b""
@@ -82,7 +82,10 @@ class Range:
             if not (_is_name_bound(low) and _is_name_bound(high)):
                 raise CommandError("ERR min or max not valid string range item")
             zset = sorted_set(view, self.key)
-            start, stop = _rank_of_bound(zset, low, b"("), _rank_of_bound(zset, high, b"[")
+            if 1 < zset.count <= LISTPACK_MEMBERS_MAX and zset.order[0][0] != zset.order[-1][0]:
+                start, stop = self._walk(zset, low, high)
+            else:
+                start, stop = _rank_of_bound(zset, low, b"("), _rank_of_bound(zset, high, b"[")
         count = stop - start - self.offset
         if count <= 0 or self.offset < 0:
             return zset, 0, 0
@@ -90,6 +93,24 @@ class Range:
             count = self.limit
         start = stop - self.offset - count if self.is_reversed else start + self.offset
         return zset, start, start + count
+
+    def _walk(self, zset: SortedSet, low: bytes, high: bytes) -> tuple[int, int]:
+        """Return the ranks of a range of names in a small set, whose scores may put the names in any order.
+
+        As in Redis, the range starts at the first name that reaches its near end, and stops before the next name beyond
+        its far end. The names that LIMIT skips are not compared."""
+        names: list[bytes] = [pair[1] for pair in zset.order]
+        near = [_is_above(name, low, b"[") for name in names]
+        far = [not _is_above(name, high, b"(") for name in names]
+        if self.is_reversed:
+            near, far = far[::-1], near[::-1]
+        if not (near[-1] and far[0] and far[near.index(True)]):
+            return 0, 0
+        start = near.index(True)
+        stop = min(start + max(0, self.offset), zset.count)
+        while stop < zset.count and far[stop]:
+            stop += 1
+        return (zset.count - stop, zset.count - start) if self.is_reversed else (start, stop)
 
     def _find_ranks(self, view: View) -> tuple[SortedSet, int, int]:
         first, last = parse_int64(self.first), parse_int64(self.last)
@@ -104,6 +125,13 @@ class Range:
 
 def _is_name_bound(bound: bytes) -> bool:
     return bound in (b"-", b"+") or bound[:1] in (b"(", b"[")
+
+
+def _is_above(name: bytes, bound: bytes, before: bytes) -> bool:
+    """`before` is the bracket that puts this end of the range before the member that it names."""
+    if bound in (b"-", b"+"):
+        return bound == b"-"
+    return name >= bound[1:] if bound.startswith(before) else name > bound[1:]
 
 
 def _rank_of_bound(zset: SortedSet, bound: bytes, after: bytes) -> int:

@@ -16,7 +16,7 @@ from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN
-from kvnode.store.types.sorted_sets import fields_of, logged_score
+from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of, logged_score
 from kvnode.store.view import View
 
 NX: Final = 1
@@ -264,4 +264,11 @@ def _read_page(view: View, key: bytes, place: int, count: int, bytes_max: int) -
     if page is None:
         return None
     members, end = page
-    return Page(members, {member: format_score(zset.get(member)) for member in members}, len(members), end)
+    scores = {member: _scanned_score(zset, zset.get(member)) for member in members}
+    return Page(members, scores, len(members), end)
+
+
+def _scanned_score(zset: SortedSet, score: float) -> bytes:
+    """Redis's scan of a small set gives all digits of a large integer, such as a time in nanoseconds."""
+    is_integer = zset.count <= LISTPACK_MEMBERS_MAX and 1e17 <= abs(score) <= 2.0**62
+    return b"%d" % int(score) if is_integer else format_score(score)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from math import inf, nextafter
+from operator import itemgetter
 from random import Random
 from typing import Any, Final
 
@@ -29,6 +30,8 @@ LISTPACK_BYTES_MAX: Final = 64
 
 Scored = list[Any]
 """Tuples of score and member. A precise type would make mypyc copy each tuple that it handles."""
+
+_member_of: Final[Any] = itemgetter(1)
 
 
 class SortedSet(Table):
@@ -172,11 +175,13 @@ class SortedSet(Table):
         return rank
 
     def rank_of_name(self, name: bytes, is_after: bool) -> int:
-        """Like `rank_of_score` for a member's name, in a set whose scores are all equal."""
-        if not self.count:
-            return 0
-        wanted = self.order[0][0], name
-        rank: int = self.order.bisect_right(wanted) if is_after else self.order.bisect_left(wanted)
+        """Like `rank_of_score` for a member's name. As in Redis, the members must be in the order of their names."""
+        search: Any = bisect_right if is_after else bisect_left
+        order = self.order
+        number: int = search(order._maxes, name, key=_member_of)
+        if number == len(order._maxes):
+            return self.count
+        rank: int = order._loc(number, search(order._lists[number], name, key=_member_of))
         return rank
 
     def between(self, start: int, stop: int, is_reversed: bool = False) -> Scored:
