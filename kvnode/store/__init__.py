@@ -1,7 +1,7 @@
 """Keys, values and the commands on them. This package is deterministic: it has no clock, disk or network.
 
 table       the mapping that holds keys, expiry times and the elements of collections
-sequence    the deque that holds the elements of a list
+sequence    the chunks that hold the elements of a list
 database    the keys of one database, with their expiry times and a sorted index
 contents    all databases, and the primitives that change the selected one
 journal     the leader's undo journal

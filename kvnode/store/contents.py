@@ -16,17 +16,20 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
-from kvnode.store.database import MERGE_SLICE, Database
+from kvnode.store.database import DATABASE_BYTES, MERGE_SLICE, Database
 from kvnode.store.journal import STEP, Journal
 from kvnode.store.limits import DEFAULT_LIMITS, Limits
 from kvnode.store.sequence import Deque
-from kvnode.store.table import Garbage, Table, free_some
+from kvnode.store.table import FREE_SLICE, Collection, Garbage, Table, free_some
 from kvnode.store.watches import Watches
 
 KEEP: Final = -1
 """As an expiry time: the key keeps the one that it has."""
 SCRIPTS: Final = "scripts"
 """Stands for the loaded scripts among the changed keys of a batch."""
+BACKLOG_SHIFT: Final = 9
+BACKLOG_SLICES_MAX: Final = 16
+"""Every 512 containers of garbage add a slice to a step of freeing, so that it keeps up with the writes."""
 
 
 class Contents:
@@ -47,6 +50,8 @@ class Contents:
         self.has_several = False
         """Whether `databases` has more than `db`. The hot path tests this instead of going through them."""
         self.scripts = Table(self.garbage)
+        self.created_bytes = 0
+        """The memory of the empty collections and databases that were created since `MemoryLimit` reset this."""
 
     def __repr__(self) -> str:
         return f"KeySpace keys={len(self)} batches={[batch.last_seq for batch in self.journal.batches]}"
@@ -127,7 +132,13 @@ class Contents:
             db.limit_unmerged()
 
     def free_some(self) -> bool:
-        return free_some(self.garbage)
+        """Release a slice of the memory that deleted keys and values hold, and return whether more remains."""
+        has_more = self.db.release_removed()
+        if self.has_several:
+            for db in self.databases.values():
+                has_more = has_more or db.release_removed()
+        slices = min(1 + (len(self.garbage) >> BACKLOG_SHIFT), BACKLOG_SLICES_MAX)
+        return free_some(self.garbage, slices * FREE_SLICE) or has_more
 
     # Changes
 
@@ -140,6 +151,11 @@ class Contents:
             expires_ms = 0
         if expires_ms != KEEP and (expires_ms or db.expiries.count):
             self._put_expiry(key, expires_ms)
+
+    def create(self, key: bytes, value: Collection) -> None:
+        """Like `put` for an empty collection, which takes far more memory than the entry that creates it."""
+        self.created_bytes += value.footprint()
+        self.put(key, value)
 
     def put_expiry(self, key: bytes, expires_ms: int) -> None:
         self._will_change(key)
@@ -197,11 +213,14 @@ class Contents:
         self._keep_only({number: db for number, db in self.databases.items() if number != self.number})
 
     def _keep_only(self, kept: dict[int, Database]) -> None:
+        if self.journal.open is not None:
+            self.journal.open.changes_all = True
+        if len(self) == sum([db.count for db in kept.values()]):
+            return  # The journal would otherwise hold an empty database for each repeated flush.
+        self.created_bytes += DATABASE_BYTES * (len(self.databases) - len(kept))
         for number, key in list(self.watches.of):
             if number not in kept and self.lookup_in(number, key) is not None:
                 self.watches.changed_in(number, key)
-        if self.journal.open is not None:
-            self.journal.open.changes_all = True
         self._record(self, "databases", self.databases)
         self._set_databases(kept)
 

@@ -1,7 +1,7 @@
 """A database: keys with their values and expiry times, and a sorted index of the keys for KEYS, RANGE and digests.
 
-Inserting into the index costs more than the write itself, so the index is updated lazily: when the node is idle, and
-before a read that needs it.
+Inserting into the index costs more than the write itself, so the index is updated lazily: when the node is idle,
+before a read that needs it, and when deleted keys take too much memory.
 """
 
 from __future__ import annotations
@@ -19,7 +19,11 @@ DATABASES: Final = 16
 MERGE_SLICE: Final = 2_000  # keys, at 2 to 4 microseconds each
 MERGE_SLICE_BYTES: Final = 1024 * 1024
 UNMERGED_SPARE: Final = 10 * MERGE_SLICE
+REMOVED_SPARE_BYTES = 1024 * 1024
+"""Deleted keys may take this much, plus half of the database's memory. It is not Final, so that tests can lower it."""
 
+DATABASE_BYTES: Final = 2_000
+"""The memory of an empty database."""
 KEY_BYTES: Final = 140
 EXPIRY_BYTES: Final = 110
 """The memory that each key, and each expiry time, takes in addition to the key and the value."""
@@ -47,7 +51,7 @@ class Database(Table):
         self.snapshots: list[Saved] = []
         self._unmerged: list[bytes] = []
         self._unmerged_before = 0
-        self._has_removed = False  # If not, the unmerged keys are distinct, and none is in the index.
+        self._removed_bytes = 0  # If it is 0, the unmerged keys are distinct, and none is in the index.
 
     def __del__(self) -> None:
         self.garbage += (self._unmerged, self.index)
@@ -64,7 +68,7 @@ class Database(Table):
     def _count_changed(self, name: bytes, by: int) -> None:
         self._unmerged.append(name)
         if by < 0:
-            self._has_removed = True
+            self._removed_bytes += KEY_BYTES + len(name)
         super()._count_changed(name, by)
 
     def save(self, key: bytes) -> None:
@@ -80,7 +84,7 @@ class Database(Table):
         """Update the index for up to `count` keys, and return whether more remain."""
         index = self.index
         added = take_last(self._unmerged, count, MERGE_SLICE_BYTES)
-        if self._has_removed:
+        if self._removed_bytes:
             keys = set(added)
             added = [key for key in keys if self.get(key) is not None and key not in index]
             for key in keys:
@@ -88,15 +92,21 @@ class Database(Table):
                     index.remove(key)
                     for saved in self.snapshots:
                         saved.unindexed.add(key)
-            self._has_removed = bool(self._unmerged)
+            if not self._unmerged:
+                self._removed_bytes = 0
         added.sort()
         for key in added:  # `update` would sort a small index all over again.
             index.add(key)
         return bool(self._unmerged)
 
+    def release_removed(self) -> bool:
+        """Merge a slice if deleted keys take too much memory. Return whether that is still so."""
+        excess = self._removed_bytes - REMOVED_SPARE_BYTES
+        return excess > 0 and excess > self.memory // 2 and self.merge_some()
+
     def limit_unmerged(self) -> None:
         """Merge in proportion to the changes since the last call, if short-lived keys are piling up."""
         added = len(self._unmerged) - self._unmerged_before
         if added > 0 and len(self._unmerged) > UNMERGED_SPARE + 2 * (self.count + len(self.index)):
-            self.merge_some(2 * added)
+            self.merge_some(min(2 * added, UNMERGED_SPARE))
         self._unmerged_before = len(self._unmerged)

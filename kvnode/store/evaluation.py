@@ -21,6 +21,9 @@ from kvnode.store.script_sources import RecentScripts
 from kvnode.store.view import View
 
 UNDO_SLICE: Final = 2_000  # steps
+UNDO_STRIDE: Final = 32
+"""A rollback looks at the clock after this many steps, because one step may restore thousands of elements."""
+UNDO_S: Final = 0.02
 EFFECT_BYTES: Final = 24  # the most that the log needs for an effect, besides its key, values and further fields
 IN_BYTES: Final = 5  # what the log needs to name an effect's database
 PADDING_SHIFT: Final = 4
@@ -189,7 +192,7 @@ class Evaluation(View):
         position, effects, self.bytes = savepoint
         batch = self.journal.open
         while batch is not None and len(batch.steps) > position:
-            self.keyspace.undo(batch.steps, max(position, len(batch.steps) - STEP * UNDO_SLICE))
+            self.keyspace.undo(batch.steps, max(position, len(batch.steps) - STEP * UNDO_STRIDE))
             self.pulse()
         del self.effects[effects:]
         if not effects:
@@ -222,13 +225,15 @@ class Evaluation(View):
         return bool(self._undoing)
 
     def undo_some(self, count: int) -> bool:
-        """Undo up to `count` steps of a rollback, and return whether more remain."""
+        """Undo up to `count` steps of a rollback, or fewer if they take long. Return whether more remain."""
+        until_s = self.stopwatch() + UNDO_S
         while self._undoing:
             steps = self._undoing[-1].steps
-            position = max(0, len(steps) - STEP * count)
-            count -= len(steps) // STEP
-            self.keyspace.undo(steps, position)
-            if steps:
-                return True
-            self._undoing.pop()
-        return False
+            stride = min(count, UNDO_STRIDE, len(steps) // STEP)
+            self.keyspace.undo(steps, len(steps) - STEP * stride)
+            count -= stride
+            if not steps:
+                self._undoing.pop()
+            if count <= 0 or self.stopwatch() >= until_s:
+                break
+        return bool(self._undoing)

@@ -38,7 +38,7 @@ class Expiries(Table):
     def put(self, name: bytes, value: Any) -> Any:
         old = super().put(name, value)
         if old is not None and old in self._due:
-            self._due[old].discard(name)
+            self._unindex(name, old)
         if value is not None and value < self._horizon_ms:
             self._index(name, value)
         return old
@@ -49,6 +49,17 @@ class Expiries(Table):
             keys = self._due[time_ms] = set()
             heappush(self._times, time_ms)
         keys.add(key)
+
+    def _unindex(self, key: bytes, time_ms: int) -> None:
+        """This releases the memory of the index too, because a follower may never call `expired` again."""
+        keys = self._due[time_ms]
+        keys.discard(key)
+        if keys:
+            return
+        keys.clear()  # An empty set keeps its slots otherwise.
+        if len(self._due) > 2 * self.count:
+            self._due = {time: due for time, due in self._due.items() if due}
+            self._times = sorted(self._due)
 
     def expired(self, now_ms: int, count: int) -> list[bytes]:
         """Return up to `count` of the keys that expired first. More may follow once those are deleted."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvnode.store.table import FREE_SLICE, Garbage
+from kvnode.store.table import FREE_SLICE, Collection, Garbage
 
 OPEN: Final = 2**62 - 1
 """Stands for the seq of the batch that is not logged yet. This is the largest integer that mypyc compares inline."""
 STEP: Final = 3
+LARGE_COUNT: Final = 100
+"""If a batch holds more than this many old values, each with more than this many elements, they are freed in slices."""
 
 
 class Batch:
@@ -25,11 +27,16 @@ class Batch:
         self.changed: set[bytes | str] = set()
         self.changes_all = False
         self.padding = 0
+        self.large: dict[int, Any] = {}
 
     def add(self, target: Any, where: Any, old: Any) -> None:
         self.steps.append(target)
         self.steps.append(where)
         self.steps.append(old)
+        if old is not None and type(old) is not bytes:
+            count = len(old) if isinstance(old, list) else old.count if isinstance(old, Collection) else 0
+            if count > LARGE_COUNT:
+                self.large[len(self.large)] = old
 
 
 class Journal:
@@ -55,6 +62,8 @@ class Journal:
         """Drop the batches up to `seq`."""
         while self.batches and self.batches[0].last_seq <= seq:
             batch = self.batches.pop(0)
+            if len(batch.large) > LARGE_COUNT:
+                self._garbage.append(batch.large)
             if len(batch.steps) > STEP * FREE_SLICE:
                 self._garbage += (batch.steps, batch.changed)
 

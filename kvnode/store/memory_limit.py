@@ -37,6 +37,7 @@ class MemoryLimit:
     def admit(self, grows: bool) -> None:
         """Begin a client's command, which may be a transaction or script. Raises CommandError if it is refused."""
         self._bytes_before, self.padding = self._contents.memory, 0
+        self._contents.created_bytes = 0
         self.was_exceeded = 0 < self.bytes_max < self._bytes_before
         if grows and self.was_exceeded:
             raise CommandError(OOM)
@@ -50,6 +51,6 @@ class MemoryLimit:
     def check_overshoot(self) -> None:
         """Raise CommandAborted if the current command has added data and is now far above the limit."""
         margin = max(self.bytes_max // OVERSHOOT_DIVISOR, self._contents.limits.value_bytes_max)
-        used = max(self._contents.memory, self._bytes_before + self.padding)
+        used = max(self._contents.memory, self._bytes_before + self.padding + self._contents.created_bytes)
         if used > max(self.bytes_max + margin, self._bytes_before):
             raise CommandAborted(OOM)

@@ -21,6 +21,8 @@ PLACES: Final = 1 << 48
 LEAF_NAMES_MAX: Final = 256
 UPDATE_SLICE: Final = 2_000  # names, at 3 to 4 microseconds each
 UPDATE_SLICE_BYTES: Final = 2 * 1024 * 1024
+PENDING_BYTES: Final = 90
+"""The memory that a removed name takes in addition to its bytes, until the order is updated."""
 
 _new_hash: Final = blake2b(digest_size=6).copy  # Copying is twice as fast as constructing.
 
@@ -37,13 +39,15 @@ class ScanOrder:
     def __init__(self, dicts: list[dict[bytes, Any]]) -> None:
         self._unlisted = list(dicts)  # dicts whose names have yet to be added to `_pending`
         self._pending: list[bytes] = []  # names that may have to be added or removed
+        self._touched_bytes = 0
         self._starts = [0]
         self._leaves: list[tuple[Any, list[bytes]]] = [(array("Q"), [])]
 
     def touch(self, name: bytes) -> int:
-        """Note that a name was added or removed. Return the number of pending names."""
+        """Note that a name was added or removed. Return the memory of such names that are pending."""
         self._pending.append(name)
-        return len(self._pending)
+        self._touched_bytes += PENDING_BYTES + len(name)
+        return self._touched_bytes
 
     def update_some(self, get: Callable[[bytes], Any]) -> bool:
         """Check a slice of the pending names against the table's `get`. Return whether more remain."""
@@ -51,6 +55,7 @@ class ScanOrder:
             self._pending += self._unlisted.pop()
         for name in take_last(self._pending, UPDATE_SLICE, UPDATE_SLICE_BYTES):
             self._update(name, get(name) is not None)
+            self._touched_bytes = max(0, self._touched_bytes - PENDING_BYTES - len(name))
         return bool(self._pending or self._unlisted)
 
     def _update(self, name: bytes, exists: bool) -> None:
@@ -64,14 +69,25 @@ class ScanOrder:
             return
         if not exists:
             del places[index], names[index]
-            if not names and number > 0:
-                del self._leaves[number], self._starts[number]
+            if not self._merge(number):
+                self._merge(number - 1)
             return
         places.insert(index, place)
         names.insert(index, name)
         if len(names) > LEAF_NAMES_MAX and (middle := bisect_left(places, places[len(names) // 2])):
             self._leaves[number : number + 1] = [(places[:middle], names[:middle]), (places[middle:], names[middle:])]
             self._starts.insert(number + 1, places[middle])
+
+    def _merge(self, number: int) -> bool:
+        """Join a leaf with the next one if either is empty or both are small. Return whether they were joined."""
+        if number < 0 or number + 1 == len(self._leaves):
+            return False
+        left, right = self._leaves[number], self._leaves[number + 1]
+        if left[1] and right[1] and len(left[1]) + len(right[1]) > LEAF_NAMES_MAX // 2:
+            return False
+        self._leaves[number] = left[0] + right[0], left[1] + right[1]
+        del self._leaves[number + 1], self._starts[number + 1]
+        return True
 
     def page(self, place: int, count: int, bytes_max: int) -> tuple[list[bytes], int]:
         """Return up to `count` names and `bytes_max` bytes from `place` on, and the place of the next page.

@@ -1,9 +1,10 @@
-"""The sequence behind lists. Both ends change in constant time."""
+"""The sequence behind lists. It is divided into chunks, so a change moves few items wherever it is."""
 
 from __future__ import annotations
 
-from collections import deque
-from itertools import islice
+from collections.abc import Iterator
+from itertools import chain
+from operator import attrgetter
 from typing import Any, Final
 
 from kvnode.store.table import FREE_BYTES_SHIFT, FREE_SLICE, SPREAD_MIN, Collection, Garbage
@@ -11,73 +12,118 @@ from kvnode.store.table import FREE_BYTES_SHIFT, FREE_SLICE, SPREAD_MIN, Collect
 SEQUENCE_BYTES: Final = 900
 ITEM_BYTES: Final = 50
 """The memory that a sequence, and each of its items, takes in addition to the items' bytes."""
-INDEXED_MAX: Final = 64
-"""Up to this many items are read by index, which skips 64 items per step. For more, iterating is faster."""
+CHUNK_MAX = 2_048
+"""The most items in a chunk. It is not Final, so that tests can lower it."""
+
+_items_of: Final[Any] = attrgetter("items")
+
+
+class _Chunk:
+    """Consecutive items. Copies of a sequence share their chunks, and only the sequence with this `owner` changes one.
+
+    If `garbage` is set, the items are freed incrementally once no sequence has the chunk."""
+
+    def __init__(self, owner: object, items: list[bytes]) -> None:
+        self.owner = owner
+        self.items = items
+        self.garbage: Garbage | None = None
+
+    def __del__(self) -> None:
+        if self.garbage is not None:
+            self.garbage.append(self.items)
 
 
 class Deque(Collection):
-    """A sequence of bytes. Change it through `Contents.splice`.
+    """A sequence of bytes. Change it through `Contents.splice`. Only an empty sequence has an empty chunk.
 
-    A change in the middle rotates the deque and leaves it so, which makes a series of nearby changes cheap."""
+    The cursor is the chunk that was used last. A position is found by skipping chunks from there or from an end."""
 
     def __init__(self, garbage: Garbage) -> None:
         super().__init__(garbage)
-        self._items: deque[bytes] = deque()
-        self._front = 0  # the position of the item that is first in `_items`
+        self._owner = object()
+        self._chunks = [_Chunk(self._owner, [])]
+        self._cursor = 0
+        self._cursor_start = 0  # the position of that chunk's first item
 
     def __del__(self) -> None:
         if self.count > SPREAD_MIN or self.size >> FREE_BYTES_SHIFT > FREE_SLICE:
-            self.garbage.append(self._items)
-
-    @property
-    def items(self) -> deque[bytes]:
-        """The items in order. They are for reading only, and valid until the next change."""
-        if self._front:
-            self._rotate_to(0)
-        return self._items
-
-    def _rotate_to(self, position: int) -> None:
-        self._items.rotate(self._front - position)  # This goes the shorter way round.
-        self._front = position
+            for chunk in self._chunks:
+                chunk.garbage = self.garbage
 
     def footprint(self) -> int:
         return SEQUENCE_BYTES + ITEM_BYTES * self.count + self.size
 
     def copy(self) -> Deque:
+        """Safety: both sequences give up the shared chunks, so each copies a chunk before it changes it."""
         copy = Deque(self.garbage)
-        copy._items, copy.count, copy.size = self.items.copy(), self.count, self.size
+        copy._chunks, copy.count, copy.size = self._chunks.copy(), self.count, self.size
+        self._owner = object()
         return copy
 
+    def _seek(self, position: int) -> int:
+        """Move the cursor to a position, which may be the end of the sequence. Return its offset in the chunk."""
+        chunks, number, start = self._chunks, self._cursor, self._cursor_start
+        last = len(chunks) - 1
+        if position < start - position:
+            number = start = 0
+        elif self.count - position < position - start:
+            number, start = last, self.count - len(chunks[last].items)
+        while position < start:
+            number -= 1
+            start -= len(chunks[number].items)
+        while number < last and position >= (end := start + len(chunks[number].items)):
+            number += 1
+            start = end
+        self._cursor, self._cursor_start = number, start
+        return position - start
+
+    def item(self, position: int) -> bytes:
+        offset = self._seek(position)
+        return self._chunks[self._cursor].items[offset]
+
+    def iterate(self, is_backward: bool = False) -> Iterator[bytes]:
+        """Return an iterator over the items, which is valid until the next change."""
+        if is_backward:
+            return chain.from_iterable(map(reversed, map(_items_of, reversed(self._chunks))))
+        return chain.from_iterable(map(_items_of, self._chunks))
+
     def read(self, start: int, stop: int) -> list[bytes]:
-        """Return the items at positions [start, stop), which must exist. They are reached from the nearer end."""
-        items = self.items
-        if stop - start <= INDEXED_MAX:
-            return [items[i] for i in range(start, stop)]
-        if start <= self.count - stop:
-            return list(islice(items, start, stop))
-        found = list(islice(reversed(items), self.count - stop, self.count - start))
-        found.reverse()
+        """Return the items at positions [start, stop). Raises IndexError unless they exist."""
+        offset, count = self._seek(start), stop - start
+        number = self._cursor
+        found = self._chunks[number].items[offset : offset + count]
+        while len(found) < count:
+            number += 1
+            found += self._chunks[number].items[: count - len(found)]
         return found
+
+    def slices(self, start: int, stop: int, length: int) -> Iterator[list[bytes]]:
+        """Yield `read` in slices. The first step makes a copy, so the sequence may change afterwards."""
+        source = self.copy() if stop - start > length else self
+        for at in range(start, stop, length):
+            yield source.read(at, min(at + length, stop))
 
     def splice(self, at: int, count: int, added: Any) -> list[bytes]:
         """Replace `count` items from position `at` with the sequence `added`. Return the removed items."""
         if at < 0 or count < 0 or at + count > self.count:
             raise IndexError("the range is outside the list")
-        added_count = len(added)
-        if at + count == self.count:
-            items = self.items
-            removed = [items.pop() for _ in range(count)]
-            if count > 1:
-                removed.reverse()
-            if added_count:
-                items.extend(added)
+        offset, added_count = self._seek(at), len(added)
+        chunk = self._chunks[self._cursor]
+        if chunk.owner is not self._owner:
+            chunk = self._chunks[self._cursor] = _Chunk(self._owner, chunk.items.copy())
+        items = chunk.items
+        removed: list[bytes] = []
+        if count == 0 and added_count == 1:  # Pushes and pops are faster without slices.
+            items.insert(offset, added[0])
+        elif count == 1 and added_count == 0:
+            removed.append(items.pop(offset))
         else:
-            if at != self._front:
-                self._rotate_to(at)
-            items = self._items
-            removed = [items.popleft() for _ in range(count)]
-            if added_count:
-                items.extendleft(added if added_count == 1 else reversed(added))
+            while len(items) < offset + count:
+                items += self._chunks.pop(self._cursor + 1).items
+            removed = items[offset : offset + count]
+            items[offset : offset + count] = added
+        if len(items) > CHUNK_MAX or (len(items) <= CHUNK_MAX >> 3 and len(self._chunks) > 1):
+            self._rebalance()
         self.count += added_count - count
         item: bytes
         for item in added:
@@ -85,3 +131,18 @@ class Deque(Collection):
         for item in removed:
             self.size -= len(item)
         return removed
+
+    def _rebalance(self) -> None:
+        """Divide the chunk at the cursor if it is too long, and otherwise join it with a neighbor."""
+        chunks = self._chunks
+        items, replaced = chunks[self._cursor].items, 1
+        if len(items) <= CHUNK_MAX:
+            if self._cursor:
+                self._cursor -= 1
+                self._cursor_start -= len(chunks[self._cursor].items)
+            items, replaced = chunks[self._cursor].items + chunks[self._cursor + 1].items, 2
+        count = len(items)
+        pieces = count // CHUNK_MAX + 1
+        chunks[self._cursor : self._cursor + replaced] = [
+            _Chunk(self._owner, items[count * i // pieces : count * (i + 1) // pieces]) for i in range(pieces)
+        ]

@@ -29,6 +29,8 @@ REMOVED_SHIFT: Final = 3
 FREE_SLICE: Final = 10_000
 FREE_BYTES_SHIFT: Final = 11
 """Freeing 2 KiB costs about as much as freeing one small element."""
+SLOT_BYTES_MAX: Final = 128
+"""A dict that takes more for each element is rebuilt. Growth alone leaves at most 120."""
 
 TABLE_BYTES: Final = 350
 ELEMENT_BYTES: Final = 115
@@ -125,6 +127,7 @@ class Table(Collection):
                 self.size += memory_of(value) - memory_of(old)
         elif old is not None:
             del dict_[name]
+            _shrink(dict_)
             self.size -= len(name) + memory_of(old)
             self._count_changed(name, -1)
         return old
@@ -137,8 +140,8 @@ class Table(Collection):
 
     def _count_changed(self, name: bytes, by: int) -> None:
         self.count += by
-        if self._order is not None and self._order.touch(name) > SPREAD_MIN + self.count:
-            self._drop_order()  # Building a new order is now cheaper than updating this one.
+        if self._order is not None and self._order.touch(name) > self.footprint():
+            self._drop_order()  # Its pending names now take more memory than the table.
         if self._candidates is not None:
             number = (hash(name) >> HASH_SHIFT) & (PARTITIONS - 1)
             candidates = self._candidates[number]
@@ -146,8 +149,8 @@ class Table(Collection):
                 self._candidates[number] = None
         if not self._mask and self.count > SPREAD_MIN:
             self._spread(PARTITIONS)
-        elif self._mask and self.count < SPREAD_MIN // 4:
-            self._spread(1)  # Dicts do not shrink by themselves.
+        elif self._mask and self.count < SPREAD_MIN // 2:
+            self._spread(1)
 
     def _spread(self, partitions: int) -> None:
         old, self.dicts = self.dicts, [{} for _ in range(partitions)]
@@ -215,6 +218,15 @@ class Table(Collection):
             self._order = None
 
 
+def _shrink(dict_: dict[bytes, Any]) -> None:
+    """Release the slots of removed elements, which a dict keeps. It stays the same object, for scans that hold it."""
+    count = len(dict_)
+    if (count < 8 or not count & 7) and dict_.__sizeof__() > SLOT_BYTES_MAX * (count + 2):
+        kept = dict(dict_.items())  # `copy` may keep the slots too.
+        dict_.clear()
+        dict_.update(kept)
+
+
 def sorted_names(dicts: Iterable[dict[bytes, Any]]) -> Iterator[list[bytes]]:
     """Yield the names in a table's dicts in order, in slices that may be empty. Each dict is read in one step."""
     runs: list[list[bytes]] = []
@@ -269,7 +281,9 @@ def free_some(garbage: Garbage, budget: int = FREE_SLICE) -> bool:
         container = garbage.pop()
         while container and budget > 0:
             freed = container.popitem()[1] if type(container) is dict else container.pop()
-            if not isinstance(freed, Collection):
+            if type(freed) is list:
+                budget -= len(freed)
+            elif not isinstance(freed, Collection):
                 budget -= memory_of(freed) >> FREE_BYTES_SHIFT
             elif type(container) is dict:  # A list of journal steps mostly refers to tables that live on.
                 budget -= min(freed.count, SPREAD_MIN)

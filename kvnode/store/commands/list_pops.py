@@ -217,7 +217,7 @@ def _move(store: Evaluation, source: bytes, target: bytes, pop: str, push: str) 
     list_of(store.lookup(target))  # Safety: the target is checked before anything changes.
     store.limits.check(target, b"")
     # Safety: the push comes first. Popping first would delete a rotated list of one element, and its expiry time.
-    store.take((push, target, list_.items[0 if pop == "LPOP" else -1]))
+    store.take((push, target, list_.item(0 if pop == "LPOP" else list_.count - 1)))
     return _pop_one(store, pop, source)
 
 

@@ -139,7 +139,7 @@ def lindex(view: View, args: list[bytes]) -> Reply:
     if list_ is None:
         return None
     position = _position(list_, args[2])
-    return None if position is None else list_.items[position]
+    return None if position is None else list_.item(position)
 
 
 @command(
@@ -178,9 +178,9 @@ def lrange(view: View, args: list[bytes]) -> Reply | Reading:
 
 def _read_in_slices(view: View, args: list[bytes]) -> Reading:
     list_, start, stop = _range(view, args)
-    found = [] if list_ is None else list_.read(start, stop)
-    slices = (found[at : at + LIST_SLICE] for at in range(0, len(found), LIST_SLICE))
-    return (yield from collect(view, slices, slice(None)))
+    if list_ is None:
+        return []
+    return (yield from collect(view, list_.slices(start, stop, LIST_SLICE), slice(None)))
 
 
 @command(
@@ -229,7 +229,7 @@ def _search(
     """Return the positions of the first `count` matches among the first `length_max` elements from one end.
 
     This yields only if the search takes more than one slice. The list must not change meanwhile."""
-    rest = reversed(list_.items) if is_backward else iter(list_.items)
+    rest = list_.iterate(is_backward)
     length = min(length_max, list_.count)
     budget = full_budget = _per_slice(SEARCH_SLICE, element)
     found: list[int] = []

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from dataclasses import replace
 from functools import partial
+from operator import indexOf
 from typing import Any, Final
 
 import msgpack
@@ -198,7 +199,7 @@ def _position(store: Evaluation, key: bytes, element: bytes) -> int:
     """Return the index of an element in a list, or -1."""
     try:
         list_ = list_of(_live_value(store, key))
-        return -1 if list_ is None else list_.items.index(element)
+        return -1 if list_ is None else indexOf(list_.iterate(), element)
     except (CommandError, ValueError):
         return -1
 

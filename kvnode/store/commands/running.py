@@ -12,6 +12,7 @@ from kvnode.store.commands.table import find, resolve
 from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.table import SPREAD_MIN, free_some
 
 EFFECTS_MAX: Final = 3_000_000
 """Keeps a record within the number of entries that peers accept. The default `transaction_bytes_max` allows fewer."""
@@ -46,15 +47,30 @@ def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: boo
         spec = _resolve_for_script(store, command, may_write) if is_script else resolve(command)
     except CommandError as error:
         return error
+    garbage = len(store.keyspace.garbage)
     reply: Any = _run(store, spec, command, is_script)
     if not is_scalar(reply) and isinstance(reply, Generator):
-        return _counted(store, spec, reply)
+        return _counted(store, spec, reply, garbage)
+    while _free_after(store, garbage):
+        store.pulse()
     store.nested.add(spec.name, reply)
     return reply  # type: ignore[no-any-return]
 
 
-def _counted(store: Evaluation, spec: CommandSpec, reading: Reading) -> Reading:
+def _free_after(store: Evaluation, length: int) -> bool:
+    """Free a slice of the garbage beyond `length`, and return whether there was any.
+
+    No turn ends during a script, so the intermediate results of its commands would otherwise pile up."""
+    if len(store.keyspace.garbage) <= length:
+        return False
+    free_some(store.keyspace.garbage, SPREAD_MIN)
+    return True
+
+
+def _counted(store: Evaluation, spec: CommandSpec, reading: Reading, garbage: int) -> Reading:
     reply = yield from reading
+    while _free_after(store, garbage):
+        yield
     store.nested.add(spec.name, reply)
     return reply
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from typing import Any, Final
 
 from kvnode import versions
@@ -15,6 +14,8 @@ from kvnode.store.types.interface import WRONG_TYPE, ValueType
 
 LIST_SLICE: Final = 10_000
 """The elements that are read or removed in one step, which takes about a millisecond."""
+SPARSE_SHIFT: Final = 5
+"""If at most one in 32 elements of a range is removed, each is removed singly. The journal then holds only those."""
 
 
 def list_of(value: Any) -> Deque | None:
@@ -37,11 +38,10 @@ def _push(contents: Contents, key: bytes, elements: Any, is_left: bool) -> int:
     value = contents.lookup(key)
     if value is None:
         list_ = Deque(contents.garbage)
-        list_.splice(0, 0, elements)
-        contents.put(key, list_)
+        contents.create(key, list_)
     else:
         list_ = _checked(value)
-        contents.splice(key, list_, 0 if is_left else list_.count, 0, elements)
+    contents.splice(key, list_, 0 if is_left else list_.count, 0, elements)
     return list_.count
 
 
@@ -49,7 +49,7 @@ def _replace(contents: Contents, key: bytes, list_: Deque, at: int, count: int, 
     """Return the removed elements."""
     if at == 0 and count == list_.count and not elements:
         contents.put(key, None)
-        return list(list_.items)
+        return list_.read(0, count)
     return contents.splice(key, list_, at, count, elements)
 
 
@@ -80,22 +80,23 @@ def _lrem(contents: Contents, entry: Entry) -> None:
     """The first element of the range is the one to remove, so that the entry need not hold it."""
     _, key, at, count = entry
     list_ = _checked(existing(contents, entry))
-    elements: list[bytes] = contents.splice(key, list_, at, count, ())
+    elements = list_.read(at, at + count)
     unwanted = elements[0]
-    contents.splice(key, list_, at, 0, [element for element in elements if element != unwanted])
+    matches = elements.count(unwanted)
+    if matches > count >> SPARSE_SHIFT:
+        contents.splice(key, list_, at, count, [element for element in elements if element != unwanted])
+    else:
+        offset = -1
+        for removed in range(matches):
+            offset = elements.index(unwanted, offset + 1)
+            contents.splice(key, list_, at + offset - removed, 1, ())
     if not list_.count:
         contents.put(key, None)
 
 
 class ListType(ValueType):
     def dump(self, value: Any) -> Iterator[list[bytes]]:
-        if value.count <= LIST_SLICE:
-            yield list(value.items)
-            return
-        copy = value.copy()
-        rest = iter(copy.items)
-        for _ in range(0, copy.count, LIST_SLICE):
-            yield list(islice(rest, LIST_SLICE))
+        return _checked(value).slices(0, value.count, LIST_SLICE)
 
     def load(self, key: bytes, items: Iterable[bytes]) -> Iterator[Entry]:
         return split("RPUSH", key, items)

@@ -236,7 +236,7 @@ def _zadd(contents: Contents, entry: Entry) -> None:
     value = contents.lookup(key)
     if value is None:
         value = SortedSet(contents.garbage)
-        contents.put(key, value)
+        contents.create(key, value)
     elif type(value) is not SortedSet:
         raise TypeError("the value is not a sorted set")
     for i in range(2, len(entry), 2):

@@ -63,8 +63,7 @@ class SortedTable(Table):
             copy.size -= chunk.size
             skipped += 1
         copy._chunks, copy._starts = self._chunks[skipped:], [b"", *self._starts[skipped + 1 :]]
-        for _number in range(count):
-            copy.put(copy.first(), None)
+        copy.cut(b"", count)
         return copy
 
     def first(self) -> bytes:

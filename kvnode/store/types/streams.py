@@ -29,6 +29,8 @@ from kvnode.store.types.stream_value import (
 
 TRIMMED_SINGLY_MAX = 128
 """It is not Final, so that tests can lower it."""
+COPY_COST_SHIFT: Final = 8
+"""Copying a table takes about as much memory in the journal as removing one in 256 of its entries."""
 
 
 def _id(text: bytes) -> bytes:
@@ -45,7 +47,7 @@ def _stream(contents: Contents, entry: Entry) -> Stream:
 
 def _created(contents: Contents, entry: Entry) -> Stream:
     if contents.lookup(entry[1]) is None:
-        contents.put(entry[1], Stream(contents.garbage))
+        contents.create(entry[1], Stream(contents.garbage))
     return _stream(contents, entry)
 
 
@@ -59,14 +61,16 @@ def _xadd(contents: Contents, entry: Entry) -> None:
 
 
 def _xtrim(contents: Contents, entry: Entry) -> None:
-    """A large trim replaces the table. Its log entry is short, so a follower applies it in one step."""
+    """A large trim replaces the table with a copy that shares the remaining chunks."""
     stream = _stream(contents, entry)
     _, key, count = entry
-    if count > TRIMMED_SINGLY_MAX:
-        contents.put_element(key, stream, ENTRIES_PART, stream.entries.without_first(count))
-        return
-    for _number in range(count):
-        contents.put_element(key, stream.entries, stream.entries.first(), None)
+    entries = stream.entries
+    if count > TRIMMED_SINGLY_MAX + (entries.count >> COPY_COST_SHIFT):
+        contents.put_element(key, stream, ENTRIES_PART, entries.without_first(count))
+    elif count == 1:  # the hot path of a capped stream
+        contents.put_element(key, entries, entries.first(), None)
+    else:
+        contents.cut(key, entries, b"", count)
 
 
 def _xdel(contents: Contents, entry: Entry) -> None:

@@ -52,6 +52,11 @@ def _setrange(contents: Contents, entry: Entry) -> None:
 
 def _write(contents: Contents, key: bytes, value: Any, offset: int, data: bytes) -> None:
     """Write `data` at `offset`, padding the string with zeros if it ends earlier."""
+    if type(value) is bytes and offset > len(value) + IN_PLACE_BYTES:  # This writes long padding only once.
+        padded = bytearray(offset + len(data))
+        padded[: len(value)], padded[offset:] = value, data
+        contents.put(key, padded)
+        return
     if offset > len(value):
         offset, data = len(value), data.rjust(offset - len(value) + len(data), b"\0")
     if type(value) is bytes:

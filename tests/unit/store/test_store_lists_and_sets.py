@@ -14,7 +14,7 @@ from kvnode.store.commands.table import resolve
 from kvnode.store.commands.work import WORK_SLICE
 from kvnode.store.limits import Limits
 from kvnode.store.sequence import Deque
-from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.table import SPREAD_MIN, Table, free_some
 from kvnode.store.view import DETACHED
 from tests.support.forms import size
 from tests.support.leader import Leader, drain, words
@@ -216,18 +216,28 @@ def test_a_scan_of_a_large_set_returns_each_member_once():
 # The containers
 
 
-def test_a_deque_behaves_like_a_list():
-    random, deque, model = Random(0), Deque([]), []
+@pytest.mark.parametrize("chunk_max", [2, 16, 2_048])
+def test_a_deque_and_its_copies_behave_like_lists(monkeypatch, chunk_max):
+    monkeypatch.setattr("kvnode.store.sequence.CHUNK_MAX", chunk_max)
+    monkeypatch.setattr("kvnode.store.sequence.SPREAD_MIN", 0)
+    random, garbage = Random(0), []
+    pairs = [(Deque(garbage), [])]
     for step in range(3_000):
+        deque, model = random.choice(pairs)
+        most = random.choice([1, 1, 3, 40])
         at = random.choice([0, len(model), random.randint(0, len(model)), random.randint(0, len(model))])
-        count = random.randint(0, min(3, len(model) - at))
-        added = words(*range(step, step + random.randint(0, 3)))
+        count = random.randint(0, min(2 * most, len(model) - at))
+        added = words(*range(step, step + random.randint(0, most)))
         assert deque.splice(at, count, added) == model[at : at + count]
         model[at : at + count] = added
-        if step % 7 == 0:  # Reading ends a rotation, so most changes follow one another directly.
+        if step % 7 == 0 and model:  # Reading moves the cursor, so most changes follow one another directly.
             begin, end = sorted(random.choices(range(len(model) + 1), k=2))
             assert deque.read(begin, end) == model[begin:end]
-    assert (list(deque.copy().items), deque.count, deque.size) == (model, len(model), sum(map(len, model)))
+            assert deque.item(step % len(model)) == model[step % len(model)]
+            pairs = [*pairs[-2:], (deque.copy(), model.copy())]
+            free_some(garbage)
+        assert list(deque.iterate()) == list(deque.iterate(True))[::-1] == model
+        assert (deque.count, deque.size) == (len(model), sum(map(len, model)))
 
 
 @pytest.mark.system
