@@ -347,7 +347,7 @@ already exists with another value or expiry time is named and left alone. An int
 
 The --remote-* options apply to the server in the URL. All other options and KVCLIENT_* variables apply to the cluster.
 
-The exit code is 1 if anything was not copied, or if the comparison found a difference."""
+The exit code is 1 if anything was not copied or could not be checked, or if the comparison found a difference."""
 _COPY_OPTIONS = (
     click.option("--replace", is_flag=True, help="Overwrite keys, or a file, that already exist."),
     click.option("--verify", is_flag=True, help="Compare both sides after the copy."),

@@ -30,11 +30,11 @@ class _Watch(Enum):
 def watched(server: Server, db: int, key: bytes, type: bytes, read: Callable[[], Iterator[Any]]) -> Iterator[Any]:
     """Yield the pieces of `read()`, and then raise Uncopyable unless they are the key's value at one moment.
 
-    A WATCH can fail although the key is unchanged. The value is then read again, and must equal what was yielded.
+    A WATCH can be denied, or fail although the key is unchanged. The value is then read again, and must be the same.
     """
     first = _Reading(server, db, key, type)
     yield from first.of(read())
-    if first.watch in (_Watch.UNCHANGED, _Watch.DENIED):
+    if first.watch is _Watch.UNCHANGED:
         return
     for _ in range(REREADS_MAX):
         again = _Reading(server, db, key, type)
@@ -91,14 +91,19 @@ class _Reading:
         return _Watch.ABORTED if reply is None else _Watch.UNCHANGED
 
 
-def was_written(before: dict[str, Any], after: dict[str, Any]) -> bool:
-    """Whether two replies to INFO show that a client has written in between. Expiry does not count."""
+def was_written(before: dict[str, Any], after: dict[str, Any]) -> bool | None:
+    """Whether a client has written between two replies to INFO, or None if they do not tell. Expiry does not count."""
     if "kvnode_version" not in before:
         name = "rdb_changes_since_last_save"  # A save resets it.
-        return after.get(name, 0) not in (0, before.get(name))
+        if after.get(name, 0) not in (0, before.get(name)):
+            return True
+        is_same = name in before and all(before.get(each) == after.get(each) for each in (name, "rdb_saves"))
+        return False if is_same else None
+    if "last_seq" not in before or "applied_seq" not in after:
+        return None
+    entries = after["applied_seq"] - before["last_seq"] - OWN_ENTRIES_MAX
     # Elections and upgrades add entries too, and only the leader counts expired keys.
     same = ("node", "term", "cluster_version")
     if before.get("leader") != before.get("node") or any(before.get(name) != after.get(name) for name in same):
-        return False
-    expired = after["expired_keys"] - before["expired_keys"]
-    return bool(after["applied_seq"] - before["last_seq"] > expired + OWN_ENTRIES_MAX)
+        return None if entries > 0 else False
+    return bool(entries > after["expired_keys"] - before["expired_keys"])

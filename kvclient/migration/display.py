@@ -39,7 +39,7 @@ class Display:
         self.copy: Report | None = None
         self.verify: Report | None = None
         self.target_keys_before: int | None = None
-        """The number of keys that a target server had before the copy."""
+        """The number of keys that a target server had before the copy, if that is known."""
         self._shown: set[Problem | str] = set()
 
     def show(self, message: Problem | str) -> None:
@@ -65,11 +65,13 @@ class Display:
 
     def summarize(self, file: TextIO, *, as_json: bool, is_complete: bool) -> None:
         phases = [("copy", self.copy, _COPY), ("verify", self.verify, _VERIFY)]
+        unchecked = sorted({name for _, report, _ in phases if report for name in report.unchecked})
         if as_json:
             summary: dict[str, object] = {
                 "ok": is_complete and not self.has_problems,
                 "complete": is_complete and not any(report and report.lacks_input for _, report, _ in phases),
                 "target_keys_before": self.target_keys_before,
+                "unchecked": unchecked,
             }
             for name, report, labels in phases:
                 summary[name] = report and {outcome.value: report.counts[outcome] for outcome in labels}
@@ -82,7 +84,10 @@ class Display:
                     f"{report.counts[o]:,} {text}" for o, text in labels.items() if report.counts[o] or o is first
                 ]
                 is_cut = report.lacks_input or (not is_complete and report is (self.verify or self.copy))
+                is_cut = is_cut or (report is self.verify and bool(unchecked))
                 file.write(f"{name.capitalize()}{' (incomplete)' if is_cut else ''}: {', '.join(counts)}.\n")
+        if unchecked:
+            file.write(f"Not checked: {', '.join(unchecked)}.\n")
         if self.target_keys_before:
             file.write(f"The target already had {keys_text(self.target_keys_before)}, and a copy deletes none.\n")
         if self.copy is not None and self.copy.counts[Outcome.CONFLICT]:

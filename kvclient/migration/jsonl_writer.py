@@ -146,7 +146,8 @@ class JsonLinesTarget:
         report.count(Outcome.COPIED, count)
 
     def finish(self, report: Report) -> None:
-        self._add(_dumps({"end": FORMAT, "keys": self._keys, "failed": report.counts[Outcome.FAILED]}) + "\n")
+        failed = report.counts[Outcome.FAILED] + len(report.unchecked)
+        self._add(_dumps({"end": FORMAT, "keys": self._keys, "failed": failed}) + "\n")
         self._flush()
         with self._explaining_errors():
             if stat.S_ISREG(os.fstat(self._descriptor).st_mode):
@@ -154,6 +155,8 @@ class JsonLinesTarget:
             if not self._is_stream:
                 if not self._keys and self._existing_head():  # Safety: the user may have swapped the direction.
                     raise MigrationError(f"no keys were exported, so {self._name} was not replaced. {_MEANT_IMPORT}")
+                if failed and self._existing_head():  # Safety: the file may have the keys that this export lacks.
+                    raise MigrationError(f"the export is incomplete, so {self._name} was not replaced; use a new name")
                 self._publish(self._name_partial())
                 self._partial = None
                 _sync_directory(self._path.parent)

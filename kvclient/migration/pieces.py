@@ -182,6 +182,7 @@ class Report:
         self.counts: Counter[Outcome] = Counter()
         self.has_problems = False
         self.lacks_input = False
+        self.unchecked: set[str] = set()
         self._show = show
         self._warnings: set[str] = set()
         self._lock = Lock()  # The source is read in another thread.
@@ -203,6 +204,13 @@ class Report:
         """Report that an unknown number of keys is missing from the input."""
         self.has_problems = self.lacks_input = True
         self._show(Problem(Outcome.FAILED, reason))
+
+    def cannot_check(self, name: str, question: str) -> None:
+        """Report once that a check could not run. The run continues, and the summary lists `name`."""
+        self.has_problems = True
+        if name not in self.unchecked:
+            self.unchecked.add(name)
+            self._show(Problem(Outcome.FAILED, f"cannot check {question}"))
 
     def warn(self, text: str) -> None:
         """Tell the user something once. The exit code is unaffected."""

@@ -80,6 +80,8 @@ def temporary_server(path: str | Path, report: Report, program: str | None = Non
         except OSError as error:
             where = f" ({error.filename})" if error.filename else ""
             raise MigrationError(f"cannot load {path}: {error.strerror or error}{where}") from None
+        if "checksum disabled" in log or head[:9] < b"REDIS0005":
+            report.warn(f"{path} has no checksum, so a corrupt value in it would not be noticed")
         if expired := re.search(r"keys expired: ([1-9]\d*)", log):
             report.count(Outcome.EXPIRED, int(expired[1]))
         yield sandbox.socket

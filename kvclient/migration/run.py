@@ -15,6 +15,7 @@ import click
 from kvclient.calls import access_of
 from kvclient.migration import rdb
 from kvclient.migration.changes import was_written
+from kvclient.migration.checks import check_pair
 from kvclient.migration.connection import Endpoint
 from kvclient.migration.display import Display, Items, keys_text, progress
 from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
@@ -31,7 +32,6 @@ from kvclient.options import Options
 from kvclient.output import DONE, FAILED, Form
 from kvclient.wire import Timeouts
 
-SKEW_MS_MAX = 5000
 SWITCH_INTERVAL_S = 0.0005
 """By default a thread whose reply has arrived would wait up to 5 ms for the other one, and its server would idle."""
 
@@ -127,7 +127,7 @@ class _Run:
         self._source_name, self._target_name = (other, ours) if job.is_import else (ours, other)
         if remote_endpoint is not None:
             remote = self._stack.enter_context(Server(remote_endpoint))
-            self._check_pair(cluster, remote)
+            check_pair(cluster, remote, self._report)
             source, target = (remote, cluster) if job.is_import else (cluster, remote)
             self._to_server(ServerSource(source), target)
         elif job.is_import:
@@ -138,15 +138,9 @@ class _Run:
                     self._copy(ServerSource(cluster), file)
             if job.verify or job.verify_only:
                 self._verify(self._open_file(cluster_endpoint.timeouts), cluster, is_reversed=True)
-
-    def _check_pair(self, cluster: Server, remote: Server) -> None:
-        if cluster.is_same_as(remote):
-            raise MigrationError(f"{remote.name} is the cluster itself; name the cluster with --node")
-        if abs(skew_ms := remote.now_ms() - cluster.now_ms()) > SKEW_MS_MAX:
-            self._display.show(
-                f"the clock of {remote.name} is {abs(skew_ms) // 1000} s {'ahead of' if skew_ms > 0 else 'behind'} the "
-                "cluster's; expiry times are absolute, so keys will expire that much earlier or later"
-            )
+        if cluster.may_have_switched:
+            question = "whether the nodes that were used belong to one cluster; allow INFO, or repeat the command"
+            self._report.cannot_check("failover", question)
 
     def _open_file(self, timeouts: Timeouts) -> Source:
         job = self._job
@@ -160,7 +154,9 @@ class _Run:
         if not job.verify_only:
             writer = ServerTarget(target, self._databases, self._report, replace=job.replace)
             self._display.target_keys_before = count = ServerSource(target).count(self._databases)
-            if count:
+            if count is None:
+                self._report.warn(f"cannot check whether {self._target_name} already has keys; allow SELECT and DBSIZE")
+            elif count:
                 self._report.warn(
                     f"{self._target_name} already has {keys_text(count)}. Existing keys stay and are mixed with the "
                     f"copied ones{', which overwrite those of the same name' if job.replace else ''}. This is expected "
@@ -180,7 +176,11 @@ class _Run:
         if not report.has_problems and not report.counts.total():
             where = "" if self._databases is None else f" in database {', '.join(map(str, self._databases))}"
             report.warn(f"{self._source_name} has no keys{where}, so nothing was copied to {self._target_name}")
-        if was_written(before, _current_info(source)):
+        is_written = isinstance(source, ServerSource) and was_written(before, _current_info(source))
+        if is_written is None:
+            why = "its counters in INFO may have changed for another reason" if before else "it denies INFO"
+            report.warn(f"cannot check whether {self._source_name} was written to during the copy, because {why}")
+        elif is_written:
             report.warn(
                 f"{self._source_name} was written to during the copy, so the copy may be inconsistent. For an exact "
                 "copy, stop the writers and repeat the command with an empty target"

@@ -60,15 +60,18 @@ class RequestTooLarge(Uncopyable):
 class Server:
     """A connection that moves to another address when it fails. Creating it raises MigrationError.
 
-    `info` holds the fields of INFO, and is empty if the user may not run that command. `logins` counts the
-    connections so far.
+    `info` holds the fields of INFO, and is empty if the user may not run that command. `hello` then holds those
+    of HELLO. `logins` counts the connections so far.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.name = endpoint.name
         self.endpoint = endpoint
         self.info: dict[str, Any] = {}
+        self.hello: dict[str, str] = {}
         self.logins = 0
+        self._has_kvnode_commands = False
+        self._unidentified: set[Node | str] = set()
         self._addresses = list(endpoint.addresses)
         self._connection: Connection | None = None
         self._window = WINDOW_MAX
@@ -101,11 +104,29 @@ class Server:
 
     @property
     def is_kvnode(self) -> bool:
-        return "kvnode_version" in self.info
+        return "kvnode_version" in self.info or self._has_kvnode_commands
+
+    @property
+    def version(self) -> str:
+        return str(self.info.get("redis_version") or self.hello.get("version", ""))
+
+    @property
+    def mode(self) -> str:
+        return str(self.info.get("redis_mode") or self.info.get("server_mode") or self.hello.get("mode", ""))
+
+    @property
+    def may_have_switched(self) -> bool:
+        """Whether several addresses were used, and INFO has not shown that they belong to one cluster."""
+        return len(self._unidentified) > 1
+
+    @property
+    def has_clock(self) -> bool:
+        """Whether the server has told its time. Otherwise `now_ms` uses this machine's clock."""
+        return self._clock_offset_ms is not None
 
     def now_ms(self) -> int:
         """Return the time by the server's clock, which decides when its keys expire."""
-        return int(time.time() * 1000) + self._clock_offset_ms
+        return int(time.time() * 1000) + (self._clock_offset_ms or 0)
 
     # --- commands ---
 
@@ -262,10 +283,14 @@ class Server:
             raise
         self.info = info or self.info
         self.logins += 1
+        if not info:
+            self._unidentified.add(address)
         return connection
 
     def _check_identity(self, info: dict[str, Any]) -> None:
         """Ensure that a new connection reaches the same data as the first one."""
+        if _are_other_clusters(self.info, info):
+            raise Interrupted("it belongs to another cluster")
         name = "members" if self.is_kvnode else "run_id"
         if self.info.get(name) in (None, info.get(name)):
             return
@@ -301,22 +326,25 @@ class Server:
         return f"{reason_of(failure)} ({causes}check that the URL has rediss:// for TLS, and redis:// otherwise)"
 
     def _check_kind(self) -> None:
-        hello = [] if self.info else self.ask(0, b"HELLO", b"2")
-        facts = fields(hello) if isinstance(hello, list) else {}
+        if not self.info:
+            # kvnode's HELLO says "redis". RANGE is its own command, and does nothing without arguments.
+            hello, probe = self.each(0, [pack((b"HELLO", b"2")), pack((b"RANGE",))])
+            self._has_kvnode_commands = str(probe).startswith("ERR wrong number of arguments")
+            for name, value in fields(hello if isinstance(hello, list) else []).items():
+                if isinstance(value, bytes):
+                    self.hello[name.decode(errors="replace")] = value.decode(errors="replace")
         self._hides_restarts = self.endpoint.is_remote and not self.info
-        mode = self.info.get("redis_mode") or self.info.get("server_mode") or facts.get(b"mode", b"").decode()
-        if mode == "cluster":
+        if self.mode == "cluster":
             raise MigrationError(
                 f"{self.name} is part of a Redis Cluster, which is not supported. To import one, save each primary "
                 "with `redis-cli --rdb FILE` and import the files one after another"
             )
-        if mode == "sentinel":
+        if self.mode == "sentinel":
             raise MigrationError(f"{self.name} is a Sentinel; name the primary that it monitors")
-        version = str(self.info.get("redis_version") or facts.get(b"version", b"").decode())
-        if re.match(r"[0-6]\.", version):
+        if re.match(r"[0-6]\.", self.version):
             raise MigrationError(
-                f"{self.name} runs Redis {version}, but exact expiry times and stream counters need 7.0 or newer. To "
-                "import its data, save it with `redis-cli --rdb dump.rdb` and import that file"
+                f"{self.name} runs Redis {self.version}, but exact expiry times and stream counters need 7.0 or "
+                "newer. To import its data, save it with `redis-cli --rdb dump.rdb` and import that file"
             )
 
     def _prefer_leader(self) -> None:
@@ -337,22 +365,27 @@ class Server:
             if set(members).issuperset(self._addresses):
                 self._addresses += [member for member in members if member not in self._addresses]
 
-    def _read_clock_offset(self) -> int:
+    def _read_clock_offset(self) -> int | None:
         reply = self.ask(0, b"TIME")
         if isinstance(reply, ErrorReply):
-            return 0
+            self.refresh_info()
+            if "server_time_usec" not in self.info:
+                return None
+            reply = 0, self.info["server_time_usec"]
         return int(reply[0]) * 1000 + int(reply[1]) // 1000 - int(time.time() * 1000)
 
     def refresh_info(self) -> None:
         if not isinstance(text := self.ask(0, b"INFO"), ErrorReply):
             self.info = parse_info(text)
 
-    def is_same_as(self, other: Server) -> bool:
-        """Whether both are one server or one cluster, even if they are reached at different addresses."""
+    def is_same_as(self, other: Server) -> bool | None:
+        """Whether both are one server or one cluster, even at different addresses. None means that it is unknown."""
         if set(self.endpoint.addresses) & set(other.endpoint.addresses):
             return True
+        if self.is_kvnode != other.is_kvnode or _are_other_clusters(self.info, other.info):
+            return False
         if self.info and other.info:
-            if not (self.is_kvnode and other.is_kvnode):
+            if not self.is_kvnode:
                 return bool(self.info.get("run_id", 0) == other.info.get("run_id", 1))
             if self.info.get("members") != other.info.get("members"):
                 return False
@@ -365,11 +398,16 @@ class Server:
         finally:
             self.close()
         if isinstance(subscribed, ErrorReply) or isinstance(counted, ErrorReply):
-            return bool(self.info and other.info)
+            return True if self.info and other.info else None
         return bool(counted[1])
 
 
 _UNWATCH, _MULTI, _EXEC = (pack((name,)) for name in (b"UNWATCH", b"MULTI", b"EXEC"))
+
+
+def _are_other_clusters(*infos: dict[str, Any]) -> bool:
+    """A cluster has no identity below cluster version 3."""
+    return len({info.get("cluster_identity", "") for info in infos} - {""}) > 1
 
 
 def fields(flat: Sequence[Any]) -> dict[bytes, Any]:

@@ -8,7 +8,9 @@ from functools import cached_property
 from itertools import count, repeat
 from typing import Any
 
+from kvclient.migration.checks import check_source
 from kvclient.migration.connection import ReplyTooLarge
+from kvclient.migration.field_expiry import FieldExpiry
 from kvclient.migration.paging import LENGTH, Pages, small_stream
 from kvclient.migration.pieces import (
     BATCH_BYTES,
@@ -31,7 +33,7 @@ from kvclient.migration.pieces import (
     is_temporary,
     size_of,
 )
-from kvclient.migration.server import Interrupted, NoDatabase, Server, fields
+from kvclient.migration.server import Interrupted, NoDatabase, Server
 from kvclient.replies import ErrorReply
 from kvclient.wire import pack
 
@@ -47,7 +49,6 @@ ASSUMED_ELEMENT_BYTES = 1000
 MGET_KEYS = 1000
 DATABASES_MAX = 10_000
 RECEIPTS = b"kvnode:receipts"
-FIELD_EXPIRY = "some of its fields have an expiry time, which cannot be copied; remove those with HPERSIST"
 
 Unread = Callable[[bytes, str | None], None]
 """Called with a key that cannot be read and the reason, or with None if the key does not exist."""
@@ -66,41 +67,45 @@ class ServerSource:
 
     def __init__(self, server: Server) -> None:
         self.server = server
-        self._may_have_field_expiry = not server.is_kvnode
+        self._field_expiry = FieldExpiry(server)
 
     @cached_property
     def _guesses(self) -> bool:
         """Where MEMORY USAGE is slow or denied, sizes are guessed, and a reply that exceeds the guess is abandoned."""
         return self.server.is_kvnode or isinstance(self.server.ask(0, b"MEMORY", b"USAGE", b""), ErrorReply)
 
-    def count(self, databases: Collection[int] | None) -> int:
-        return sum(size for db, size in self.sizes().items() if databases is None or db in databases)
+    def count(self, databases: Collection[int] | None) -> int | None:
+        silent = Report(lambda _: None)
+        sizes = [size for db, size in self.sizes(silent).items() if databases is None or db in databases]
+        return None if None in sizes or (silent.unchecked and databases is None) else sum(filter(None, sizes))
 
-    def sizes(self, report: Report | None = None) -> dict[int, int]:
-        """Return the number of keys in each database that has any."""
+    def sizes(self, report: Report | None = None) -> dict[int, int | None]:
+        """Return the number of keys in each database that may have any. It is None if the server does not say."""
         server = self.server
         # A kvnode follower's INFO may lag, but its DBSIZE does not.
-        if not server.is_kvnode and isinstance(text := server.ask(0, b"INFO", b"keyspace"), bytes):
+        text = None if server.is_kvnode else server.ask(0, b"INFO", b"keyspace")
+        if isinstance(text, bytes) and b"# Keyspace" in text:
             return {int(db): int(size) for db, size in re.findall(rb"^db(\d+):keys=(\d+)", text, re.MULTILINE)}
         sizes = {}
         for db in count():
             try:
                 size = server.ask(db, b"DBSIZE")
             except NoDatabase as error:
-                if "NOPERM" in str(error) and report is not None:
-                    report.problem(f"only database 0 is read, because {error}; allow SELECT, or pass --db 0")
+                if "out of range" not in str(error) and report is not None:
+                    report.cannot_check("databases", f"for more databases, because {error}; allow SELECT, or pass --db")
                 break
             if size:
-                sizes[db] = size if isinstance(size, int) else 0
+                sizes[db] = size if isinstance(size, int) else None
             if db == DATABASES_MAX:
                 raise MigrationError(f"cannot list the databases of {server.name}; allow INFO, or pass --db")
         return sizes
 
     def read(self, databases: Collection[int] | None, report: Report) -> Iterator[Batch | Large]:
-        self._check(report)
+        check_source(self.server, report)
         sizes = self.sizes(report if databases is None else None)
         for db in sorted(sizes.keys() - databases) if databases is not None else ():
-            report.warn(f"--db leaves out database {db} of {self.server.name}, which has {sizes[db]:,} keys")
+            holds = "may have" if sizes[db] is None else f"has {sizes[db]:,}"
+            report.warn(f"--db leaves out database {db} of {self.server.name}, which {holds} keys")
         for db in sorted(sizes if databases is None else databases):
 
             def unread(key: bytes, reason: str | None, db: int = db) -> None:
@@ -122,31 +127,6 @@ class ServerSource:
                     yield from self.fetch(db, keys, unread)
             except Uncopyable as error:
                 raise MigrationError(f"cannot list the keys of database {db}, because {error}") from None
-
-    def _check(self, report: Report) -> None:
-        server = self.server
-        if server.is_kvnode:
-            return
-        server.refresh_info()
-        if not server.info:
-            report.warn(f"{server.name} denies INFO; make sure that it is not a replica that has lost its primary")
-        if server.info.get("loading"):  # Safety: it would list only the databases that it has loaded so far.
-            raise MigrationError(f"{server.name} is still loading its data; repeat the command when it is ready")
-        if server.info.get("master_link_status") == "down" or server.info.get("async_loading"):
-            raise MigrationError(
-                f"{server.name} is a replica that is not in sync with its primary, so its data may be old or "
-                "incomplete; name the primary, or promote the replica with REPLICAOF NO ONE"
-            )
-        libraries = server.ask(0, b"FUNCTION", b"LIST")
-        if isinstance(libraries, list):
-            for library in libraries:
-                name = fields(library)[b"library_name"].decode(errors="replace")
-                report.problem(f"the FUNCTION library {name} is not copied, because kvnode has no functions")
-        elif server.info.get("number_of_libraries"):
-            report.problem("the FUNCTION libraries are not copied, because kvnode has no functions")
-        statistics = server.ask(0, b"INFO", b"commandstats")
-        if isinstance(statistics, bytes) and b"cmdstat_geo" in statistics:
-            report.warn(f"{server.name} has run GEO commands, which kvnode lacks; their keys are copied as sorted sets")
 
     def scan(self, db: int, *options: bytes) -> Iterator[list[bytes]]:
         """Yield the names of the keys. Raises Uncopyable."""
@@ -259,31 +239,16 @@ class ServerSource:
                 if not isinstance(value, bytes | list):
                     unread(key, None if value in (None, "ERR no such key") else self.server.refusal(value))
             rows = [row for row in rows if isinstance(row[3], bytes | list)]
-        if type == HASH and (expiring := self._with_field_expiry(db, [(row[0], row[3]) for row in rows])):
-            for key in expiring:
-                unread(key, FIELD_EXPIRY)
+        if type == HASH and (expiring := self._field_expiry.uncopyable(db, [(row[0], row[3]) for row in rows])):
+            for key, reason in expiring.items():
+                unread(key, reason)
             rows = [row for row in rows if row[0] not in expiring]
         return rows
 
-    def _with_field_expiry(self, db: int, hashes: list[tuple[bytes, list[bytes]]]) -> set[bytes]:
-        """Return the hashes in which one of the given fields expires, as it can in Valkey 9 and Redis 7.4."""
-        found: set[bytes] = set()
-        for some in (hashes[:1], hashes[1:]):  # The first reply shows whether the server has the command.
-            if self._may_have_field_expiry:
-                commands = [pack((b"HPEXPIRETIME", key, b"FIELDS", len(flat) // 2, *flat[::2])) for key, flat in some]
-                for (key, _), reply in zip(some, self.server.each(db, commands), strict=True):
-                    if isinstance(reply, list) and max(reply, default=0) > 0:
-                        found.add(key)
-                    elif isinstance(reply, ErrorReply) and reply.startswith("NOPERM"):
-                        raise MigrationError(f"cannot check hashes for field expiry; {self.server.refusal(reply)}")
-                    elif isinstance(reply, ErrorReply) and "unknown command" in reply:
-                        self._may_have_field_expiry = False
-        return found
-
     def _without_field_expiry(self, db: int, key: bytes, pieces: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
         for piece in pieces:
-            if self._with_field_expiry(db, [(key, piece)]):
-                raise Uncopyable(FIELD_EXPIRY)
+            if reasons := self._field_expiry.uncopyable(db, [(key, piece)]):
+                raise Uncopyable(reasons[key])
             yield piece
 
 

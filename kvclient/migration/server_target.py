@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from typing import Any
 
 from kvclient.migration.building import STEP_ARGUMENTS, Builder, create_commands
+from kvclient.migration.checks import check_eviction, count_expired
 from kvclient.migration.comparing import MISSING, Difference, compare_large, compare_small
 from kvclient.migration.paging import Vanished
 from kvclient.migration.pieces import (
@@ -54,13 +54,14 @@ class ServerTarget:
         self._swept: set[int] = set()
         self._value_bytes_max: int | None = None
         if server.is_kvnode:
-            self._await_cluster_version()
+            if server.info:  # Otherwise the cluster refuses each key that its version cannot hold.
+                self._await_cluster_version()
             if isinstance(limits := server.ask(0, b"CONFIG", b"GET", b"value_bytes_max"), list) and limits:
                 self._value_bytes_max = int(fields(limits)[b"value_bytes_max"])
         elif server.info.get("role") == "slave":
             raise MigrationError(f"{server.name} is a replica; name its primary")
-        elif server.info.get("maxmemory") and server.info.get("maxmemory_policy") != "noeviction":
-            report.warn(f"{server.name} evicts keys when its memory is full; check the copy with --verify")
+        else:
+            check_eviction(server, report)
 
     def _await_cluster_version(self) -> None:
         """A new cluster raises its version soon after its first election."""
@@ -79,13 +80,13 @@ class ServerTarget:
 
     def write(self, item: Batch | Large, report: Report) -> None:
         if item.db not in self._swept:
-            self._sweep(item.db)
+            self._sweep(item.db, report)
         if isinstance(item, Large):
             self._write_large(item, report)
             return
         now_ms = self._server.now_ms()
         keys = [row for row in item.keys if row[2] == NO_EXPIRY or row[2] > now_ms]
-        report.count(Outcome.EXPIRED, len(item.keys) - len(keys))
+        count_expired(self._server, report, len(item.keys) - len(keys))
         if self._server.is_kvnode:
             _warn_of_differences(keys, report)
         for distinct in _without_repeats(keys):
@@ -100,15 +101,19 @@ class ServerTarget:
     def finish(self, report: Report) -> None:
         """Remove leftovers from the databases that got no key. Every write has already been acknowledged."""
         for db in set(self._reader.sizes() if self._databases is None else self._databases) - self._swept:
-            self._sweep(db)
+            self._sweep(db, report)
 
-    def _sweep(self, db: int) -> None:
+    def _sweep(self, db: int, report: Report) -> None:
         """Remove the temporary keys of interrupted runs. A value and its step go together, so a live run notices."""
         self._swept.add(db)
-        with suppress(Uncopyable):
+        try:
             for keys in self._reader.scan(db, b"MATCH", TEMPORARY_PATTERN):
                 for name in {key.removesuffix(STEP_SUFFIX) for key in keys if is_temporary(key)}:
-                    self._server.ask(db, b"DEL", name, name + STEP_SUFFIX)
+                    self._server.check([self._server.ask(db, b"DEL", name, name + STEP_SUFFIX)])
+        except NoDatabase:
+            pass  # Each key for this database is reported.
+        except Uncopyable as error:
+            report.warn(f"cannot check for and remove the temporary keys of an interrupted copy, because {error}")
 
     # --- small keys ---
 
@@ -219,7 +224,7 @@ class ServerTarget:
     def _write_large(self, item: Large, report: Report) -> None:
         db, key, limit = item.db, item.key, self._value_bytes_max
         if item.expires_ms != NO_EXPIRY and item.expires_ms <= self._server.now_ms():
-            report.count(Outcome.EXPIRED)
+            count_expired(self._server, report)
             return
         if self._server.is_kvnode and item.type != STREAM:
             item = item._replace(pieces=_with_warnings(item, report))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from kvclient.migration.checks import count_expired
 from kvclient.migration.comparing import Difference, compare_large, compare_small
 from kvclient.migration.name_set import NameSet, name_set
 from kvclient.migration.pieces import Batch, Large, Outcome, Report, Uncopyable, is_temporary
@@ -39,7 +40,7 @@ class Verification:
         now_ms = self._other.server.now_ms()
         for key, (outcome, reason) in found.items():
             if outcome is not Outcome.DIFFERENT and 0 <= expiries[key] <= now_ms:
-                self._report.count(Outcome.EXPIRED)
+                count_expired(self._other.server, self._report)
             elif outcome is Outcome.MISSING:
                 self._report.problem(self._only_ours[1], item.db, key, self._only_ours[0])
             else:

@@ -148,11 +148,11 @@ def test_a_source_that_reloads_its_data_is_awaited(tmp_path):
 def test_the_documented_permissions_suffice(cluster, tmp_path):
     with redis_server(tmp_path) as old:
         fill(old)
-        rules = ("on", ">secret", "~*", "+@read", "+select", "-memory")
+        rules = ("on", ">secret", "~*", "+@read", "+select", "+info", "-memory")
         old.client().execute_command("ACL", "SETUSER", "mover", *rules)
         url = old.url.replace("//", "//mover:secret@")
         code, _, errors = kvclient("import", url, "--verify", *nodes(cluster))
-        assert (code, errors.count("\n"), "denies INFO" in errors) == (0, 1, True), errors
+        assert (code, errors) == (0, "")
         expected = snapshot(old.client)
         assert snapshot(lambda db: leader(cluster, db)) == expected
 

@@ -1,0 +1,84 @@
+"""What a copy checks about its servers, apart from their keys.
+
+Safety: a check that cannot run is reported as its failure would be, as an error or as a warning. It never passes.
+"""
+
+from __future__ import annotations
+
+from kvclient.migration.pieces import MigrationError, Outcome, Report
+from kvclient.migration.server import Server, fields
+
+SKEW_MS_MAX = 5000
+
+
+def check_pair(cluster: Server, remote: Server, report: Report) -> None:
+    """Raises MigrationError."""
+    if is_same := cluster.is_same_as(remote):
+        raise MigrationError(f"{remote.name} is the cluster itself; name the cluster with --node")
+    if is_same is None:
+        report.cannot_check("identity", f"whether {remote.name} is the cluster itself; allow INFO on both sides")
+    if not (remote.has_clock and cluster.has_clock):
+        silent = cluster if remote.has_clock else remote
+        report.warn(f"cannot check whether the clocks of both sides agree; allow TIME in {silent.name}")
+    elif abs(skew_ms := remote.now_ms() - cluster.now_ms()) > SKEW_MS_MAX:
+        report.warn(
+            f"the clock of {remote.name} is {abs(skew_ms) // 1000} s {'ahead of' if skew_ms > 0 else 'behind'} the "
+            "cluster's; expiry times are absolute, so keys will expire that much earlier or later"
+        )
+
+
+def check_source(server: Server, report: Report) -> None:
+    """Raises MigrationError."""
+    if server.is_kvnode:
+        return
+    server.refresh_info()
+    if not server.mode:
+        report.cannot_check("mode", f"whether {server.name} holds only a part of a Redis Cluster; allow INFO")
+    _check_freshness(server, report)
+    _check_functions(server, report)
+    statistics = server.ask(0, b"INFO", b"commandstats")
+    if not isinstance(statistics, bytes) or b"cmdstat_" not in statistics:
+        report.warn(f"cannot check whether {server.name} has run GEO commands, which kvnode lacks; allow INFO")
+    elif b"cmdstat_geo" in statistics:
+        report.warn(f"{server.name} has run GEO commands, which kvnode lacks; their keys are copied as sorted sets")
+
+
+def _check_freshness(server: Server, report: Report) -> None:
+    if server.info.get("loading"):  # Safety: it would list only the databases that it has loaded so far.
+        raise MigrationError(f"{server.name} is still loading its data; repeat the command when it is ready")
+    link = server.info.get("master_link_status")
+    if link == "down" or server.info.get("async_loading"):
+        raise MigrationError(
+            f"{server.name} is a replica that is not in sync with its primary, so its data may be old or "
+            "incomplete; name the primary, or promote the replica with REPLICAOF NO ONE"
+        )
+    if link is None and server.info.get("role", server.hello.get("role")) != "master":
+        report.cannot_check("replication", f"whether {server.name} is a replica that has lost its primary; allow INFO")
+
+
+def _check_functions(server: Server, report: Report) -> None:
+    libraries = server.ask(0, b"FUNCTION", b"LIST")
+    if isinstance(libraries, list):
+        for library in libraries:
+            name = fields(library)[b"library_name"].decode(errors="replace")
+            report.problem(f"the FUNCTION library {name} is not copied, because kvnode has no functions")
+    elif server.info.get("number_of_libraries"):
+        report.problem("the FUNCTION libraries are not copied, because kvnode has no functions")
+    elif "number_of_libraries" not in server.info:
+        question = f"whether {server.name} has FUNCTION libraries, which are not copied; allow INFO or FUNCTION LIST"
+        report.cannot_check("functions", question)
+
+
+def check_eviction(target: Server, report: Report) -> None:
+    if target.info.get("maxmemory") == 0 or target.info.get("maxmemory_policy") == "noeviction":
+        return
+    doubt = "" if "maxmemory" in target.info else "cannot check whether "
+    report.warn(f"{doubt}{target.name} evicts keys when its memory is full; check the copy with --verify")
+
+
+def count_expired(target: Server, report: Report, keys: int = 1) -> None:
+    """Count keys that are skipped because their expiry time is before `target.now_ms()`."""
+    report.count(Outcome.EXPIRED, keys)
+    if keys and not target.has_clock:
+        question = f"whether the keys that expired by this machine's clock also did by that of {target.name}"
+        report.cannot_check("expiry", f"{question}; allow TIME")
