@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from typing import Final
 
@@ -13,30 +13,20 @@ from kvnode.log.record import Record
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.store.commands.running import evaluation_of
-from kvnode.store.effects import Entry, unwrap
+from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
 
 ENTRIES_PER_TURN = 20_000
-"""About 10 ms of work."""
-FREEING_COST: Final = 3
-"""The extra cost of each DEL in a large record. A queue's script deletes whole jobs, each a hash of a dozen fields."""
-PULSE_EFFECTS: Final = 2_000
-"""More effects of one record may outlast a heartbeat interval in pure Python, if each frees a large value."""
-WIDE_RECORD_BYTES: Final = 4 * 1024
-"""Records below this size (a few hundred effects at most) and records of many short entries are applied in one step,
-unless they remove many elements."""
-WIDE_ENTRY_SHIFT: Final = 9
-GROWTH_COST_SHIFT: Final = 10
-"""Each KiB of new data costs as much as an entry, because a short SETRANGE entry can allocate megabytes."""
-REMOVALS: Final = {
-    "LPOP": (2, 8),
-    "RPOP": (2, 8),
-    "LSPLICE": (3, 8),
-    "LREM": (3, 4),
-    "ZREMRANGE": (3, 1),
-    "XACKFIRST": (4, 1),
-}
-"""For each entry that removes a range: the position of its length, and how many elements cost as much as an entry."""
+"""The budget of a turn. Effects that take longer than ENTRY_S are charged by their time, so this is at most 20 ms."""
+ENTRY_S: Final = 1e-6
+PULSE_BYTES: Final = 16 * 1024
+"""Delivering the messages of a larger record, and freeing it, may take long and cannot be divided."""
+STEP_EFFECTS: Final = 32
+QUICK_VERBS: Final = frozenset(
+    {"SET", "UPD", "DEL", "EXPIREAT", "HSET", "HDEL", "SADD", "SREM", "ZADD", "ZREM", "LPUSH", "RPUSH", "XADD"}
+)
+"""Up to STEP_EFFECTS of these are timed together, if each has few fields. Any other effect ends a step, because its
+size in the log says nothing about its cost."""
 
 
 def is_checkpoint(record: Record) -> bool:
@@ -44,21 +34,40 @@ def is_checkpoint(record: Record) -> bool:
     return len(record.entries) == 1 and record.entries[0][0] == "CHECKPOINT"
 
 
-def _removal_cost(entries: Sequence[Entry]) -> int:
-    """Return the work, counted in entries, of removing the ranges that these entries name."""
-    cost = 0
+def _quick_effects(entry: Entry) -> int:
+    """Return the number of an entry's effects if all are quick, and otherwise at least STEP_EFFECTS."""
+    verb: str = entry[0]
+    if verb in QUICK_VERBS:
+        return 1 if len(entry) <= STEP_EFFECTS else STEP_EFFECTS
+    if verb == "IN":
+        return _quick_effects(entry[2])
+    if verb != "TX" or len(entry[1]) > STEP_EFFECTS:
+        return STEP_EFFECTS
+    count = 0
+    for effect in entry[1]:
+        count += _quick_effects(effect)
+    return count
+
+
+def _steps(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
+    """Divide entries, and the effects of long transactions, into steps of a few milliseconds at most."""
+    limit = min(STEP_EFFECTS, ENTRIES_PER_TURN)
+    start = end = total = 0
     for entry in entries:
-        verb: str = entry[0]
-        if verb == "SET":  # the hot path
+        count = _quick_effects(entry)
+        total += count
+        end += 1
+        if total < limit:
             continue
-        if verb in REMOVALS:
-            position, per_entry = REMOVALS[verb]
-            cost += entry[position] // per_entry
-        elif verb == "TX":
-            cost += _removal_cost(entry[1])
-        elif verb == "IN":
-            cost += _removal_cost(entry[2:])
-    return cost
+        if count >= limit and entry[0] == "TX":
+            if start < end - 1:
+                yield entries[start : end - 1]
+            yield from _steps(entry[1])
+        else:
+            yield entries[start:end]
+        start, total = end, 0
+    if start < end:
+        yield entries[start:]
 
 
 class Applier:
@@ -82,7 +91,8 @@ class Applier:
         self.budget = 0
         self.on_applied: Callable[[Record], None] = lambda record: None
         self._records: deque[Record] = deque()
-        self._rest: Sequence[Entry] = ()  # the remaining effects of `_records[0]`, if it is partly applied
+        self._rest: Sequence[Entry] = ()  # the next step of `_records[0]`, if it is partly applied
+        self._later_steps: Iterator[Sequence[Entry]] = iter(())
 
     @property
     def is_halfway(self) -> bool:
@@ -110,8 +120,12 @@ class Applier:
         if record.last_seq <= self.applied_seq:
             return  # The checkpoint already covers this record.
         self.append(record)
-        self.budget = ENTRIES_PER_TURN
-        self.apply(record.commit_seq)
+        has_more = True
+        while has_more:
+            self.budget = ENTRIES_PER_TURN
+            has_more = self.apply(record.commit_seq)
+            while self.keyspace.free_some():
+                pass
 
     def truncate_suffix(self, after_seq: int) -> None:
         invariant(after_seq >= self.applied_seq, f"cannot truncate to seq {after_seq}: {self.applied_seq} is applied")
@@ -141,17 +155,7 @@ class Applier:
                 return True
             if record.first_seq != self.applied_seq + 1:
                 raise InvariantError(f"{record!r} does not follow seq {self.applied_seq}")
-            entries = record.entries
-            is_wide = record.size >= WIDE_RECORD_BYTES and len(entries) < record.size >> WIDE_ENTRY_SHIFT
-            if is_wide or self._rest or (cost := _removal_cost(entries)) > self.budget:
-                entries = self._next_effects(record)
-                if len(entries) > PULSE_EFFECTS:
-                    self.evaluation.pulse()
-            else:
-                self.budget -= cost
-            memory = keyspace.size
-            keyspace.apply(entries)
-            self.budget -= len(entries) + (max(0, keyspace.size - memory) >> GROWTH_COST_SHIFT)
+            self._apply_some(record)
             if not self._rest:
                 self._has_applied(records.popleft())
         if self.led_term:
@@ -166,21 +170,27 @@ class Applier:
         elif record.entries[0][0] in ("LEVEL", "VERSION", "IDENTITY"):
             self.keyspace.take(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
 
-    def _next_effects(self, record: Record) -> Sequence[Entry]:
-        """Return as many of the record's remaining effects as the budget allows, splitting TX entries."""
-        effects = self._rest or [
-            effect for entry in record.entries for effect in (entry[1] if entry[0] == "TX" else (entry,))
-        ]
-        count = 0
-        while count < len(effects) and count < self.budget:
-            # Hash fields cost more than the same number of keys.
-            effect = unwrap(effects[count])[1]
-            self.budget -= max(0, len(effect) - 3) + _removal_cost((effect,))
-            if effect[0] == "DEL":
-                self.budget -= FREEING_COST
-            count += 1
-        self._rest = effects[count:]
-        return effects[:count]
+    def _apply_some(self, record: Record) -> None:
+        """Apply the rest of a record, or as much of it as a whole turn's budget allows.
+
+        Reads wait while a record is partly applied. A record is therefore divided only if it needs more than a turn,
+        and no other record starts in the turn that finishes it."""
+        if record.size > PULSE_BYTES:
+            self.evaluation.pulse()
+        if self._rest:
+            self.budget = 0
+        else:
+            self._later_steps = _steps(record.entries)
+            self._rest = next(self._later_steps, ())
+        stopwatch = self.evaluation.stopwatch
+        began_s = stopwatch()
+        count = cost = 0
+        while self._rest and cost < ENTRIES_PER_TURN:
+            self.keyspace.apply(self._rest)
+            count += len(self._rest)
+            cost = max(count, int((stopwatch() - began_s) / ENTRY_S))
+            self._rest = next(self._later_steps, ())
+        self.budget -= cost
 
 
 DEFER_MS_MAX: Final = 2.0

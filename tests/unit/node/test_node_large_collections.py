@@ -2,7 +2,9 @@
 
 import pytest
 
-from kvnode.node import applying
+from kvnode.node.applying import Applier
+from kvnode.store.keyspace import KeySpace
+from tests.key_space import content
 from tests.support.small_cluster import led_by
 
 
@@ -85,13 +87,13 @@ def test_a_range_is_removed_on_full_disks():
     ],
     ids=["LTRIM", "LREM", "ZREMRANGEBYRANK"],
 )
-def test_a_follower_applies_a_short_record_with_long_ranges_over_several_turns(monkeypatch, database, fill, removal):
+def test_a_follower_applies_a_short_record_with_long_ranges_over_several_turns(database, fill, removal):
     cluster = led_by("A")
     client = cluster.client("A")
     client.ask(f"SELECT {database}")
     client.ask(fill)
     cluster.run(60)
-    monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 100)
+    cluster.hosts["B"].work_ms = 25
     follower, lengths = cluster.hosts["B"], set()
     turn = follower.turn
 
@@ -104,3 +106,36 @@ def test_a_follower_applies_a_short_record_with_long_ranges_over_several_turns(m
     cluster.run(60)
     assert len(lengths) > 4
     assert min(lengths) == 1
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.parametrize("template", ["LSET l 0 {}", "SETRANGE s {} x", "XADD x MAXLEN 1 * f {}"])
+def test_a_follower_ends_its_turn_when_effects_turn_out_to_be_slow(template, is_transaction):
+    cluster = led_by("A")
+    client = cluster.client("A")
+    client.ask("RPUSH l a")
+    follower, halfway = cluster.hosts["B"], []
+    turn = follower.turn
+
+    def note_progress():
+        turn()
+        halfway.append(cluster["B"].applier.is_halfway)
+
+    follower.turn, follower.work_ms = note_progress, 25
+    requests = [template.format(number) for number in range(20)]
+    client.send(*(["MULTI", *requests, "EXEC"] if is_transaction else requests))
+    cluster.run(200)
+    assert sum(halfway) >= 18
+    assert content(cluster["B"].applier.keyspace) == content(cluster["A"].applier.keyspace)
+
+
+def test_a_replay_frees_deleted_values_as_it_goes():
+    cluster = led_by("A")
+    client = cluster.client("A")
+    for request in ([b"RPUSH", b"l", *[b"x"] * 1_500], "DEL l", "SET k 1", "SET k 2"):
+        client.ask(request)
+    applier = Applier(KeySpace())
+    for record in cluster.hosts["A"].records:
+        applier.recover(record)
+    assert applier.keyspace.lookup(b"k") == b"1"
+    assert applier.keyspace.garbage == []
