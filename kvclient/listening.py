@@ -7,14 +7,13 @@ from collections.abc import Sequence
 from math import inf
 from typing import Any, NoReturn
 
-import click
-
 from kvclient.client import KVClient
 from kvclient.errors import CommandError, SubscriptionLost
 from kvclient.output import Output
 from kvclient.replies import Status
 from kvclient.streams import exit_if_output_closed
 from kvclient.subscription import Message, Subscription
+from kvclient.terminal import echo
 from kvclient.wire import Link, finish
 
 _PARAMETERS = {b"SUBSCRIBE": "channels", b"PSUBSCRIBE": "patterns", b"SSUBSCRIBE": "shard_channels"}
@@ -58,7 +57,7 @@ class _Monitor(Subscription):
 
 def _monitor(client: KVClient, output: Output) -> NoReturn:
     with finish(client._open_stream(_Monitor, [(b"MONITOR",)])) as monitor:
-        click.echo(f"showing the commands of the clients of {monitor.node}; other nodes are not included", err=True)
+        echo(f"showing the commands of the clients of {monitor.node}; other nodes are not included", err=True)
         output.reply(Status(b"OK"))
         try:
             while True:

@@ -19,6 +19,7 @@ from kvclient.output import Form, Output
 from kvclient.redaction import HIDDEN, is_secret, without_urls
 from kvclient.security_options import OPTIONS, SecurityOptions
 from kvclient.streams import standard_streams
+from kvclient.terminal import echo, styled
 from kvclient.wire import Timeouts
 from kvclient.words import did_you_mean
 
@@ -188,8 +189,7 @@ class Group(click.Group):
             return super().invoke(ctx)
         except (KVError, OSError) as error:
             reason = error.text if isinstance(error, KVError) else error.strerror or error
-            text = f"(error) {reason}"
-            click.echo(text if os.environ.get("NO_COLOR") else click.style(text, fg="red"), err=True)
+            echo(styled(f"(error) {reason}", fg="red"), err=True)
             raise SystemExit(1) from None
 
     def list_commands(self, ctx: click.Context) -> list[str]:

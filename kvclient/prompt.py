@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
-import click
 from prompt_toolkit import PromptSession
 from prompt_toolkit.application import get_app
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion
@@ -21,6 +20,7 @@ from prompt_toolkit.styles import Style
 
 from kvclient.command_table import Table, choices, hint
 from kvclient.redaction import has_unknown_command, is_secret
+from kvclient.terminal import echo
 from kvclient.words import command_start_lines, typed
 
 
@@ -124,5 +124,5 @@ def _history() -> History:
         _make_private(path)
         return BestEffortHistory(str(path))
     except (OSError, RuntimeError) as error:
-        click.echo(f"command history will not be saved: {error}", err=True)
+        echo(f"command history will not be saved: {error}", err=True)
         return _MemoryHistory()

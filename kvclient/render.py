@@ -37,7 +37,7 @@ def raw(reply: Any) -> Iterator[bytes]:
         case float():
             yield _double(reply).encode()
         case ErrorReply():
-            yield b"(error) " + reply.encode()
+            yield b"(error) " + printable(reply).encode()
         case _:
             yield str(reply).encode()
 
@@ -98,7 +98,10 @@ def _escaped(character: str) -> str:
         return _ESCAPES[character]
     if character.isprintable():
         return character
-    return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+    try:
+        return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+    except UnicodeEncodeError:  # JSON can hold a surrogate that stands for no byte.
+        return f"\\u{ord(character):04x}"
 
 
 def printable(text: str) -> str:

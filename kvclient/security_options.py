@@ -30,6 +30,7 @@ from kvclient.credentials import (
     parse_password,
     read_password_file,
 )
+from kvclient.terminal import echo
 from kvclient.tls import CA_VARIABLE, CERT_VARIABLE, KEY_VARIABLE, TLS, TLS_VARIABLE
 from kvclient.wire import Timeouts
 
@@ -114,7 +115,7 @@ def _ask() -> str:
         except getpass.GetPassWarning:
             raise ValueError(f"--ask-password needs a terminal; use --password-file or {PASSWORD_VARIABLE}") from None
         except KeyboardInterrupt:
-            click.echo(err=True)
+            echo(err=True)
             raise click.exceptions.Exit(128 + signal.SIGINT) from None
         except UnicodeError:
             raise ValueError("the password is not valid in the terminal's encoding; use --password-file") from None

@@ -28,6 +28,7 @@ from kvclient.replies import ErrorReply
 from kvclient.request_base import READS, STREAMS
 from kvclient.script import read_lines
 from kvclient.streams import exit_if_output_closed
+from kvclient.terminal import echo
 
 # Like redis-cli, the shell prints the elapsed time after a reply this slow, for example during a failover.
 SLOW_REPLY_S = 0.5
@@ -45,10 +46,10 @@ def run_pipe(client: KVClient, output: Output, tells_nothing: bool, ends_at_erro
         exit_if_output_closed()
         status = status_of(command, reply, tells_nothing=tells_nothing)
         if status == FAILED and ends_at_error:
-            click.echo(f"stopped at the first failed command: {printable(_shown(text)[:80])}", err=True)
+            echo(f"stopped at the first failed command: {printable(_shown(text)[:80])}", err=True)
             break
         if status == FAILED and _leaves_wrong_database(conversation, text, command):
-            click.echo(f"stopped to keep the rest of the input out of database {client.db}", err=True)
+            echo(f"stopped to keep the rest of the input out of database {client.db}", err=True)
             break
     return status
 

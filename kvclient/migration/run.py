@@ -30,6 +30,7 @@ from kvclient.migration.verifying import Verification
 from kvclient.nodes import DB_VARIABLE, Node
 from kvclient.options import Options
 from kvclient.output import DONE, FAILED, Form
+from kvclient.terminal import echo
 from kvclient.wire import Timeouts
 
 SWITCH_INTERVAL_S = 0.0005
@@ -73,7 +74,7 @@ def run(job: Job, options: Options) -> int:
             _Run(job, None if options.db is None else [options.db], display, stack).run(cluster, remote)
         is_complete = True
     except KeyboardInterrupt as interrupt:
-        click.echo("(error) interrupted; repeat the command to continue", err=True)
+        echo("(error) interrupted; repeat the command to continue", err=True)
         return 128 + int(interrupt.args[0] if interrupt.args else signal.SIGINT)
     except Uncopyable as error:
         raise MigrationError(str(error)) from None

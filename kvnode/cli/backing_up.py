@@ -9,10 +9,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import click
-
 from kvclient import KVError
 from kvclient.requests import command, dbsize
+from kvclient.terminal import echo
 from kvnode.backup.build import Summary, summarize, write_backup
 from kvnode.backup.data_dir import read_copy
 from kvnode.backup.download import Members, fetch_backup
@@ -91,7 +90,7 @@ def _back_up(connector: Connector, source: Path | Node, file: str, *, with_log: 
         raise Failure(f"backup failed: {error}") from None
     except OSError as error:
         raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
-    click.echo(describe_backup(summary, path_of(file)))
+    echo(describe_backup(summary, path_of(file)))
     if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
         warn(
             f"the backup can be restored only from seq {summary.log[0] - 1}, although the node reported seq "
@@ -129,7 +128,7 @@ def _read(directory: Path, made: Path, *, with_log: bool) -> None:
         else:
             break
     if copy.why:
-        click.echo(
+        echo(
             f"kvnode: the backup ends at seq {copy.source.end.seq} because {directory} has a gap: {copy.why}. Other "
             "members may have later entries",
             err=True,
@@ -170,14 +169,14 @@ def _choose_node(connector: Connector, address: Address) -> Node:
     if warning and (serving := _find_serving_member(connector, members, fields, cluster_name)):
         address, fields = serving
         warning = ""
-        click.echo(f"kvnode: {name} cannot confirm that it is up to date, so the backup comes from {address}", err=True)
+        echo(f"kvnode: {name} cannot confirm that it is up to date, so the backup comes from {address}", err=True)
     if warning and fields.get("leader", "") not in ("", fields["node"]):
         raise Refusal(
             f"{name} cannot confirm that it is up to date, and no other member responds; "
             f"use the leader ({fields['leader']}) or try again later"
         )
     if warning:
-        click.echo(f"kvnode: {warning}", err=True)
+        echo(f"kvnode: {warning}", err=True)
     return _plan_fetch(address, fields, cluster_name, _peer_tls(connector, address, fields), is_committed=not warning)
 
 

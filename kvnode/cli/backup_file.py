@@ -10,10 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import click
-
+from kvclient.terminal import echo, joined, styled
 from kvnode.backup.build import Summary, summarize
-from kvnode.cli.common import Failure, Refusal, styled
+from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count
@@ -124,7 +123,7 @@ def verify_file(path: Path, *, as_json: bool) -> int:
         raise Refusal(str(error)) from None
     except OSError as error:
         raise Failure(f"cannot read {error.filename or path}: {error.strerror}") from None
-    click.echo(json.dumps(found, indent=2) if as_json else "\n".join(_lines(found)))
+    echo(json.dumps(found, indent=2) if as_json else joined(_lines(found)))
     return 0 if found["status"] == "OK" else 1
 
 
@@ -145,7 +144,7 @@ def _judge(path: Path, place: Path, report: Callable[[int], None]) -> dict[str, 
 def _lines(found: dict[str, Any]) -> Iterator[str]:
     if found["damage"] is not None:
         where = f"corrupt at offset {found['damage']['offset']}: {found['damage']['reason']}"
-        yield f"{styled('FAILURE ', fg='red')} file       {where}"
+        yield styled("FAILURE ", f" file       {where}", fg="red")
         yield ""
         yield "This backup cannot be restored. Copy the file again or take a new backup."
         return
@@ -161,4 +160,4 @@ def _lines(found: dict[str, Any]) -> Iterator[str]:
         "log": f"from seq {log['first_seq']} to {log['last_seq']}" if log else "not included",
     }
     for name, text in rows.items():
-        yield f"{styled('OK      ', fg='green')} {name:<10} {text}"
+        yield styled("OK      ", f" {name:<10} {text}", fg="green")

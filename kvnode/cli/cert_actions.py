@@ -11,6 +11,7 @@ from typing import Final
 
 import click
 
+from kvclient.terminal import echo
 from kvnode import certificates
 from kvnode.certificates import CertificateError, Credential, Summary, summarize
 from kvnode.cli.cert_files import write_files
@@ -77,7 +78,7 @@ def show_files(paths: Sequence[Path]) -> None:
     for path in paths:
         with _refusing(f"cannot read {path}"):
             blocks += [_describe(path, summary) for summary in summarize(_read(path))]
-    click.echo("\n\n".join(blocks))
+    echo("\n\n".join(blocks))
 
 
 def _describe(path: Path, summary: Summary) -> str:
@@ -105,7 +106,7 @@ def _printable(text: str) -> str:
 def _report(path: Path, pem: bytes, days: int) -> None:
     summary = summarize(pem)[0]
     role = _printable(summary.role)
-    click.echo(f"Wrote {click.format_filename(path)} ({role}), valid until {summary.not_after:%Y-%m-%d}.")
+    echo(f"Wrote {click.format_filename(path)} ({role}), valid until {summary.not_after:%Y-%m-%d}.")
     if summary.not_after - summary.not_before < timedelta(days=days - 1):
         warn(f"the CA expires on {summary.not_after:%Y-%m-%d}, which limits the validity; see `kvnode cert ca --help`")
 

@@ -11,6 +11,7 @@ import click
 from kvclient import KVError
 from kvclient.requests import command
 from kvclient.status import size
+from kvclient.terminal import echo
 from kvnode.cli.common import INTERRUPTED, Failure, cluster_option, config_option
 from kvnode.cli.connecting import Connect, Connector, NoAnswer, connection_options
 from kvnode.cli.status import ask_members, members_option, refuse_if_denied
@@ -44,7 +45,7 @@ def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: 
     alive = {member["id"]: member["address"] for member in statuses if member["alive"]}
     silent = [member for member in statuses if not member["alive"]]
     for member in silent:
-        click.echo(f"kvnode: {member['id']} at {member['address']}: {member['problem']}", err=True)
+        echo(f"kvnode: {member['id']} at {member['address']}: {member['problem']}", err=True)
     if not alive:
         raise Failure("no member is available")
     seq = max(member["last_seq"] for member in statuses if member["alive"])
@@ -56,12 +57,12 @@ def checkpoint(connect: Connect, cluster: str | None, file: Path | None, nodes: 
             seq = max(int(fields["checkpoint_seq"]) for fields in made.values())
             made = {id: _wait_for(connector, id, address, seq) for id, address in alive.items()}
     except KeyboardInterrupt:
-        click.echo("kvnode: interrupted; the members continue in the background", err=True)
+        echo("kvnode: interrupted; the members continue in the background", err=True)
         sys.exit(INTERRUPTED)
     width = max(map(len, made))
     for id, fields in made.items():
         bytes_ = size(int(fields["checkpoint_bytes"]))
-        click.echo(f"{id:{width}}  seq {fields['checkpoint_seq']}  digest {fields['checkpoint_digest']}  {bytes_}")
+        echo(f"{id:{width}}  seq {fields['checkpoint_seq']}  digest {fields['checkpoint_digest']}  {bytes_}")
     if len({fields["checkpoint_digest"] for fields in made.values()}) > 1:
         raise Failure("the digests differ: these members do not all have the same data")
     sys.exit(1 if silent else 0)

@@ -30,6 +30,7 @@ from kvclient import KVError
 from kvclient.requests import command
 from kvclient.security_options import SecurityOptions
 from kvclient.streams import exit_if_output_closed
+from kvclient.terminal import Escaped, echo, styled
 from kvnode.cli.cluster_access import ClusterAccess, access_options, choose_access
 from kvnode.cli.cluster_http import choose_addresses, describe_pages
 from kvnode.cli.common import (
@@ -38,7 +39,6 @@ from kvnode.cli.common import (
     cluster_option,
     config_option,
     exit_on_signal,
-    styled,
     warn,
 )
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
@@ -87,9 +87,9 @@ class Node:
         with self.process.stdout as output:
             for data in output:
                 line = data.decode("utf-8", "replace").rstrip("\r\n")
-                self._last_line = line.strip() or self._last_line
+                self._last_line = click.unstyle(line).strip() or self._last_line
                 with suppress(OSError):  # The disk may be full.
-                    click.echo(self._prefix + line, self._file)
+                    echo(Escaped(self._prefix + line), file=self._file)  # A node escapes its own output.
 
     def finish_output(self) -> None:
         """Wait until the remaining output of the exited process has been copied."""
@@ -190,7 +190,7 @@ def cluster(
 
 def say(text: str) -> None:
     """Print a message from this command, styled differently from the nodes' output."""
-    click.echo(styled(f"kvnode: {text}", dim=True), err=True)
+    echo(styled(f"kvnode: {text}", dim=True), err=True)
 
 
 def stop_all(nodes: Sequence[Node]) -> None:

@@ -11,26 +11,23 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from types import FrameType
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import click
 from click.decorators import FC
 
+from kvclient.terminal import echo
+from kvclient.terminal import styled as styled
 from kvnode.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
 
 INTERRUPTED = 130
 """The exit code after Ctrl-C."""
 
 
-def styled(text: str, **style: Any) -> str:
-    """Add color unless NO_COLOR is set. `click.echo` strips it if the output is not a terminal."""
-    return text if os.environ.get("NO_COLOR") else click.style(text, **style)
-
-
 @cache
 def warn(text: str) -> None:
     """Print a warning once, even if the configuration that causes it is loaded repeatedly."""
-    click.echo(f"kvnode: warning: {text}", err=True)
+    echo(f"kvnode: warning: {text}", err=True)
 
 
 class Failure(click.ClickException):
@@ -39,7 +36,7 @@ class Failure(click.ClickException):
     exit_code = 1
 
     def show(self, file: object = None) -> None:
-        click.echo(f"kvnode: {self.message}", err=True)
+        echo(f"kvnode: {self.message}", err=True)
 
 
 class Refusal(Failure):
@@ -60,7 +57,7 @@ def interruptible(message: str) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        click.echo(f"kvnode: interrupted; {message}", err=True)
+        echo(f"kvnode: interrupted; {message}", err=True)
         sys.exit(INTERRUPTED)
     finally:
         signal.signal(signal.SIGTERM, previous)

@@ -15,6 +15,8 @@ from typing import Self
 
 import click
 
+from kvclient.terminal import Escaped, echo
+
 PATIENCE_SECONDS = 1.0
 ERASE = "\r\033[K\033[?25h"
 """The escape sequence that erases the line and shows the cursor again."""
@@ -56,4 +58,4 @@ class Bar:
         """Erase the bar until the next update."""
         if self._is_shown:
             self._is_shown = False
-            click.echo(ERASE, nl=False, err=True)
+            echo(Escaped(ERASE), nl=False, err=True)

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-import click
-
+from kvclient.terminal import echo
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
@@ -61,7 +60,7 @@ def repair_log(connector: Connector, data: Path, addresses: Sequence[Address]) -
         stack.callback(log.close)
         holes = log.holes
         what = f"{count(len(holes), 'range')} to repair" if holes else "nothing to fetch"
-        click.echo("\n  ".join([f"{data}: node {whose.node_id}, {what}", *map(str, holes)]))
+        echo("\n  ".join([f"{data}: node {whose.node_id}, {what}", *map(str, holes)]))
         missing = sum(len(range(hole.first_seq, hole.last_seq + 1)) for hole in holes)
         # Estimate the total from the average size of the readable entries.
         with Bar("fetching", size * missing // max(log.last_seq - missing, 1)) as report:
@@ -70,7 +69,7 @@ def repair_log(connector: Connector, data: Path, addresses: Sequence[Address]) -
                 work.run()
             except RecordsUnavailableError as error:
                 report.hide()
-                click.echo(f"kvnode: {error}", err=True)
+                echo(f"kvnode: {error}", err=True)
             except LogError as error:
                 raise Failure(str(error)) from None
         _print_result(work, len(holes))
@@ -102,7 +101,7 @@ def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity) 
                 sources.append(Source(address, whose, tls))
             except ClientPort:
                 peer = Address(address.host, _peer_port(connector, address))
-                click.echo(f"kvnode: {address} is a client port; using the peer port {peer} instead", err=True)
+                echo(f"kvnode: {address} is a client port; using the peer port {peer} instead", err=True)
                 sources.append(Source(peer, whose, tls))
         except RecordsError as error:
             advice = connector.peer_advice(str(error), f"the certificate of member {whose.node_id}")
@@ -110,7 +109,7 @@ def _reach(connector: Connector, addresses: Sequence[Address], whose: Identity) 
     if not sources:
         raise Refusal("; ".join(problems))
     for problem in problems:
-        click.echo(f"kvnode: {problem}", err=True)
+        echo(f"kvnode: {problem}", err=True)
     return sources
 
 
@@ -119,7 +118,7 @@ def _peer_port(connector: Connector, address: Address) -> int:
     try:
         return int(connector.info(str(address), "server raft", INFO_S)["peer_port"])
     except Denied as error:
-        click.echo(f"kvnode: cannot ask for the peer port of {error.message}", err=True)
+        echo(f"kvnode: cannot ask for the peer port of {error.message}", err=True)
     except (NoAnswer, LookupError, ValueError):
         pass
     return address.port + PEER_PORT_OFFSET
@@ -130,4 +129,4 @@ def _print_result(work: Repair, holes: int) -> None:
         return
     given = [f"{count(number, 'entry', 'entries')} from {member}" for member, number in work.given.items()]
     fetched = f": {', '.join(given)}, {count(work.bytes, 'byte')}" if given else ""
-    click.echo(f"repaired {len(work.closed):,} of {count(holes, 'range')}{fetched}")
+    echo(f"repaired {len(work.closed):,} of {count(holes, 'range')}{fetched}")

@@ -8,8 +8,7 @@ from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 
-import click
-
+from kvclient.terminal import echo
 from kvnode.backup.data_dir import NoStateError
 from kvnode.backup.source import Source
 from kvnode.cli import entries
@@ -97,14 +96,14 @@ def first_left_out(source: Source, seq: int) -> str | None:
 
 def report_restore_point(source: Source, time_ms: int | None, left_out: str | None) -> None:
     """Print what the operator needs to check that the restore stopped at the intended point."""
-    click.echo()
+    echo()
     if time_ms is not None:
-        click.echo(f"--until-time was read as {entries.moment(time_ms)} (UTC).")
+        echo(f"--until-time was read as {entries.moment(time_ms)} (UTC).")
     if left_out is not None:
-        click.echo(f"First entry left out:\n{entries.HEADING}\n{left_out}")
+        echo(f"First entry left out:\n{entries.HEADING}\n{left_out}")
         return
     hint = "" if time_ms is None else " A time without a zone is UTC; add the offset if you meant local time."
-    click.echo(
+    echo(
         f"kvnode: warning: nothing was left out: the usable log of {source.path} ends at seq {source.end.seq}, "
         f"written at {entries.moment(source.end_ms)}.{hint}",
         err=True,

@@ -11,6 +11,7 @@ import click
 from kvclient import KVError
 from kvclient.requests import command
 from kvclient.status import why_no_leader
+from kvclient.terminal import echo
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.status import Status, ask_members, find_leader, members_option, refuse_if_denied
@@ -52,7 +53,7 @@ def transfer_leader(
         leader = find_leader(statuses, found)
         contact = max(alive, key=lambda member: (member["id"] == leader, member["term"]))
         if leader and leader == target and not _is_transferring(contact):
-            click.echo(f"{leader} is already the leader.")
+            echo(f"{leader} is already the leader.")
             return
         options = [] if target is None else _address_options(contact, target)
         if leader is None:
@@ -63,7 +64,7 @@ def transfer_leader(
         successor = _wait_for_successor(connector, addresses, contact, leader, deadline_s)
     if successor != target if target else successor == leader:
         raise Failure(f"{target or 'the successor'} did not take over, and {successor} is the leader")
-    click.echo(f"Transferred leadership from {leader} to {successor}.")
+    echo(f"Transferred leadership from {leader} to {successor}.")
 
 
 def _address_options(contact: Status, target: str) -> list[str]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import click
 from click.decorators import FC
 
+from kvclient.terminal import echo, escaped
 from kvnode.cli.common import Failure, Refusal, config_option, warn
 from kvnode.config import PASSWORD_VARIABLE, load_access_files
 from kvnode.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
@@ -104,7 +105,7 @@ def add(
     from kvnode.cli.user_rules import build_user, parse_name, split_rules
 
     if "-h" in (name, *rules):
-        click.echo(click.get_current_context().get_help())
+        echo(click.get_current_context().get_help())
         return
     words, username = split_rules(rules), parse_name(name)
     path, node_password_file = _paths(acl_file, file)
@@ -219,10 +220,10 @@ def list_users(as_json: bool, acl_file: str | None, file: Path | None) -> None:
     acl = UserFile(path)
     users = list(acl.users.values())
     if as_json:
-        click.echo(json.dumps([_as_json(each) for each in users], indent=2))
+        echo(json.dumps([_as_json(each) for each in users], indent=2))
     elif users:
-        width = max(len(_text(each.name)) for each in users)
-        click.echo("\n".join(f"{_text(each.name):{width}}  {_summary(each)}" for each in users))
+        width = max(len(escaped(_text(each.name))) for each in users)
+        echo("\n".join(f"{escaped(_text(each.name)):{width}}  {_summary(each)}" for each in users))
     else:
         _say(f"{path} defines no users.")
     _warn_if_open(acl, node_password_file)
@@ -293,7 +294,7 @@ def _save(acl: UserFile, new: User, generated: bytes, save_password: str | None)
         if target is not None:
             target.write(generated)
         elif generated:
-            click.echo(generated.decode())
+            echo(generated.decode())
     except BaseException:  # Nobody has the password.
         acl.revert()
         _say(f"The change to {acl.path} was rolled back.")
@@ -306,7 +307,7 @@ def _save(acl: UserFile, new: User, generated: bytes, save_password: str | None)
 
 
 def _say(text: str) -> None:
-    click.echo(text, err=True)
+    echo(text, err=True)
 
 
 def _text(data: bytes) -> str:

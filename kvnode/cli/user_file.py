@@ -17,9 +17,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-import click
-
 import kvnode.node.commands.table  # noqa: F401 - Rules may name the session commands, which this registers.
+from kvclient.terminal import echo
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, as_utf8, parse_users, words_of
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 
@@ -54,7 +53,7 @@ class UserFile:
         except OSError as error:
             raise Failure(f"cannot write the ACL file {self.path}: {error.strerror}") from None
         if self._data is None:
-            click.echo(f"Created the ACL file {self.path}. It has no other users.", err=True)
+            echo(f"Created the ACL file {self.path}. It has no other users.", err=True)
             warn_if_not_owner(self.path.parent)
         self._data, self.users = data, users
 

@@ -7,8 +7,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-import click
-
+from kvclient.terminal import echo
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
 from kvnode.cli.cert_files import write_files
 from kvnode.cli.common import Failure, Refusal
@@ -92,7 +91,7 @@ def confirm_if_last_admin(acl: UserFile, name: bytes, new: User | None) -> None:
     if not sys.stdin.isatty():
         raise Refusal(f"{problem}. Add another admin first, or confirm with --yes")
     # `click.confirm` would write to standard output, which is reserved for the password.
-    click.echo(f"kvnode: {problem}. Continue? [y/N] ", nl=False, err=True)
+    echo(f"kvnode: {problem}. Continue? [y/N] ", nl=False, err=True)
     if sys.stdin.buffer.readline().strip().lower() not in (b"y", b"yes"):
         raise Failure("nothing was changed")
 

@@ -14,6 +14,7 @@ from typing import Any, NoReturn
 
 import click
 
+from kvclient.terminal import echo, joined
 from kvnode.cli.common import INTERRUPTED, Refusal, config_option
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, parse_addresses
@@ -76,7 +77,7 @@ def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | No
         repair_log(connect(nodes, as_member=True), data, addresses)
         verdict = verify_directory(data)
     except KeyboardInterrupt:
-        click.echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)
+        echo("kvnode: interrupted. Completed repairs are kept; run the command again to continue.", err=True)
         sys.exit(INTERRUPTED)
     show(verdict, only_bad=True)
 
@@ -102,5 +103,5 @@ def show(verdict: dict[str, Any], *, as_json: bool = False, only_bad: bool = Fal
     """Print the report and exit. `only_bad` omits the checks that passed."""
     from kvnode.cli.verify_report import lines
 
-    click.echo(json.dumps(verdict, indent=2) if as_json else "\n".join(lines(verdict, only_bad=only_bad)))
+    echo(json.dumps(verdict, indent=2) if as_json else joined(lines(verdict, only_bad=only_bad)))
     sys.exit(1 if verdict["status"] == "FAILURE" else 0)

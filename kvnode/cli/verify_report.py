@@ -14,7 +14,7 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Any
 
-from kvnode.cli.common import styled
+from kvclient.terminal import styled
 from kvnode.cli.surroundings import DirectoryInfo, inspect_directory, named
 from kvnode.cli.views import count
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, place_of
@@ -106,7 +106,7 @@ def lines(verdict: dict[str, Any], *, only_bad: bool = False) -> Iterator[str]:
     shown = [check for check in verdict["checks"] if check["status"] != OK or not only_bad]
     for check in shown:
         status = check["status"]
-        yield f"{styled(f'{status:<8}', fg=COLORS[status])} {check['check']:<10} {check['summary']}"
+        yield styled(f"{status:<8}", f" {check['check']:<10} {check['summary']}", fg=COLORS[status])
         if status != OK:
             yield from (f"{'':10}{place}" for place in _places(Path(verdict["directory"]), check))
     if shown:

@@ -13,9 +13,8 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Any
 
-import click
-
 from kvclient.streams import exit_if_output_closed
+from kvclient.terminal import echo, escaped
 from kvnode.cli import entries
 from kvnode.cli.filters import Choice
 from kvnode.cli.key_view import key_line, key_object
@@ -68,7 +67,7 @@ def show(log: Listing, choice: Choice, *, by_record: bool, as_json: bool, is_fol
                     damaged += not item.is_torn
                     if as_json and not by_record:
                         bar.hide()
-                        click.echo(f"kvnode: {fault_text(item)}", err=True)
+                        echo(f"kvnode: {fault_text(item)}", err=True)
         except KeyboardInterrupt:
             if not is_following:
                 raise
@@ -277,7 +276,7 @@ def _cell(name: str, value: Any) -> str:
 
 
 def write(lines: Iterable[str]) -> None:
-    sys.stdout.writelines(f"{line}\n" for line in lines)
+    sys.stdout.writelines(f"{escaped(line)}\n" for line in lines)
 
 
 def terminal_width() -> int | None:

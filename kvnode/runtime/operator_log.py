@@ -144,8 +144,7 @@ close_log = _lines.close
 def _escape(_logger: Any, _method: str, event: Any) -> Any:
     """Escape control characters, so that untrusted values cannot forge log lines or control the terminal."""
     for name, value in event.items():
-        if isinstance(value, str) and not value.isprintable():
-            event[name] = value.encode("unicode_escape").decode("ascii")
-        elif not isinstance(value, (str, int, float, bool)) and value is not None:
-            event[name] = str(value)
+        if value is not None and not isinstance(value, (int, float)):
+            text = str(value)
+            event[name] = text if text.isprintable() else text.encode("unicode_escape").decode("ascii")
     return event

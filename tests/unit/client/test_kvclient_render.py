@@ -27,7 +27,7 @@ REPLIES: list[tuple[Any, str, bytes, str]] = [
     ({}, "(empty map)", b"", "{}"),
     ({b"a": [1, 2]}, '1# "a" =>\n   1) (integer) 1\n   2) (integer) 2', b"a\n1\n2\n", '{"a": [1, 2]}'),
     (Verbatim(b"# A\r\nb:\x1b1\r\n"), "# A\nb:\\x1b1", b"# A\nb:\x1b1\n", '"# A\\r\\nb:\\u001b1\\r\\n"'),
-    (ErrorReply("ERR a\x1b"), "(error) ERR a\\x1b", b"(error) ERR a\x1b\n", '{"error": "ERR a\\u001b"}'),
+    (ErrorReply("ERR a\x1b"), "(error) ERR a\\x1b", b"(error) ERR a\\x1b\n", '{"error": "ERR a\\u001b"}'),
 ]  # fmt: skip
 
 
