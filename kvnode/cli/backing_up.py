@@ -12,11 +12,12 @@ from pathlib import Path
 from kvclient import KVError
 from kvclient.requests import command, dbsize
 from kvclient.terminal import echo
-from kvnode.backup.build import Summary, summarize, write_backup
+from kvnode.backup.build import summarize, write_backup
 from kvnode.backup.data_dir import read_copy
 from kvnode.backup.download import Members, fetch_backup
 from kvnode.backup.file import BackupWriter, read_backup
 from kvnode.cli.backup_file import describe_backup, path_of, refuse_bad_target, staging_directory
+from kvnode.cli.backup_replacing import publish
 from kvnode.cli.common import Failure, Refusal, warn
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
@@ -37,13 +38,15 @@ TRIES = 3
 """The number of attempts if a running node deletes files or changes its term during a read."""
 
 
-def back_up_directory(directory: Path, file: str, *, with_log: bool) -> None:
+def back_up_directory(directory: Path, file: str, *, with_log: bool, replace: bool) -> None:
     """Raises Refusal if the backup cannot start, or Failure if it fails later."""
     _refuse_bad_file(file)
-    _back_up(Connector(), directory, file, with_log=with_log)
+    _back_up(Connector(), directory, file, with_log=with_log, replace=replace)
 
 
-def back_up_cluster(connector: Connector, addresses: Sequence[Address], file: str, *, with_log: bool) -> None:
+def back_up_cluster(
+    connector: Connector, addresses: Sequence[Address], file: str, *, with_log: bool, replace: bool
+) -> None:
     """Back up through the first of `addresses` that can provide a backup. Raises Refusal or Failure."""
     _refuse_bad_file(file)
     problems = []
@@ -53,7 +56,7 @@ def back_up_cluster(connector: Connector, addresses: Sequence[Address], file: st
         except Refusal as error:
             problems.append(error.message)
         else:
-            _back_up(connector, node, file, with_log=with_log)
+            _back_up(connector, node, file, with_log=with_log, replace=replace)
             return
     raise Refusal("\nkvnode: ".join(dict.fromkeys(problems)))
 
@@ -64,7 +67,7 @@ def _refuse_bad_file(file: str) -> None:
     refuse_bad_target(path_of(file))
 
 
-def _back_up(connector: Connector, source: Path | Node, file: str, *, with_log: bool) -> None:
+def _back_up(connector: Connector, source: Path | Node, file: str, *, with_log: bool, replace: bool) -> None:
     node = source if isinstance(source, Node) else None
     with suppress(OSError):  # Give priority to any nodes on this machine.
         os.nice(NICENESS)
@@ -78,10 +81,7 @@ def _back_up(connector: Connector, source: Path | Node, file: str, *, with_log: 
                 _fetch(source, made, place / "fetched", with_log=with_log)
             with Bar("verifying", made.stat().st_size) as report:
                 summary = summarize(REAL, made, made, report.add)
-            if node is not None and not node.is_committed:
-                _keep_newer_backup(target, summary)
-            REAL.rename(made, target)
-            REAL.fsync_dir(target.parent)
+            kept = publish(made, target, replace=replace, is_leaderless=node is not None and not node.is_committed)
     except LogError as error:
         raise Refusal(str(error)) from None
     except (BadRecord, RecordsError) as error:
@@ -90,24 +90,11 @@ def _back_up(connector: Connector, source: Path | Node, file: str, *, with_log: 
         raise Failure(f"backup failed: {error}") from None
     except OSError as error:
         raise Failure(f"backup failed: {error.filename or target}: {error.strerror or error}") from None
-    echo(describe_backup(summary, path_of(file)))
+    echo(describe_backup(summary, path_of(file), kept))
     if node and summary.log and 0 < node.restorable_seq < summary.log[0] - 1:
         warn(
             f"the backup can be restored only from seq {summary.log[0] - 1}, although the node reported seq "
             f"{node.restorable_seq}. If you need the earlier entries, try again or back up a data directory"
-        )
-
-
-def _keep_newer_backup(target: Path, made: Summary) -> None:
-    """Raise Failure if a backup from a node without a leader would replace a later one of the same cluster."""
-    try:
-        old = read_backup(REAL, target)
-    except (BadRecord, LogError, OSError):
-        return
-    if old.cluster_id == made.cluster_id and old.end.seq > made.end.seq:
-        raise Failure(
-            f"backup failed: the node has no leader and its log ends at seq {made.end.seq}, but {target} goes "
-            f"up to seq {old.end.seq}. Use another file name"
         )
 
 

@@ -23,6 +23,7 @@ _NUMERIC_ADDRESS = re.compile(r"(\[.*\]|[0-9]+(\.[0-9]+){3}|localhost)?:[0-9]+")
 @click.command(short_help="Back up a cluster's data to a file.")
 @click.argument("paths", metavar="[SOURCE] FILE", nargs=-1)
 @click.option("--with-log", is_flag=True, help="Include the retained log, for point-in-time recovery.")
+@click.option("--replace", is_flag=True, help="Replace FILE even if it is a backup of another cluster.")
 @cluster_option
 @config_option
 @node_option("Back up through this node, or through the first of several that answers.")
@@ -31,6 +32,7 @@ def backup(
     connect: Connect,
     paths: tuple[str, ...],
     with_log: bool,
+    replace: bool,
     cluster: str | None,
     file: Path | None,
     nodes: tuple[str, ...],
@@ -46,14 +48,14 @@ def backup(
     The data comes from the peer port. If that requires TLS, pass a backup or member certificate with --tls-cert-file
     and --tls-key-file, or a node's --config, in addition to a user for the client port.
 
-    The backup is verified and then renamed to FILE, replacing any older backup of that name. The printed digest is the
-    same as that of DEBUG DIGEST. Check the file with `kvnode verify` and restore it with `kvnode restore`.
+    The backup is verified and then renamed to FILE. An older backup of that name is kept as FILE.previous. The printed
+    digest is that of DEBUG DIGEST. Check the file with `kvnode verify` and restore it with `kvnode restore`.
 
     \b
     Exit codes:
       0    the backup was written and verified
       1    the backup failed; an existing FILE is unchanged
-      2    invalid usage, access was denied, or SOURCE cannot provide a backup
+      2    invalid usage, access was denied, SOURCE cannot provide a backup, or FILE needs --replace
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     from kvnode.cli.backing_up import back_up_cluster, back_up_directory
@@ -69,10 +71,10 @@ def backup(
         raise Refusal("SOURCE cannot be combined with --node or --cluster")
     with interruptible("no backup was written"):
         if sources and os.path.exists(path_of(sources[0])):  # noqa: PTH110 (Path.exists quotes a long URL in an error)
-            back_up_directory(path_of(sources[0]), target, with_log=with_log)
+            back_up_directory(path_of(sources[0]), target, with_log=with_log, replace=replace)
         else:
             connector, addresses = _locate(connect, sources, cluster, file, nodes)
-            back_up_cluster(connector, addresses, target, with_log=with_log)
+            back_up_cluster(connector, addresses, target, with_log=with_log, replace=replace)
 
 
 def _is_meant_as_source(text: str, is_cluster_named: bool) -> bool:

@@ -100,14 +100,15 @@ def staging_directory(path: Path) -> Iterator[Path]:
         REAL.unlock(lock_fd)
 
 
-def describe_backup(summary: Summary, path: Path) -> str:
-    """Describe a backup that was just written."""
+def describe_backup(summary: Summary, path: Path, kept: str) -> str:
+    """Describe a backup that was just written. `kept` is a line about the one that it replaced, or ""."""
     log = summary.log
     since = f", with the log from seq {log[0]:,}" if log else ""
-    return (
+    written = (
         f"{path}: {count(summary.keys, 'key')} at seq {summary.end.seq} ({time_text(summary.time_ms)})"
-        f"{since}; {count(summary.size, 'byte')}\ndigest {summary.digest}"
+        f"{since}; {count(summary.size, 'byte')}"
     )
+    return "\n".join(filter(None, [written, kept, f"digest {summary.digest}"]))
 
 
 # Verifying a backup

@@ -1,0 +1,100 @@
+"""Gives a new backup its name, and keeps the backup that had that name."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+
+from kvnode.backup.file import read_backup
+from kvnode.backup.source import Source, identity_of
+from kvnode.cli.backup_file import refuse_bad_target
+from kvnode.cli.common import Failure, Refusal, warn
+from kvnode.cli.views import count
+from kvnode.log.checkpoint import key_entries
+from kvnode.log.errors import LogError
+from kvnode.log.files import REAL
+from kvnode.log.record import BadRecord
+
+ADVICE = "Check the source, use another file name, or pass --replace"
+
+
+def publish(made: Path, target: Path, *, replace: bool, is_leaderless: bool) -> str:
+    """Rename `made`, and return a line about the backup that was kept, or "". Raises Failure, LogError or OSError."""
+    note = _keep_old(read_backup(REAL, made), target, replace, is_leaderless) if target.exists() else ""
+    REAL.rename(made, target)
+    REAL.fsync_dir(target.parent)
+    return note
+
+
+def _keep_old(new: Source, target: Path, replace: bool, is_leaderless: bool) -> str:
+    previous, corrupt = (target.with_name(f"{target.name}.{suffix}") for suffix in ("previous", "corrupt"))
+    try:
+        old = read_backup(REAL, target)
+    except BadRecord as bad:  # Safety: It must not displace an intact backup.
+        if not replace and (earlier := _intact(previous)):
+            _check_succession(earlier, new, is_leaderless)
+        _duplicate(target, corrupt, new.path.parent)
+        warn(f"the replaced file is corrupt ({bad.reason}), and is kept as {corrupt}")
+        return ""
+    except LogError as error:
+        if not replace:
+            raise Refusal(f"{error} To replace that file, pass --replace") from None
+        _duplicate(target, previous, new.path.parent)
+        return f"the replaced backup is kept as {previous}"
+    if not replace:
+        _check_succession(old, new, is_leaderless)
+    if (why := _why_dispensable(old, new)) and (earlier := _intact(previous)):
+        return f"the replaced backup ({_describe(old)}) {why}, so {previous} is unchanged: {_describe(earlier)}"
+    _duplicate(target, previous, new.path.parent)
+    return f"the replaced backup is kept as {previous}: {_describe(old)}"
+
+
+def _check_succession(old: Source, new: Source, is_leaderless: bool) -> None:
+    """A backup without an identity may come from the same cluster, before its upgrade to cluster version 3."""
+    if old.cluster_id != new.cluster_id or identity_of(old) not in ("", identity_of(new)):
+        raise Refusal(f"{old.path} is a backup of another cluster ({_describe(old)}), so nothing was written. {ADVICE}")
+    if old.end.seq <= new.end.seq:
+        return
+    if is_leaderless:
+        raise Failure(
+            f"backup failed: the node has no leader and its log ends at seq {new.end.seq}, but {old.path} goes "
+            f"up to seq {old.end.seq}. Use another file name"
+        )
+    warn("the new backup ends before the one that it replaces, so its source is behind or is another cluster")
+
+
+def _why_dispensable(old: Source, new: Source) -> str:
+    """Return why `old` is not worth displacing an earlier backup, as when a mistake is repeated, or ""."""
+    if (old.cluster_id, old.begin, old.end) == (new.cluster_id, new.begin, new.end):
+        return "equals the new one"
+    keys = key_entries(chain.from_iterable(old.state.blocks() if old.state else ()))
+    return "" if old.has_log or next(keys, None) else "has no keys"
+
+
+def _intact(path: Path) -> Source | None:
+    with suppress(BadRecord, LogError):
+        if path.is_file():
+            return read_backup(REAL, path.resolve())
+    return None
+
+
+def _duplicate(path: Path, name: Path, staging: Path) -> None:
+    """Give a file a second name durably. After a rename, a crash could leave no backup under the first one."""
+    refuse_bad_target(name)
+    staged = staging / "replaced"
+    try:
+        os.link(path, staged)
+    except OSError:  # Some file systems have no hard links.
+        with path.open("rb") as source, os.fdopen(REAL.create(staged), "wb") as copy:
+            shutil.copyfileobj(source, copy)
+            copy.flush()
+            REAL.fsync(copy.fileno())
+    REAL.rename(staged, name)
+    REAL.fsync_dir(name.parent)
+
+
+def _describe(backup: Source) -> str:
+    return f"seq {backup.end.seq}{', with the log' if backup.has_log else ''}; {count(backup.size, 'byte')}"
