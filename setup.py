@@ -39,11 +39,11 @@ COMPILED = {
     "kvnode/node/checkpoints": "changes fold renames runs",
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
     "kvnode/node/pubsub": "barriers counts subscriptions",
-    "kvnode/node/service": "batches executor follower leader reads receipts scheduler services transactions "
-    "waiters waits",
-    "kvnode/node/sessions": "clients gate session sessions",
+    "kvnode/node/service": "batches executor follower leader read_queues reads receipts scheduler services "
+    "transactions waiters waits",
+    "kvnode/node/sessions": "clients gate intake memory session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
-    "kvnode/runtime": "connections disk log_writer loop tls_connection tls_transport",
+    "kvnode/runtime": "client_output connections disk log_writer loop tls_connection tls_transport",
     "kvnode/runtime/http": "stream",
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit nested_calls "

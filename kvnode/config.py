@@ -115,6 +115,7 @@ def load(
 
 CHANGEABLE: Final = (
     "checkpoint_min_bytes",
+    "client_memory_bytes_max",
     "log_level",
     "maxmemory",
     "maxmemory_policy",
@@ -436,3 +437,7 @@ def _contradictions(config: Config) -> Iterator[str]:
         value, bound = getattr(config, name), getattr(config, other)
         if value < {"at least twice": 2 * bound, "above": bound + 1, "at least": bound}[relation]:
             yield f"{name} ({value}) must be {relation} {other} ({bound}), {reason}"
+    for other in ("output_bytes_max", "request_bytes_max"):
+        value, bound = config.client_memory_limit, getattr(config, other)
+        if value < 2 * bound:
+            yield f"client_memory_bytes_max ({value}) must be at least twice {other} ({bound}), so that one client fits"

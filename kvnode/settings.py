@@ -144,20 +144,16 @@ class Config:
     output_bytes_max: int = _setting(
         64 * MIB, "maximum size of a reply, and of a client's unread replies", KIB, 4096 * MIB
     )
-    unread_replies_bytes_max: int = _setting(
-        512 * MIB,
-        "limit on all output buffers together; above it, the client with the largest is disconnected",
-        MIB,
+    client_memory_bytes_max: int = _setting(
+        0,
+        "memory that all clients together can make a node hold; 0 means 512 MiB, or twice output_bytes_max if more",
+        0,
         1024 * 1024 * MIB,
     )
+    unread_replies_bytes_max: int = _setting(512 * MIB, WITHOUT_EFFECT, MIB, 1024 * 1024 * MIB)
     arguments_max: int = _setting(256 * 1024, "maximum number of arguments in a request", 16, 1024 * 1024)
     pattern_bytes_max: int = _setting(KIB, "maximum size of a pattern or channel name", 1, 4 * KIB)
-    partial_requests_bytes_max: int = _setting(
-        256 * MIB,
-        "limit on all partly received requests together; above it, the client with the largest is disconnected",
-        MIB,
-        1024 * 1024 * MIB,
-    )
+    partial_requests_bytes_max: int = _setting(256 * MIB, WITHOUT_EFFECT, MIB, 1024 * 1024 * MIB)
     partial_request_ms: int = _setting(
         300_000, "time a client has to finish sending a request before it is disconnected", 100, 86_400_000
     )
@@ -184,6 +180,11 @@ class Config:
     def member_ids(self) -> tuple[str, ...]:
         """The ids of all members, sorted."""
         return tuple(member.id for member in self.members)
+
+    @property
+    def client_memory_limit(self) -> int:
+        """Safety: The largest reply fits, so that no client is disconnected for the reply to its one applied write."""
+        return self.client_memory_bytes_max or max(512 * MIB, 2 * self.output_bytes_max)
 
     @property
     def record_bytes_max(self) -> int:

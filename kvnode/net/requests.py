@@ -103,6 +103,14 @@ class Requests:
         return len(self._held) + self._request_bytes - (self._bulk_size + 2)
 
     @property
+    def buffered_arguments(self) -> int:
+        return 0 if self._arguments is None else len(self._arguments)
+
+    def is_inside_bulk(self, size: int) -> bool:
+        """Whether the next `size` bytes all belong to the argument that is being received."""
+        return len(self._held) + size <= self._bulk_size
+
+    @property
     def is_partial(self) -> bool:
         """Whether a request has been partly received."""
         return not self._is_between and self.fault is None

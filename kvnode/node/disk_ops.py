@@ -361,8 +361,8 @@ class Outputs:
         """Connections to close once their output has been sent."""
         self.client_idle_closes: tuple[int, ...] = ()
         """Idle connections to close during shutdown. Unlike `client_closes`, those with unread input stay open."""
-        self.client_pauses: tuple[int, ...] = ()
-        self.client_resumes: tuple[int, ...] = ()
+        self.client_reading: dict[int, bool] | None = None
+        """The connections from which to resume (True) or pause (False) reading."""
         self.link_writes: list[tuple[int, bytes]] = []
         self.link_closes: list[int] = []
         self.disk: list[Op | RepairGap | TruncateAtGap | OfCheckpoints] = []
@@ -376,3 +376,8 @@ class Outputs:
         """Whether work remains, so that the next turn should start immediately."""
         self.deadline_ms = 0.0
         """The latest time at which the next turn must start."""
+
+    def set_reading(self, session_id: int, is_reading: bool) -> None:
+        if self.client_reading is None:
+            self.client_reading = {}
+        self.client_reading[session_id] = is_reading

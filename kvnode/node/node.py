@@ -9,7 +9,6 @@ The node has no direct access to disk, network or clocks, so the simulator can d
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from itertools import chain
 from random import Random
 from typing import Final, get_args
 
@@ -38,6 +37,7 @@ from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.reports.reporter import Reporter
 from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.services import Services
+from kvnode.node.sessions import intake
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.status import NodeStatus
@@ -50,8 +50,6 @@ from kvnode.raft import messages as m
 
 SWEEP_INTERVAL_MS: Final = 50.0
 """The resolution of timeouts, and the interval at which blocked sessions are retried."""
-INPUT_BYTES_PER_TURN = 512 * 1024
-"""Limit on the client input parsed in one turn. With the shortest arguments, parsing this much takes 20 ms."""
 
 
 class Node:
@@ -150,7 +148,8 @@ class Node:
         healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
         linked = self.peers.sweep, self.clients.sweep
         self._sweeps = self.long_turns.sweep, self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
-        self._deferred_events: list[Event] = []  # client events that exceeded the last turn's input limit, in order
+        self._intake = self.clients.intake
+        self._intake.is_log_behind = services.is_log_behind
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
         self._notified_commit_seq = raft.commit_seq  # the commit seq last reported to `batches`
@@ -206,22 +205,16 @@ class Node:
         turn = self.present
         turn.begin(now_ms, wall_ms)
         self.applier.budget = applying.ENTRIES_PER_TURN
-        input_left = INPUT_BYTES_PER_TURN
+        self._intake.short_left = intake.WORK_PER_TURN
         if not self.restart.is_over:
             self.long_turns.begin_turn()
             self.time.begin_turn()
             self.sessions.begin_turn()
-        if self._deferred_events:
-            events, self._deferred_events = chain(self._deferred_events, events), []
         for event in events:
             handler, arguments = event
             if self.restart.is_over and handler != "on_set_aside":
                 continue
-            if input_left <= 0 and handler.startswith("on_client"):
-                self._deferred_events.append(event)  # Defer it, so that peer and disk events are not delayed.
-                continue
             if handler == "on_client_bytes":  # The most common event. A direct call is 3 times as fast.
-                input_left -= len(arguments[1])
                 self.clients.on_bytes(arguments[0], arguments[1])
             elif handler == "on_link_bytes":
                 self.peers.links.on_bytes(arguments[0], arguments[1])
@@ -250,6 +243,8 @@ class Node:
             self.admission.tick()
         if self.present.now_ms >= max(self._sweep_due_ms, self.long_turns.cooldown_until_ms):
             self._sweep()
+        if self._intake.waiting:
+            self._intake.run()
 
     def _settle(self) -> None:
         """Run all stages until none has work left. A single-node cluster may reply within the same turn."""
@@ -268,7 +263,7 @@ class Node:
                 break
         self.reads.run_long()
         has_work = self.applier.evaluation.is_rolling_back or (runs_commands and self.sessions.want_turn)
-        if self._deferred_events or has_work:
+        if has_work or (self._intake.waiting and self._intake.wants_turn):
             self.present.outputs.wants_turn = True
         self.services.scheduler.send_outcomes()
 
@@ -363,8 +358,7 @@ class Node:
             self.checkpoints.maybe_log(self.batches.propose_alone, self.leader_service.take_freed())
         if self.sessions.is_drain_period_over():
             for session in self.sessions.clients.values():
-                if not session.is_paused:
-                    self.sessions.pause(session)
+                self.sessions.pause(session)
         self.sessions.retry_waiting()
         progress = (self.clients.commands_received, self.applier.applied_seq)
         is_idle, self._progress_at_sweep = progress == self._progress_at_sweep, progress

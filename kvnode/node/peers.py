@@ -27,6 +27,8 @@ from kvnode.raft import messages as m
 SENDING: Final = (CONTROL, DATA)
 REPLIES_BYTES_MAX: Final = 2 * 1024 * 1024
 """A larger ForwardReplies message is split, unless it holds a single result."""
+OUTCOME_BYTES: Final = 32
+"""The largest encoded size of a result without its replies."""
 REPLY_PART_BYTES = 16 * 1024 * 1024
 """The replies of one request are sent in parts of this size, because they may exceed the size of a frame."""
 
@@ -127,17 +129,19 @@ class Peers:
 
     def _send_replies(self, link: Link, replies: ForwardReplies) -> None:
         """Send the replies, in several messages if necessary to stay below the receiver's frame size limit."""
-        data = wire.encode(replies)
-        if len(data) > LARGE_FRAME_BYTES:
+        size = 0
+        for outcome in replies.outcomes:
+            size += OUTCOME_BYTES + len(outcome[2])
+        if size > LARGE_FRAME_BYTES:
             self.links.on_large_frame()
         half = len(replies.outcomes) // 2
-        if half and len(data) > REPLIES_BYTES_MAX:
+        if half and size > REPLIES_BYTES_MAX:
             self._send_replies(link, ForwardReplies(replies.outcomes[:half]))
             self._send_replies(link, ForwardReplies(replies.outcomes[half:]))
-        elif not half and len(data) > REPLY_PART_BYTES and link.info.supported >= versions.LONG_WORK_MESSAGES:
+        elif not half and size > REPLY_PART_BYTES and link.info.supported >= versions.LONG_WORK_MESSAGES:
             self._send_in_parts(link, replies.outcomes[0])
         else:
-            self._turn.outputs.link_writes.append((link.id, data))
+            self._turn.outputs.link_writes.append((link.id, wire.encode(replies)))
 
     def _send_in_parts(self, link: Link, outcome: list[Any]) -> None:
         request_id, done, data, last_write_seq = outcome

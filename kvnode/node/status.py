@@ -98,10 +98,9 @@ class NodeStatus:
 
         Raft and Replication both have a `role` field. Replication comes later, so that a client that merges all
         sections ends up with the Redis value."""
-        sessions = self._sessions
         return {
             "Server": info.server(self.config, self.turn.now_ms - self._started_ms),
-            "Clients": info.clients(self.config, len(sessions.clients), len(sessions.waiting), sessions.blocked),
+            "Clients": self._client_fields(),
             "Memory": self._memory(),
             "Persistence": self._persistence(),
             "Stats": self._counts(),
@@ -111,6 +110,12 @@ class NodeStatus:
             "Commandstats": self._stats.fields(),
             "Keyspace": self._keyspace(),
         }
+
+    def _client_fields(self) -> Fields:
+        sessions = self._sessions
+        yield from info.clients(self.config, len(sessions.clients), len(sessions.waiting), sessions.blocked)
+        yield "client_memory_bytes", sessions.memory.used
+        yield "client_memory_bytes_max", self.config.client_memory_limit
 
     def _memory(self) -> Fields:
         scripts = self._applier.keyspace.scripts
@@ -150,6 +155,7 @@ class NodeStatus:
         yield "expired_keys", self._applier.evaluation.expired_keys
         yield "redelivered_elements", self._sessions.redelivered
         yield "evicted_keys", 0
+        yield "evicted_clients", self._sessions.memory.evicted
         yield "keyspace_hits", self._stats.hits
         yield "keyspace_misses", self._stats.misses
 

@@ -12,13 +12,18 @@ COMMANDS_PER_TURN = 5_000
 """The work budget of a turn, about 20 ms. Once it is spent, the remaining clients are served in the next turn.
 Expensive work counts as several single-key commands (see sessions/session.py)."""
 TURN_S: Final = 0.02
+FULL_TURN_BYTES: Final = 4 * 1024 * 1024
+"""What a turn that spends its whole budget may have allocated besides input and replies, such as subscriptions."""
+COPY_COST_SHIFT: Final = 12
+"""Copying costs one unit of the budget per 4 KiB."""
 
 
 class Turn:
     """The current turn's time, work budget and outputs.
 
     `now_ms` is the monotonic clock, `wall_ms` is the wall clock, and `number` counts turns. `budget` is the work that
-    may still be done in this turn, measured in single-key commands."""
+    may still be done in this turn, measured in single-key commands. `allocated` estimates the bytes that were taken
+    for clients since their memory was last measured (see sessions/memory.py)."""
 
     def __init__(self, now_ms: float, wall_ms: float = 0.0, stopwatch: Callable[[], float] = float) -> None:
         self._stopwatch = stopwatch
@@ -27,14 +32,23 @@ class Turn:
         self.now_ms = now_ms
         self.wall_ms = wall_ms
         self.number = 0
-        self.budget = 0
+        self.budget = self.allocated = 0
+        self.follows_full_turn = False
         self.outputs = Outputs()
         self.incidents = Incidents()
 
     def begin(self, now_ms: float, wall_ms: float) -> None:
         self.number += 1
+        self.follows_full_turn = self.budget <= 0
+        if self.follows_full_turn:
+            self.allocated += FULL_TURN_BYTES
         self.budget = COMMANDS_PER_TURN
         self.now_ms, self.wall_ms = now_ms, wall_ms
+
+    def charge_copy(self, size: int) -> None:
+        """Count the time and the memory for a copy of `size` bytes, such as a reply."""
+        self.budget -= size >> COPY_COST_SHIFT
+        self.allocated += size
 
     def has_time(self) -> bool:
         """Whether any budget is left. Call this before work of unknown cost, such as a script.

@@ -27,9 +27,10 @@ from kvnode.node.links import TLS_REQUIRED, WRONG_PORT
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.reports.timeline import Timeline
+from kvnode.node.sessions.memory import EVICTED, Unsent, eviction_fields
 from kvnode.node.wire import DATA
+from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
 from kvnode.runtime.loading import LoadingClient
-from kvnode.runtime.output_limits import OutputLimits
 from kvnode.runtime.tls import Tls
 from kvnode.runtime.tls_connection import Connection
 from kvnode.runtime.tls_guard import ACCEPTED, CLIENT, DIALED, TlsGuard
@@ -42,6 +43,8 @@ the probes its peers would take it for connected and refuse its replacement."""
 LARGE_READ_BYTES: Final = 64 * 1024
 """After a read of this size, reading from the client pauses until the node has processed the data. Otherwise the event
 loop could read another 8 MB first, which takes about 100 MB of memory when parsed into short commands."""
+INPUT_BYTES_PER_TURN: Final = 16 * 1024 * 1024
+"""A turn starts at once after this much input. One iteration of the event loop can read 256 KB from every client."""
 HANDSHAKE_WARNING_INTERVAL_S: Final = 60.0
 """Minimum interval between warnings about connections closed because of `handshakes_max`."""
 REDIAL_ROUND_S: Final = 0.5
@@ -71,7 +74,8 @@ class Hub:
         self.loading: dict[int, LoadingClient] = {}
         self.links: dict[int, LinkConnection] = {}
         self.pending_handshakes: dict[int, LinkConnection] = {}
-        self.unread = OutputLimits(config, loop.time, logger)
+        self.output = ClientOutput(config, loop, logger, self._on_backed_up)
+        self.input_bytes = 0  # what clients have sent since the last turn, or since `on_much_input`
         self.events: list[Event] = []
         self.is_turn_due = False
         self.next_id: Callable[[], int] = count(1).__next__
@@ -94,6 +98,33 @@ class Hub:
     def want_turn(self) -> None:
         self.is_turn_due = True
         self._loop.call_soon(self._take_turn)
+
+    def _on_backed_up(self, client_id: int, is_backed_up: bool) -> None:
+        if client_id in self.clients:
+            self.clients[client_id].set_backed_up(is_backed_up)
+
+    def unsent(self) -> Unsent:
+        unsent = self.output.unsent()
+        for link in self.links.values():
+            if link.member is not None and link.channel == DATA:
+                unsent.members[link.member.id] = link.transport.get_write_buffer_size()
+        return unsent
+
+    def on_much_input(self) -> None:
+        """Have the input counted against the memory budget before more is read."""
+        self.input_bytes = 0
+        if self.node is not None:
+            self._take_turn()
+            return
+        unsent = self.output.unsent().clients
+        held = sorted([(each.session.own_memory() + unsent.get(id, 0), id) for id, each in self.loading.items()])
+        excess = sum([size for size, _ in held]) - self.config.client_memory_limit
+        while excess > 0:
+            size, client_id = held.pop()
+            excess -= size
+            self._logger.warning(EVICTED, **eviction_fields(client_id, self.clients[client_id].address, size))
+            self.loading[client_id].session.free()
+            self.clients[client_id].transport.abort()
 
     def on_users_changed(self) -> None:
         """Have the connections checked against the new users."""
@@ -187,10 +218,11 @@ class ClientConnection(Connection):
         self.hub = hub
         self.loading: LoadingClient | None = None
         self.is_known = False
-        self.is_paused_by_node = self.is_backed_up = False
+        self.is_backed_up = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.attach(transport)
+        self.raw.set_write_buffer_limits(SMALL_BYTES, 0)
         self.hub.clients[self.id] = self
         if self.hub.node is not None:
             self.is_known = True
@@ -221,6 +253,9 @@ class ClientConnection(Connection):
             if len(data) >= LARGE_READ_BYTES:
                 self.transport.pause_reading()
                 self.hub.post("on_client_taken", self.id)
+        self.hub.input_bytes += len(data)
+        if self.hub.input_bytes > INPUT_BYTES_PER_TURN:
+            self.hub.on_much_input()
 
     def loaded(self) -> None:
         """Hand the session over to the node that has just started."""
@@ -229,6 +264,9 @@ class ClientConnection(Connection):
             self._post("on_client", self.address, _local_host(self.transport), self.loading.session)
             self.loading = None
             del self.hub.loading[self.id]
+            if self.is_backed_up:
+                self._post("on_client_backed_up", True)
+                self.transport.resume_reading()
 
     def cork(self) -> bool:
         """Hold back output until the connection closes (TCP_CORK), and return True.
@@ -253,21 +291,27 @@ class ClientConnection(Connection):
         self.release_tls()
         self.hub.clients.pop(self.id, None)
         self.hub.loading.pop(self.id, None)
-        self.hub.unread.discard(self.id)
+        self.hub.output.discard(self.id)
         self._post("on_client_gone")
 
     def pause_writing(self) -> None:
-        self.is_backed_up = True
-        self.hub.unread.add(self.id, self.transport)
-        self._post("on_client_backed_up", True)
-        self.transport.pause_reading()
+        self.hub.output.on_full(self.id, self)
 
     def resume_writing(self) -> None:
-        self.is_backed_up = False
-        self.hub.unread.discard(self.id)
-        self._post("on_client_backed_up", False)
-        if not self.is_paused_by_node:
+        self.hub.output.on_room(self.id)
+
+    def set_backed_up(self, is_backed_up: bool) -> None:
+        """A node decides for itself whether to read on. Without one, every command would be answered at once."""
+        self.is_backed_up = is_backed_up
+        if self.loading is None:
+            self._post("on_client_backed_up", is_backed_up)
+        elif is_backed_up:
+            self.transport.pause_reading()
+        else:
             self.transport.resume_reading()
+
+    def close(self) -> None:
+        self.hub.output.close(self.id, self)
 
 
 class LinkConnection(Connection):

@@ -20,6 +20,7 @@ from kvnode.node.disk_ops import Event, Outputs
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.checkpoint_process import CheckpointProcess
+from kvnode.runtime.client_output import SLICE_BYTES, STEP_BYTES
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk import Worker
 from kvnode.runtime.garbage import collect_garbage
@@ -80,6 +81,7 @@ class Runtime:
             self.hub.node.peers.links.compatibility.run_id = self.hub.timeline.run_id
             self.hub.node.reporter.timeline = self.hub.timeline
             self.hub.node.sessions.stats.errors.take(PROGRESS.errors)
+            self.hub.node.sessions.memory.get_unsent = self.hub.unsent
         self.over = self.loop.create_future()
         self._log = log
         writer = LogWriter(log, self._post_from_thread, stop_checkpoints=self._stop_checkpoints)
@@ -113,7 +115,7 @@ class Runtime:
             if client.is_known:
                 client.is_known = False
                 del self.hub.clients[client.id]
-                client.transport.close()
+                client.close()
         for link in list(self.hub.links.values()):
             link.transport.abort()
         self.hub.links.clear()
@@ -181,6 +183,8 @@ class Runtime:
         if self.stopped.done() or self.over.done() or machine is None:
             return
         events, hub.events = hub.events, []
+        if hub.node is not None:
+            hub.input_bytes = 0
         try:
             now_ms = _monotonic() * 1000
             affinity = self._affinity
@@ -238,35 +242,37 @@ class Runtime:
             link = links.get(link_id)
             if link is not None:
                 link.write(data)
+        written = 0
         for session_id, data in outputs.client_writes:
             client = clients.get(session_id)
-            if client is not None:
+            if client is None:
+                continue
+            if client.is_backed_up or len(data) > SLICE_BYTES or written > STEP_BYTES:
+                self.hub.output.add(session_id, client, data)
+            else:
+                written += len(data)
                 client.write(data)
-                if len(data) > 65536 or client.is_backed_up:  # Subscribers get messages even when backed up.
-                    self.hub.unread.wrote(len(data))
-        if outputs.client_pauses:
-            self._pause(outputs.client_pauses, True)
-        if outputs.client_resumes:
-            self._pause(outputs.client_resumes, False)
+        if outputs.client_reading is not None:
+            self._set_reading(outputs.client_reading)
         for session_id in outputs.client_aborts:
+            self.hub.output.abort(session_id)
             if session_id in clients:
                 clients[session_id].transport.abort()
         for session_id in outputs.client_closes:
             if session_id in clients:
-                clients[session_id].transport.close()
+                clients[session_id].close()
         for link_id in outputs.link_closes:
             if link_id in links:
                 links[link_id].transport.close()
         for level, event, fields in outputs.log_events:
             self.timeline_logger.log(level, event, **fields)
 
-    def _pause(self, session_ids: tuple[int, ...], is_paused: bool) -> None:
-        for client in [self.hub.clients[id] for id in session_ids if id in self.hub.clients]:
-            client.is_paused_by_node = is_paused
-            if is_paused:
-                client.transport.pause_reading()
-            else:
+    def _set_reading(self, reading: dict[int, bool]) -> None:
+        for client in [self.hub.clients[id] for id in reading if id in self.hub.clients]:
+            if reading[client.id]:
                 client.transport.resume_reading()
+            else:
+                client.transport.pause_reading()
 
     def _cork(self, session_ids: tuple[int, ...]) -> list[int]:
         """Cork the connections that have no unread input, and return their ids.
@@ -279,7 +285,7 @@ class Runtime:
     def every_second(self) -> None:
         """Run the periodic checks, and schedule the next call."""
         self.watchdog.wind_up()
-        self.hub.unread.look()
+        self.hub.output.disconnect_stalled()
         self.hub.check_tls()
         for client in list(self.hub.loading.values()):
             client.close_if_overdue()
@@ -341,7 +347,7 @@ class Runtime:
         recovers as it does after a crash.
         """
         for client in self.hub.clients.values():
-            client.transport.close()
+            client.close()
         for link in self.hub.links.values():
             link.transport.close()
         deadline = self.loop.time() + 0.3

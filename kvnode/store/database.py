@@ -33,10 +33,14 @@ class Saved:
     """What an open snapshot needs to know about the changes since it was taken.
 
     `keys` maps each changed key to its value and expiry time before the first change. `unindexed` holds the keys that
-    have been removed from the index. If `copies_values` is not set, the contents of saved values must not be read."""
+    have been removed from the index.
 
-    def __init__(self, *, copies_values: bool) -> None:
-        self.copies_values = copies_values
+    The snapshot reads only the keys in `wanted`, unless that is None. It reads the contents of a value that can change
+    in place only if that is an instance of `copied`."""
+
+    def __init__(self, wanted: set[bytes] | None, copied: tuple[type, ...]) -> None:
+        self.wanted = wanted
+        self.copied = copied
         self.keys: dict[bytes, tuple[Any, int]] = {}
         self.unindexed: Any = SortedSet()
 
@@ -73,11 +77,12 @@ class Database(Table):
 
     def save(self, key: bytes) -> None:
         """Safety: open snapshots save a key before it changes, and copy its value if that could change in place."""
+        copy: Any = None  # The snapshots share one.
         for saved in self.snapshots:
-            if key not in saved.keys:
-                value = self.get(key)
-                if saved.copies_values and value is not None and not isinstance(value, bytes):
-                    value = value.copy()
+            if key not in saved.keys and (saved.wanted is None or key in saved.wanted):
+                value: Any = self.get(key)
+                if issubclass(type(value), saved.copied):
+                    value = copy = value.copy() if copy is None else copy
                 saved.keys[key] = value, self.expiries.time_of(key)
 
     def merge_some(self, count: int = MERGE_SLICE) -> bool:
@@ -91,7 +96,8 @@ class Database(Table):
                 if self.get(key) is None and key in index:
                     index.remove(key)
                     for saved in self.snapshots:
-                        saved.unindexed.add(key)
+                        if saved.wanted is None:
+                            saved.unindexed.add(key)
             if not self._unmerged:
                 self._removed_bytes = 0
         added.sort()

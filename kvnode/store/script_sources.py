@@ -22,7 +22,7 @@ class RecentScripts:
         self.sources: OrderedDict[bytes, bytes] = OrderedDict()
         self.has_evicted = self.was_cleared = False
         self._is_bounded = is_bounded
-        self._size = 0
+        self.size = 0
 
     def get(self, sha: bytes) -> bytes | None:
         source = self.sources.get(sha)
@@ -34,12 +34,12 @@ class RecentScripts:
         if self.get(sha) is not None or len(source) > RECENT_BYTES_MAX:
             return
         self.sources[sha] = source
-        self._size += len(source) + OVERHEAD_BYTES
-        while self._is_bounded and self._size > RECENT_BYTES_MAX:
-            self._size -= len(self.sources.popitem(last=False)[1]) + OVERHEAD_BYTES
+        self.size += len(source) + OVERHEAD_BYTES
+        while self._is_bounded and self.size > RECENT_BYTES_MAX:
+            self.size -= len(self.sources.popitem(last=False)[1]) + OVERHEAD_BYTES
             self.has_evicted = True
 
     def clear(self) -> None:
         self.sources.clear()
         self.has_evicted, self.was_cleared = False, True
-        self._size = 0
+        self.size = 0

@@ -161,8 +161,10 @@ class Table(Collection):
                 self._dict_of(name)[name] = value
 
     def copy(self) -> Table:
-        """Return a table of the same class that shares the names and values."""
-        copy = type(self)(self.garbage)
+        """Return a table of the same class that shares the names and values.
+
+        The copy is freed in one step, as it was made. Otherwise copies could pile up faster than they are freed."""
+        copy = type(self)([])
         copy.dicts = [dict_.copy() for dict_ in self.dicts]
         copy.count, copy.size, copy._mask = self.count, self.size, self._mask
         return copy

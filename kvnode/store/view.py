@@ -12,10 +12,13 @@ from typing import Any, Final
 from kvnode.store.contents import SCRIPTS
 from kvnode.store.database import Database, Saved
 from kvnode.store.keyspace import KeySpace
-from kvnode.store.table import Table
+from kvnode.store.table import Collection, Table
 from kvnode.store.types.strings import string_of
 
 READ_SLICE: Final = 2_000  # keys
+
+MUTABLE: Final[tuple[type, ...]] = (bytearray, Collection)
+"""The types of the values that can change in place."""
 
 DETACHED: Final = "detached"
 """A long read yields this once it no longer reads the live key space, but only a snapshot or a copy."""
@@ -69,12 +72,19 @@ class Snapshot(View):
 
     It shares the database, which saves keys for it before they change. That costs memory only for concurrent writes."""
 
-    def __init__(self, view: View, *, copies_values: bool = True, db: Database | None = None) -> None:
-        """`db` defaults to the selected database."""
+    def __init__(
+        self,
+        view: View,
+        *,
+        keys: list[bytes] | None = None,
+        copied: tuple[type, ...] = MUTABLE,
+        db: Database | None = None,
+    ) -> None:
+        """`keys` and `copied` limit what may be read (see `Saved`). `db` defaults to the selected database."""
         super().__init__(view.keyspace, hides_expired=view.hides_expired)
         self._now_ms = view.now_ms
         self._db = view.keyspace.db if db is None else db
-        self._saved = Saved(copies_values=copies_values)
+        self._saved = Saved(None if keys is None else set(keys), copied)
 
     def __enter__(self) -> Snapshot:
         self._db.snapshots.append(self._saved)
@@ -113,8 +123,8 @@ class Snapshot(View):
                 return
 
 
-def indexed(view: View, *, copies_values: bool = True) -> Generator[None, None, Snapshot]:
+def indexed(view: View, *, copied: tuple[type, ...] = MUTABLE) -> Generator[None, None, Snapshot]:
     """Bring the index up to date in slices, and return a snapshot that can list its keys."""
     while view.keyspace.db.merge_some():
         yield
-    return Snapshot(view, copies_values=copies_values)
+    return Snapshot(view, copied=copied)

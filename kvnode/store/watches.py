@@ -11,6 +11,9 @@ from typing import Final
 
 KEYS_MAX: Final = 100_000
 """Limit on watched keys. The oldest watches are evicted first, which also removes those that clients have abandoned."""
+BYTES_MAX: Final = 128 * 1024 * 1024
+KEY_BYTES: Final = 400
+"""The limit on the memory of all watches, and what a key takes of it besides its length."""
 
 Place = tuple[int, bytes]
 """The number of a database and a key in it."""
@@ -31,7 +34,7 @@ class Watches:
         self.number = 0
         self.of: dict[Place, set[Watch]] = {}
         self._by_name: OrderedDict[bytes, Watch] = OrderedDict()
-        self._count = 0
+        self._count = self.memory = 0
 
     def add(self, name: bytes, keys: Iterable[Place], *, is_first: bool) -> None:
         """Add keys to a watch. `is_first` starts a new one; otherwise, a missing watch counts as changed."""
@@ -44,7 +47,11 @@ class Watches:
             watch.keys.append(key)
             self.of.setdefault(key, set()).add(watch)
             self._count += 1
-        while self._count > KEYS_MAX:
+            self.memory += KEY_BYTES + len(key[1])
+            if len(watch.keys) > KEYS_MAX:  # This watch can never fit, so the others need not make room for it.
+                self.take(name)
+                break
+        while self._count > KEYS_MAX or self.memory > BYTES_MAX:
             self.take(next(iter(self._by_name)))
 
     def keys_of(self, name: bytes) -> list[Place]:
@@ -57,6 +64,7 @@ class Watches:
         if watch is None:
             return False
         for key in watch.keys:
+            self.memory -= KEY_BYTES + len(key[1])
             watching = self.of.get(key)
             if watching is not None:
                 watching.discard(watch)
@@ -77,4 +85,4 @@ class Watches:
         """Drop all watches, which makes their transactions abort."""
         self.of.clear()
         self._by_name.clear()
-        self._count = 0
+        self._count = self.memory = 0

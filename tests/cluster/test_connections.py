@@ -164,7 +164,7 @@ def test_a_value_over_a_lowered_limit_is_read(make_cluster: Callable[..., Cluste
 
 def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., Cluster]) -> None:
     """Each leaves less than one may, together they would take 400 MiB. Who reads gets its replies."""
-    cluster = started(make_cluster("A", {"unread_replies_bytes_max": 32 * MIB}))
+    cluster = started(make_cluster("A", {"client_memory_bytes_max": 64 * MIB, "output_bytes_max": 32 * MIB}))
     value = random.Random(10).randbytes(10 * MIB)
     reader = cluster.client("A")
     reader.set("large", value)
@@ -176,7 +176,7 @@ def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., C
             assert reader.ping()
         assert reader.get("large") == value
         assert cluster.resident_bytes("A") - before < 100 * MIB
-        cluster.wait_for_log("A", "limit=unread_replies_bytes_max")
+        cluster.wait_for_log("A", "limit=client_memory_bytes_max")
     finally:
         for connection in crowd:
             connection.close()

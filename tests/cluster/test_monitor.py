@@ -85,7 +85,8 @@ def test_command_line_tools(shared, follower, tool):
 
 
 def test_a_monitor_that_does_not_read_is_disconnected(make_cluster):
-    cluster = started(make_cluster("A", options={"unread_replies_bytes_max": "1MiB"}))
+    limits = dict.fromkeys(("output_bytes_max", "request_bytes_max"), "1MiB") | {"value_bytes_max": "64KiB"}
+    cluster = started(make_cluster("A", options={"client_memory_bytes_max": "2MiB", **limits}))
     client = cluster.client("A")
     with cluster.connect("A") as monitor:
         assert monitor.ask(b"MONITOR\r\n") == b"+OK\r\n"
@@ -95,7 +96,7 @@ def test_a_monitor_that_does_not_read_is_disconnected(make_cluster):
             return all(each["flags"] != "O" for each in client.client_list())
 
         eventually(is_gone, "the monitor is disconnected")
-    eventually(lambda: "unread_replies_bytes_max" in cluster.log_text("A"), "the reason is logged")
+    eventually(lambda: "client cut off" in cluster.log_text("A"), "the reason is logged")
 
 
 def test_the_log_level_and_errors_during_loading_carry_over(make_cluster, tmp_path):

@@ -80,13 +80,18 @@ def answer_ms(commands: Iterable[list[bytes]]) -> float:
 
 
 def after_timeout(connection: Connection, ms: float, check: Callable[..., None], *arguments: object) -> None:
-    """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines for long commands."""
+    """Call `check` after `ms`, plus the time by which the connection's node extends its deadlines while it works."""
     host: Host = connection.ends[1]
     node = host.node
-    before_ms = node.sessions.extended_ms if node else 0.0
+
+    def extended_ms() -> float:
+        session = node.sessions.clients.get(connection.ids[1]) if node else None
+        return (node.sessions.extended_ms if node else 0.0) + (session.postponed_ms if session else 0.0)
+
+    before_ms = extended_ms()
 
     def on_time() -> None:
-        more_ms = node.sessions.extended_ms - before_ms if node else 0.0
+        more_ms = extended_ms() - before_ms
         if more_ms > 0:
             after_timeout(connection, more_ms * (1 + host.world.options.clock_drift), check, *arguments)
         else:

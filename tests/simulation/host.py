@@ -160,6 +160,10 @@ class Host(Machine):
         self.open(config, log_options, random, self.now_ms, self.wall_ms, self._require_spoiled)
         if isinstance(self.machine, RepairMode):
             self.world.count("lives set aside")
+        elif self.node is not None and options.reply_bytes_max < 1000:
+            # A third of the time, memory is so tight that larger requests and replies have to wait.
+            held = config.client_memory_limit * 7 // 8
+            self.node.sessions.memory.shared.append(lambda: held if self.now_ms % 900 < 300 else 0)
         self._retry_writing(self.life)
 
     def _require_spoiled(self, what: str) -> None:
@@ -320,7 +324,7 @@ class Host(Machine):
             self._go_on_reading()
         for fold in outputs.folds:
             self.world.after(10 * self._delay_ms(), self._fold, self.life, fold)
-        for session_id in outputs.client_pauses:
+        for session_id in outputs.client_reading or ():
             if session_id in self.clients:
                 self.clients[session_id].was_held = True
         super().carry_out(outputs)

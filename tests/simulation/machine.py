@@ -202,11 +202,11 @@ class Machine:
         for session_id, data in outputs.client_writes:
             if session_id in self.clients:
                 self.reply(self.clients[session_id], data)
-        for session_id in outputs.client_pauses:
-            if session_id in self.clients:
-                self._held.setdefault(session_id, [])
-        for session_id in outputs.client_resumes:
-            if events := self._held.pop(session_id, []):
+        for session_id, is_reading in (outputs.client_reading or {}).items():
+            if not is_reading:
+                if session_id in self.clients:
+                    self._held.setdefault(session_id, [])
+            elif events := self._held.pop(session_id, []):
                 self.post_all(events)
         asked = {arguments[0] for handler, arguments in self.events if handler == "on_client_bytes"}
         ends = [session_id for session_id in outputs.client_idle_closes if session_id not in asked]

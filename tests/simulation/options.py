@@ -16,7 +16,7 @@ from kvnode.node.checkpoints import fold, runs
 from kvnode.node.forwarding import sender
 from kvnode.node.pubsub import subscriptions
 from kvnode.node.service import batches, executor, follower, leader, reads
-from kvnode.node.sessions import session, sessions
+from kvnode.node.sessions import intake, memory, session, sessions
 from kvnode.raft import Options as RaftOptions
 from kvnode.store.commands import keys
 
@@ -133,6 +133,12 @@ class Options:
             (sessions, "REPLY_BYTES_MAX", reply_bytes_max),
             (session, "OUTCOMES_BYTES_MAX", reply_bytes_max),
             (sessions, "SESSION_QUEUE_BYTES_MAX", self.session_queue_bytes_max),
+            (sender, "WINDOW_BYTES", 16 * self.forward_bytes_max),
+            (intake, "WORK_PER_TURN", self.session_queue_bytes_max),
+            *[
+                (module, "SMALL_BYTES", min(reply_bytes_max // 5, memory.SMALL_BYTES))
+                for module in (intake, memory, reads)
+            ],
             (turn, "COMMANDS_PER_TURN", self.commands_per_turn),
             (batches, "RECORDS_IN_FLIGHT_MAX", self.records_in_flight_max),
             (cluster_version, "RAISE_DELAY_MS", 300.0),

@@ -18,7 +18,7 @@ CLIENT_TYPES: Final = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
 
 @command("CLIENT|INFO", SESSION, "Describe this connection in one line", loading=True)
 def client_info(host: Host, session: Session, args: Command) -> Reply:
-    return Verbatim(_describe(host, session, host.context()))
+    return Verbatim(_describe(host, session, host.context(), host.unsent_bytes()))
 
 
 @command(
@@ -41,8 +41,9 @@ def client_list(host: Host, session: Session, args: Command) -> Reading:
     elif options:
         raise syntax_error()
     lines: list[str] = []
+    unsent = host.unsent_bytes()
     for begin in range(0, len(chosen), SESSIONS_PER_SLICE):
-        lines += [_describe(host, each, context) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
+        lines += [_describe(host, each, context, unsent) for each in chosen[begin : begin + SESSIONS_PER_SLICE]]
         yield
     return Verbatim("".join(lines))
 
@@ -122,8 +123,8 @@ def _chosen(among: list[Session], option: bytes, value: bytes, me: Session, cont
             raise syntax_error()
 
 
-def _describe(host: Host, session: Session, context: CommandContext) -> str:
-    return describe(session, context.config, context.now_ms, host.is_blocked(session)) + "\n"
+def _describe(host: Host, session: Session, context: CommandContext, unsent: dict[int, int]) -> str:
+    return describe(session, context.config, context.now_ms, host.is_blocked(session), unsent.get(session.id, 0)) + "\n"
 
 
 def _of_type(among: list[Session], client_type: bytes) -> list[Session]:

@@ -68,6 +68,10 @@ class Host(ABC):
         """Whether the client is in a blocking command."""
         return False
 
+    def unsent_bytes(self) -> dict[int, int]:
+        """Return the memory of the output that clients have not taken yet, by id."""
+        return {}
+
     def unsubscribe_all(self, session: Session) -> None:  # noqa: B027 - Without a running node, there are none.
         """End the connection's subscriptions and its MONITOR."""
 
@@ -139,6 +143,9 @@ class NodeHost(Host):
 
     def is_blocked(self, session: Session) -> bool:
         return self.waiters.is_waiting(session)
+
+    def unsent_bytes(self) -> dict[int, int]:
+        return self.sessions.memory.get_unsent().clients
 
     def unsubscribe_all(self, session: Session) -> None:
         self.subscriptions.unsubscribe_all(session)

@@ -67,6 +67,7 @@ class ForwardReceiver:
             size = sum(sum(map(len, command)) for command in commands)
             session.batches.append(RequestBatch(commands, self._turn.now_ms + left_ms, size))
             session.queued_bytes = size
+            self._turn.allocated += size
             self._sessions.take_remote(session)
 
     def on_fence(self, peer: str, fence: Fence) -> None:

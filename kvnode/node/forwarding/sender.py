@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from math import inf
 from typing import Any, Final
 
 from kvnode import versions
@@ -31,6 +32,10 @@ from kvnode.store.commands.transactions import has_script
 
 FORWARD_BYTES_MAX = 1024 * 1024
 """A Forward message is sent once it reaches this size. A single request may exceed it."""
+WINDOW_BYTES = 16 * 1024 * 1024
+"""Once the unanswered requests take this much memory, only short ones are forwarded. The others wait at this node,
+because the leader can neither slow down nor disconnect the clients of another node."""
+PARSED_WORD_BYTES: Final = 80
 TOO_LONG: Final = "ERR the request and its scripts are too long to forward to the leader. The command was not applied"
 WORD_BYTES: Final = 5
 """Maximum msgpack overhead per argument."""
@@ -41,7 +46,8 @@ LEFT_MS_MAX: Final = 2**40
 class Request:
     """A request that was forwarded to the leader of `term`. `is_logged`: that leader logs its outcome."""
 
-    def __init__(self, pending: PendingReply, leader: str, term: int, is_logged: bool) -> None:
+    def __init__(self, pending: PendingReply, leader: str, term: int, is_logged: bool, memory: int) -> None:
+        self.memory = memory
         self.pending = pending
         self.leader = leader
         self.term = term
@@ -73,6 +79,8 @@ class ForwardSender:
         self._applied_term = 0
         self._fence: Fence | None = None  # the newest fence that this node needs
         self._applied_fence: Fence | None = None
+        self._window_bytes = 0
+        self.is_window_full = False
         self.can_settle = False
         """Whether a record has been applied that may settle requests."""
 
@@ -84,7 +92,10 @@ class ForwardSender:
         listed: list[list[Any]] = []
         if may_run_scripts:
             commands, listed = self.scripts.attach(session, commands)
-        size = sum(sum(map(len, command)) + WORD_BYTES * len(command) for command in commands)
+        size = words = 0
+        for command in commands:
+            size += sum(map(len, command)) + WORD_BYTES * len(command)
+            words += len(command)
         for sha, source in listed:
             size += len(sha) + 2 * WORD_BYTES + (len(source) if type(source) is bytes else 0)
         user: list[bytes] = []
@@ -102,7 +113,10 @@ class ForwardSender:
             self._are_unsent_logged = self._keyspace.level >= versions.LOGGED_OUTCOMES
         pending.is_logged = True
         self._request_id += 1
-        self._requests[self._request_id] = Request(pending, leader, self._raft.term, self._are_unsent_logged)
+        memory = 0 if pending.deadline_ms == inf else size + PARSED_WORD_BYTES * words  # A WAIT may never end.
+        self._requests[self._request_id] = Request(pending, leader, self._raft.term, self._are_unsent_logged, memory)
+        self._window_bytes += memory
+        self.is_window_full = self._window_bytes >= WINDOW_BYTES
         left_ms = int(min(max(0.0, pending.deadline_ms - self._turn.now_ms), LEFT_MS_MAX))
         mode = [session.protocol, session.tells_seq, session.last_write_seq]
         self._unsent.append([self._request_id, *mode, left_ms, commands])
@@ -132,8 +146,16 @@ class ForwardSender:
         self._unsent = []
         self._unsent_bytes = 0
 
+    def _remove(self, request_id: int) -> PendingReply:
+        request = self._requests.pop(request_id)
+        self._window_bytes -= request.memory
+        if self.is_window_full and self._window_bytes < WINDOW_BYTES:
+            self.is_window_full = False
+            self._sessions.retry_waiting()
+        return request.pending
+
     def _run_again(self, request_id: int) -> None:
-        pending = self._requests.pop(request_id).pending
+        pending = self._remove(request_id)
         if pending.conditions:
             self._sessions.run_again(pending)
 
@@ -149,8 +171,7 @@ class ForwardSender:
             request = self._requests.get(request_id)
             if request is None or request.leader != peer:
                 continue  # too late: the request was settled or has timed out
-            del self._requests[request_id]
-            pending = request.pending
+            pending = self._remove(request_id)
             if done:
                 whole = b"".join(request.reply_parts) if request.reply_parts else data
                 self._deliver(pending, done, whole, last_write_seq)
@@ -210,7 +231,7 @@ class ForwardSender:
         self._forget_outcomes()
 
     def _give_up(self, request_id: int) -> None:
-        pending = self._requests.pop(request_id).pending
+        pending = self._remove(request_id)
         if pending.conditions and not pending.session.is_gone:
             self._sessions.answer_unknown(pending)
 
@@ -254,7 +275,7 @@ class ForwardSender:
         for request_id in final:
             if request_id in logged:
                 done, data, last_seq = logged[request_id]
-                pending = self._requests.pop(request_id).pending
+                pending = self._remove(request_id)
                 self.scripts.on_settled(pending.session, pending.commands[:done])
                 self._deliver(pending, done, data, last_seq)
             else:

@@ -30,6 +30,9 @@ PATTERN_WEIGHT: Final = 8
 """A pattern's length counts this many times. In the worst case, a new channel is compared with all patterns."""
 OLD_PATTERNS_BYTES_MAX: Final = 256 * 1024
 """The limit on a node's distinct patterns below cluster version 3, each counted with NAME_BYTES."""
+SUBSCRIPTION_BYTES: Final = 160
+"""The memory that a connection takes for each of its names, besides the name's length."""
+MANY_NAMES: Final = 100
 MESSAGE_BYTES: Final = 200
 BACKLOG_BYTES_MAX = 256 * 1024 * 1024
 """The limit on messages that are applied but not delivered yet, each counted with MESSAGE_BYTES."""
@@ -71,6 +74,7 @@ class Subscriptions:
         self._delivered_turn = self._delivered_bytes = 0
         self.barriers = Barriers(sessions)
         self._seqs: deque[int] = deque()  # for each message in the backlog, the last seq of its record
+        sessions.memory.shared.append(lambda: self._backlog_bytes + self._bytes)
 
     # Subscribing
 
@@ -109,7 +113,9 @@ class Subscriptions:
             session.subscriber = Subscriber()
             self.count += 1
             self.barriers.exempt(session)
-        session.subscriber.names[kind][name] = None
+        if name not in session.subscriber.names[kind]:
+            session.subscriber.names[kind][name] = None
+            session.registered_bytes += SUBSCRIPTION_BYTES + len(name)
         table = self._table(session, kind)
         if name not in table:
             table[name] = {}
@@ -126,6 +132,7 @@ class Subscriptions:
         if subscriber is None or name not in subscriber.names[kind]:
             return
         del subscriber.names[kind][name]
+        session.registered_bytes -= SUBSCRIPTION_BYTES + len(name)
         if not any(subscriber.names):
             session.subscriber = None
             self.count -= 1
@@ -143,14 +150,16 @@ class Subscriptions:
     def unsubscribe_all(self, session: Session) -> None:
         if (subscriber := session.subscriber) is not None:
             for kind in KINDS:
-                for name in list(subscriber.names[kind]):
+                for number, name in enumerate(list(subscriber.names[kind]), 1):
                     self.unsubscribe(session, kind, name)
+                    if number % MANY_NAMES == 0:  # Any number of clients may disconnect in one turn.
+                        self._sessions.applier.evaluation.pulse()
 
     # Delivering
 
     def on_applied(self, record: Record) -> None:
         self._collect(record.entries, record.last_seq)
-        if self._backlog_bytes > BACKLOG_BYTES_MAX:
+        if self._backlog_bytes > min(BACKLOG_BYTES_MAX, self._sessions.memory.limit // 2):
             self.close_all("messages are published faster than this node can deliver them")
 
     def _collect(self, entries: Sequence[Entry], seq: int) -> None:
@@ -233,6 +242,7 @@ class Subscriptions:
             for data in outbox if max(map(len, outbox)) > JOINED_BYTES_MAX else [b"".join(outbox)]:
                 writes.append((session.id, data))
                 self._sessions.bytes_sent += len(data)
+                self._turn.allocated += len(data)
         self._outboxes.clear()
 
     # Closing

@@ -26,6 +26,7 @@ from kvnode.store.commands.running import check_collection_changes
 from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, finish, is_scalar
 from kvnode.store.commands.strings import set_
 from kvnode.store.commands.table import GET, SET, resolve
+from kvnode.store.commands.transactions import size_of
 from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
 from kvnode.store.journal import OPEN
 
@@ -38,8 +39,9 @@ class Executor:
 
     `has_read`: they accessed the key space, which even an error reply can reveal. `wrote`: they added to the open
     batch. `is_full`: that batch must be proposed. `is_stuck`: the next command must wait, because too much of the log
-    is uncommitted or it raised NotYet. `takes_long`: it must run in slices. `is_cut_short`: the forwarded request must
-    end here (see UNLOGGED_BYTES_MAX). `written`: the number of commands up to the last one that wrote.
+    is uncommitted, too many replies are held, or it raised NotYet. `takes_long`: it must run in slices, or wait for
+    memory. `is_cut_short`: the forwarded request must end here (see UNLOGGED_BYTES_MAX). `written`: the number of
+    commands up to the last one that wrote.
 
     `bytes_left` limits the effects of writes other than SET. One that exceeds it is undone, and counts as long."""
 
@@ -48,6 +50,7 @@ class Executor:
         self.written = 0
         self.bytes_left = NEVER
         self._sessions = sessions
+        self._memory = sessions.memory
         self._raft = sessions.raft
         self._turn = sessions.turn
         self._stats = sessions.stats
@@ -79,6 +82,7 @@ class Executor:
         # If all of the request fits in the open batch, its writes need not be measured one by one.
         fits = self._batches.below_uncommitted_limit and batch.size + self._batches.open_bytes <= self._batch_bytes_max
         reply_bytes = 0
+        is_delayed, is_tight = self._memory.delays(session), self._memory.is_tight
         times_all, began_s = self._slow_log.times_all, 0.0
         # The request is cut short when `reply_bytes` exceeds `cut_at`. Each write moves that point.
         logs_outcome, cut_at = False, NEVER
@@ -95,9 +99,14 @@ class Executor:
             reply: Reply
             try:
                 spec = self._spec_of(command)
-                if spec is None or not self._may_run(spec, command, reads_locally=reads_locally, fits=fits):
+                if spec is None or is_delayed:
+                    self.is_stuck = spec is not None
+                    break
+                if not self._may_run(spec, command, reads_locally=reads_locally, fits=fits):
                     break
                 reply = self._evaluate(spec, command)
+                if is_tight and spec.kind is READ and not self._memory.has_room(size_of(reply)):
+                    raise TakesLong("ERR the reply must wait for memory")
                 self._last_calls.calls += 1
             except CommandError as error:
                 if self._runs_later(error, batch):

@@ -24,6 +24,7 @@ from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waiters import Waiters
 from kvnode.node.service.waits import Waits
+from kvnode.node.sessions.intake import SHORT_BYTES
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
@@ -108,7 +109,7 @@ class FollowerService:
                 return
 
     def _run(self, session: Session, batch: RequestBatch, command: Command, spec: CommandSpec) -> bool:
-        """Start a run of commands of one kind. Return False if it must wait for a leader."""
+        """Start a run of commands of one kind. Return False if it must wait for a leader, or for its answers."""
         if spec.is_local:
             is_version_known = self._sessions.applier.applied_seq > 0
             if spec.group == "scripting" and not is_version_known and batch.deadline_ms > self._turn.now_ms:
@@ -132,6 +133,8 @@ class FollowerService:
             pending = self._sessions.start(session, batch)
             pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
             self._sender.send(leader, pending, may_run_scripts=False)
+        elif self._sender.is_window_full and batch.memory() > SHORT_BYTES:
+            return False
         else:
             self._forward_writes(leader, session, batch)
         return True

@@ -23,7 +23,6 @@ from kvnode.node.service.transactions import Transactions
 from kvnode.node.service.waiters import Waiters
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import (
-    COPY_COST_SHIFT,
     REPLY_BYTES_MAX,
     SLICE_COST,
     Attempt,
@@ -167,7 +166,7 @@ class LeaderService:
     def _run_data_commands(self, session: Session, batch: RequestBatch, count_max: int = 1 << 30) -> bool:
         """Run the next consecutive reads and writes that need no slicing. They share one pending reply.
 
-        Return False if the next command must wait, because too much of the log is uncommitted or it raised `NotYet`."""
+        Return False if the next command must wait, for one of the reasons of `Executor.is_stuck`."""
         executor, skips_reply = self._executor, session.skips_reply  # After CLIENT REPLY SKIP, a command runs alone.
         start, count = batch.position, 1 if skips_reply else min(self._turn.budget, count_max)
         pending = PendingReply(session, batch.commands, batch.deadline_ms)
@@ -178,7 +177,7 @@ class LeaderService:
             if count != len(batch.commands):
                 pending.commands = batch.commands[start : start + count]
             pending.skips_reply = pending.is_blocker = skips_reply
-            self._turn.budget -= pending.reply_bytes >> COPY_COST_SHIFT
+            self._turn.charge_copy(pending.reply_bytes)
             session.pending_bytes += pending.reply_bytes
             session.pending_replies.append(pending)
             self._await_conditions(pending, executor.wrote, executor.has_read)
@@ -299,6 +298,8 @@ class LeaderService:
                 continue
             if self.large_write is None and not (self._batches.below_uncommitted_limit and self.can_serve()):
                 return
+            if self.large_write is None and self._sessions.memory.delays(pending.session):
+                return
             turn.outputs.wants_turn = True
             if self.large_write is None:
                 if self._wide_ended_in == turn.number:
@@ -338,6 +339,7 @@ class LeaderService:
         wrote = evaluation.finish(0)
         pending.skips_reply = session.skips_reply
         pending.replies = [session.encode(reply, self._executor.seq_of_reply(session, wrote))]
+        self._turn.charge_copy(len(pending.replies[0]))
         pending.conditions = 0
         self._await_conditions(pending, wrote, reads=True)
         if wrote and may_write(pending.commands[0]):  # A read that has only expired keys can be repeated.

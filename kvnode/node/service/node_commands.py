@@ -79,11 +79,12 @@ class NodeCommands:
         command = batch.commands[batch.position]
         internal = replicated(self.host.store, session, spec.name, command)
         if internal is not None:
-            batch.commands[batch.position] = internal
+            batch.replace_next(internal)
             return True
         pending = self._sessions.start(session, batch)
         stats, cost = self._sessions.stats, COSTS.get(spec.name, 0)
         self._turn.budget -= cost
+        self._turn.has_time()  # The cost of some commands grows with their arguments or with the number of clients.
         times_all = self._slow_log.times_all
         began = stats.clock() if cost or times_all else 0.0
         reply: Reply | Reading
@@ -109,7 +110,7 @@ class NodeCommands:
             pending.replies, pending.conditions = [b""], 0
             self._sessions.release(session)
         elif isinstance(reply, Generator):
-            self._reads.start_long(pending, reply, sees_keys=spec.name == "DEBUG|DIGEST")
+            self._reads.start_session_command(pending, reply, spec)
         elif reply is not LATER:
             self._sessions.answer(pending, reply)
         return True

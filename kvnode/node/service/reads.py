@@ -20,12 +20,14 @@ from kvnode.net.replies import encode_in_slices
 from kvnode.node.applying import DeferredApplier
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.service.batches import Batches
+from kvnode.node.service.read_queues import ReadQueue, ReadQueues
+from kvnode.node.sessions.memory import SMALL_BYTES
 from kvnode.node.sessions.session import (
-    COPY_COST_SHIFT,
     REPLY_BYTES_MAX,
     SLICE_COST,
     Command,
     PendingReply,
+    RemoteSession,
     RequestBatch,
     Session,
 )
@@ -35,7 +37,9 @@ from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store.commands.databases import in_database
 from kvnode.store.commands.spec import CommandSpec, Reading, is_scalar
 from kvnode.store.commands.table import GET, resolve
+from kvnode.store.commands.transactions import size_of
 from kvnode.store.journal import OPEN
+from kvnode.store.table import memory_of
 from kvnode.store.view import DETACHED, Snapshot, View
 
 EXPIRY_PENDING: Final = "CLUSTERDOWN timed out waiting for expired keys to be deleted; the command was not applied"
@@ -44,6 +48,8 @@ TOO_SLOW: Final = over_limit(
 )
 EXPIRES_SOON_MS: Final = 500
 """This exceeds the difference between the members' cluster times."""
+READS_ANY_KEY: Final = ("KEYS", "RANGE", "SORT_RO", "DEBUG|DIGEST")
+KEYS_SAMPLED: Final = 100
 BLOCKED: Final = "blocked"
 """Yielded by a long read that cannot continue in this turn."""
 
@@ -77,6 +83,8 @@ class Reads:
         self._applying: list[tuple[int, int, PendingReply]] = []  # a heap by seq
         self._order = count()
         self._long: deque[PendingReply] = deque()
+        self._memory = sessions.memory
+        self._queues = ReadQueues(sessions)
 
     # Confirming
 
@@ -151,6 +159,8 @@ class Reads:
         return bool(self._applying)
 
     def on_applied(self, applied_seq: int) -> None:
+        if self._queues.queues:
+            self._queues.advance(self._may_evaluate, self._start)
         while self._applying and self._applying[0][0] <= applied_seq:
             if not self._may_evaluate():
                 self._turn.outputs.wants_turn = True
@@ -176,16 +186,31 @@ class Reads:
         else:
             heappush(self._applying, (self._applier.applied_seq, next(self._order), pending))
 
-    def start_long(self, pending: PendingReply, reading: Reading, *, sees_keys: bool = True) -> None:
-        """Queue the last command of `pending`, which runs in slices."""
+    def start_session_command(self, pending: PendingReply, reading: Reading, spec: CommandSpec) -> None:
+        """Queue a session command that runs in slices, such as CLIENT LIST."""
+        self._prepare_long(pending, reading, sees_keys=spec.name in READS_ANY_KEY)
+        queue = self._queues.admit(pending, spec.name, self._memory_for(spec, pending.commands[0]))
+        if queue is None:
+            self._start(pending)
+        else:
+            queue.waiting.append(pending)
+
+    def _start(self, pending: PendingReply) -> None:
+        """Run a read that its queue has admitted."""
+        if pending.reading is None:
+            self._evaluate(pending)
+        else:
+            self._long.append(pending)
+            self._turn.outputs.wants_turn = True
+
+    def _prepare_long(self, pending: PendingReply, reading: Reading, *, sees_keys: bool) -> None:
+        """Set up the slices of the last command of `pending`."""
         command = pending.commands[-1]
         pending.is_deferred, pending.is_detached = sees_keys, not sees_keys
         answering = self._answer_in_slices(pending, reading, resolve(command))
         if pending.session.database:
             answering = in_database(self._keyspace, pending.session.database, answering)
         pending.reading = self._slow_log.timed(pending.session, command, answering)
-        self._long.append(pending)
-        self._turn.outputs.wants_turn = True
 
     def _answer_in_slices(
         self, pending: PendingReply, reading: Reading, spec: CommandSpec
@@ -242,6 +267,7 @@ class Reads:
             view.see_all()
         seq = self._seq_of(view.seen)
         reply: Any = None
+        queue: ReadQueue | None = None
         reply_bytes = count = 0
         times_all, began_s = self._slow_log.times_all, 0.0
         self._keyspace.select(session.database)
@@ -256,21 +282,55 @@ class Reads:
                 began_s = self._stats.clock()
             reply = self._read(view, spec, command)
             if not is_scalar(reply) and isinstance(reply, Generator):
+                queue = self._queues.admit(pending, spec.name, self._memory_for(spec, command))
+                break
+            if self._memory.is_tight and (queue := self._queue_for(pending, spec, reply)) is not None:
                 break
             if times_all:
                 self._slow_log.note(session, command, self._stats.clock() - began_s)
             pending.replies.append(self._encode(pending, reply, seq))
             reply_bytes += len(pending.replies[-1])
         self._keyspace.select(0)
+        if queue is not None and count > 1:
+            count, queue = count - 1, None  # The reads before it are answered first.
         if count < len(pending.commands):
             session.batches.insert(0, RequestBatch(pending.commands[count:], pending.deadline_ms, 0))
             pending.commands = pending.commands[:count]
-        self._turn.budget -= count + (reply_bytes >> COPY_COST_SHIFT)
+        self._turn.budget -= count
+        self._turn.charge_copy(reply_bytes)
         pending.read_seq = self._seq_of(view.seen)
-        if count > len(pending.replies):
-            self.start_long(pending, reply)
+        if queue is not None:
+            self._wait_in(queue, pending)
+        elif count > len(pending.replies):
+            self._prepare_long(pending, reply, sees_keys=True)
+            self._start(pending)
         else:
             self._finish(pending)
+
+    def _memory_for(self, spec: CommandSpec, command: Command) -> int:
+        """Estimate the memory of a long read: that of the values that it may copy and return."""
+        if spec.name in READS_ANY_KEY:
+            return self._keyspace.db.memory
+        keys = spec.keys_of(command)
+        sample = keys[:: len(keys) // KEYS_SAMPLED + 1]
+        return 2 * sum([memory_of(self._keyspace.lookup(key)) for key in sample]) * len(keys) // max(1, len(sample))
+
+    def _queue_for(self, pending: PendingReply, spec: CommandSpec, reply: Reply) -> ReadQueue | None:
+        """Return the queue in which a read must wait because there is no room for its reply, if any."""
+        size = size_of(reply)
+        queue = self._queues.admit(pending, spec.name, size) if size > SMALL_BYTES else None
+        if queue is not None:
+            self._stats.of(spec.name).calls -= 1  # It is counted when it runs again.
+        return queue
+
+    def _wait_in(self, queue: ReadQueue, pending: PendingReply) -> None:
+        """A forwarded request does not wait here, because the writes before this read would time out with it."""
+        session = pending.session
+        if isinstance(session, RemoteSession) and (session.done or len(session.pending_replies) > 1):
+            session.put_back(pending)
+            self._sessions.cut_short(session)
+        else:
+            queue.waiting.append(pending)
 
     def _read(self, view: View, spec: CommandSpec, command: Command) -> Any:
         """Return the reply to a read, which may be an error, or a Reading if it takes long."""
@@ -318,11 +378,13 @@ class Reads:
                 if pending.reading is not None:
                     pending.reading.close()
                     pending.reading = None
+                    turn.outputs.wants_turn = True  # The next read of its queue can start.
             elif not self._run_slice(pending, pending.reading):
                 blocked.append(pending)
             else:
                 turn.budget -= SLICE_COST
-                if turn.budget <= 0:
+                self._keyspace.free_some()  # Otherwise reads could leave garbage faster than the node frees it.
+                if not turn.has_time():
                     break
         if self._long:
             turn.outputs.wants_turn = True
@@ -345,6 +407,8 @@ class Reads:
             if pause != BLOCKED:
                 self._long.append(pending)
             return bool(pause != BLOCKED)
+        self._turn.charge_copy(len(pending.replies[-1]))
+        self._queues.on_done(pending)
         self._finish(pending)
         return True
 
@@ -352,7 +416,7 @@ class Reads:
         """Refuse the reads that have timed out. A read has no effect, so its outcome is never unknown."""
         waiting = [pending for ticket in self._tickets for pending in ticket.pending_replies]
         waiting += [pending for _, _, pending in self._applying]
-        for error, replies in ((NO_LEADER, waiting), (TOO_SLOW, list(self._long))):
+        for error, replies in ((NO_LEADER, waiting), (TOO_SLOW, [*self._long, *self._queues.take_overdue()])):
             for pending in replies:
                 if pending.conditions and pending.deadline_ms <= self._turn.now_ms:
                     self._sessions.answer_refused(pending, pending.timeout_error or error)
@@ -360,6 +424,6 @@ class Reads:
 
 def _read_wide(view: View, spec: CommandSpec, command: Command) -> Reading:
     """Read very many keys or fields, all as of one moment."""
-    with Snapshot(view) as snapshot:
+    with Snapshot(view, keys=spec.keys_of(command)) as snapshot:
         yield DETACHED
         return (yield from spec.in_slices(snapshot, command))

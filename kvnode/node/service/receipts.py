@@ -102,7 +102,7 @@ class Receipts:
         self._delivered.pop(session.receipt_id, None)
         self._delivered[receipt_id] = Delivery(session, self._now_ms)
         # Safety: A pop that is already queued does not show that the client has received this reply.
-        session.receipt_id = b"" if session.batches or session.unchecked else receipt_id
+        session.receipt_id = b"" if session.batches or session.unchecked or session.unparsed else receipt_id
         if session.closes_when_unavailable and not session.wants_errors:
             session.patience_ms = WORKER_PATIENCE_MS
 

@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts
 from kvnode.node.peers import Peers
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
-from kvnode.node.sessions.session import Attempt, RemoteSession
+from kvnode.node.sessions.intake import SHORT_BYTES
+from kvnode.node.sessions.session import Attempt, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
+
+FEW_COMMANDS: Final = 8
+
+
+def _has_much_work(session: Session) -> bool:
+    batch = session.batch
+    return batch is not None and (len(batch.commands) > FEW_COMMANDS or batch.size > SHORT_BYTES)
 
 
 class Scheduler:
@@ -22,6 +32,9 @@ class Scheduler:
         sessions = self._sessions
         while sessions.runnable:
             runnable, sessions.runnable = sessions.runnable, []
+            if sessions.turn.follows_full_turn:
+                # Pipelines and other clients go first in alternate turns. Each pipeline can take a whole turn.
+                runnable.sort(key=_has_much_work, reverse=sessions.turn.number % 2 == 0)
             serves = self._leading.can_serve()
             for session in runnable:
                 session.is_queued = False

@@ -99,6 +99,12 @@ class Services:
         if self.counts.has_changes:
             self.counts.flush()  # Counts precede this turn's forwards, so a PUBLISH counts earlier subscriptions.
 
+    def is_log_behind(self) -> bool:
+        """Whether further writes would have to wait until earlier ones have committed."""
+        if self._raft.leading is None:
+            return self.sender.is_window_full
+        return not self.batches.below_uncommitted_limit or self._sessions.memory.is_congested
+
     def _on_applied(self, record: Record) -> None:
         """Safety: Waiters and subscribers hear of a record only when all of it is committed and applied."""
         self.sender.on_applied(record)

@@ -18,7 +18,7 @@ from kvnode.net.replies import encode
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.commands.table import answer
-from kvnode.node.sessions.session import Command, RequestBatch, Session
+from kvnode.node.sessions.session import COMMAND_BYTES, WORD_BYTES, Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
 from kvnode.store.commands.databases import parse_database
@@ -39,6 +39,8 @@ TAKES_TOO_LONG: Final = (
     f"EXECABORT Transaction discarded because its SCRIPT and server commands take more than {LOCAL_SECONDS_MAX} s."
 )
 WORDS_MAX: Final = 1024 * 1024
+PACKED_WORDS_PER_UNIT: Final = 16
+"""EXEC costs one unit of the turn's budget for this many queued arguments."""
 
 
 class Queue:
@@ -53,6 +55,11 @@ class Queue:
         self.words = self.size = 0
         self.fault = ""
         self.needs_node = False
+
+    @property
+    def memory(self) -> int:
+        count = len(self.commands)
+        return self.size + WORD_BYTES * (self.words - count) + COMMAND_BYTES * count if count else 0
 
     def add(self, command: Command, bytes_max: int) -> Reply:
         """Queue `command` and return the immediate reply, QUEUED or an error."""
@@ -165,7 +172,7 @@ class Transactions:
             elif name == "WATCH":
                 if queue is not None:
                     raise CommandError("ERR WATCH inside MULTI is not allowed")
-                batch.commands[batch.position] = self._watch(session, command[1:])
+                batch.replace_next(self._watch(session, command[1:]))
                 return
             elif queue is None:
                 raise CommandError(f"ERR {name} without MULTI")
@@ -175,7 +182,9 @@ class Transactions:
                     if queue.fault:
                         raise CommandError(queue.fault)
                     commands = self._prepare(session, queue.commands) if queue.needs_node else queue.commands
-                    batch.commands[batch.position] = pack(watch, commands)
+                    batch.replace_next(pack(watch, commands))
+                    self._sessions.turn.budget -= queue.words // PACKED_WORDS_PER_UNIT
+                    self._sessions.turn.charge_copy(queue.size)
                     return
         except CommandError as error:
             reply = error
@@ -198,6 +207,7 @@ class Transactions:
         """Return the commands as the leader needs them. Raises CommandError if the transaction must not run."""
         if session.scripts.has_evicted and any(self._lacks_script(session, command) for command in commands):
             raise CommandError(SCRIPT_EVICTED)
+        self._sessions.turn.has_time()
         prepared: list[Command] = []
         inlined, follows_flush, clock = 0, False, self._sessions.stats.clock
         deadline_s = clock() + LOCAL_SECONDS_MAX
@@ -213,6 +223,7 @@ class Transactions:
                 command = self._run_locally(session, spec, command, follows_flush)
                 follows_flush |= command[0] == FLUSH
             prepared.append(command)
+        self._sessions.turn.has_time()
         return prepared
 
     def _lacks_script(self, session: Session, command: Command) -> bool:

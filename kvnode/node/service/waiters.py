@@ -35,6 +35,9 @@ UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 CLOSE: Final = b""
 """As a waiter's last reply: close the connection instead."""
 STALE_TIMERS_MAX: Final = 1_000
+DEMAND_BYTES: Final = 800
+"""The memory that a waiter takes for each of its keys."""
+MANY_DEMANDS: Final = 100
 
 
 class Waiter:
@@ -49,6 +52,7 @@ class Waiter:
         self.session = pending.session
         self.database = pending.session.database
         self.wait = wait
+        self.memory = DEMAND_BYTES * len(wait.demands or wait.attempt)
         self.end_ms = end_ms
         self.attempt: Attempt | None = None
         self.is_woken = self.is_blocked = self.is_over = self.was_refused = False
@@ -89,6 +93,8 @@ class Waiters:
         self._waiters[session.id] = waiter
         waiter.pending.is_waiter = True
         self.count += 1
+        session.registered_bytes += waiter.memory
+        self._turn.budget -= len(wait.demands)
         if session.is_ending or self._sessions.is_draining:
             self._end(waiter, CLOSE)  # Safety: No pop starts for a client that has disconnected.
             return
@@ -111,6 +117,8 @@ class Waiters:
 
     def _leave_queues(self, waiter: Waiter) -> None:
         """Safety: The waiter may have been woken for an element that it did not take, so its keys are checked again."""
+        if len(waiter.wait.demands) > MANY_DEMANDS:
+            self._applier.evaluation.pulse()  # Any number of clients may disconnect in one turn.
         for demand in waiter.wait.demands:
             queues = self._queues.get(demand.key)
             name = waiter.database, demand.queue
@@ -280,13 +288,12 @@ class Waiters:
         waiter.is_over = True
         del self._waiters[session.id]
         self.count -= 1
+        session.registered_bytes -= waiter.memory
         self._sessions.blocked -= waiter.is_blocked
         self._leave_queues(waiter)
         if reply == CLOSE or waiter.last_reply == CLOSE:
             session.end_input()
-        deadline_ms = self._turn.now_ms + self._sessions.config.request_timeout_ms
-        for batch in session.batches:  # The time that these commands spent behind the waiter does not count.
-            batch.deadline_ms = max(batch.deadline_ms, deadline_ms)
+        session.postpone(self._turn.now_ms + self._sessions.config.request_timeout_ms)  # The wait does not count.
         pending.replies = [b"" if session.drops_reply() else reply]
         pending.conditions = 0
         self._sessions.release(session)

@@ -1,4 +1,4 @@
-"""Client input: accept connections, parse requests, pass them through the gate, and limit incomplete requests.
+"""Client input: accept connections, parse requests, pass them through the gate, and time out incomplete requests.
 
 Safety: The input behind AUTH, HELLO or RESET is checked only once that command is answered, because it may change the
 user."""
@@ -14,12 +14,15 @@ from kvnode.net.refused import Refused
 from kvnode.net.replies import encode_error
 from kvnode.net.requests import Requests
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, changes_user, need_no_check
+from kvnode.node.sessions.intake import SHORT_BYTES, Intake
 from kvnode.node.sessions.session import Command, RequestBatch, Session, take_first
 from kvnode.node.sessions.sessions import SHUTTING_DOWN, Sessions
 from kvnode.node.sessions.unavailable import INTRODUCTION, must_wait
 
 PARTIAL_SWEEP_MS: Final = 1000.0
 """How often to check for incomplete requests that have timed out and to update `commands_per_second`."""
+PARSED_BYTES_PER_BYTE: Final = 8
+"""Short commands take about this much memory for each byte of input."""
 DENIALS_AT_ONCE: Final = 1_000
 """Denying a command is slow, so the rest of a pipeline is held until this many denials are answered."""
 FAILURE_WARNING_INTERVAL_MS: Final = 10_000.0
@@ -34,7 +37,7 @@ class Clients:
         self.commands_per_second = self._commands_before = 0
         self._sessions = sessions
         self._turn = sessions.turn
-        self._partial_bytes = 0  # upper bound on the bytes buffered for incomplete requests
+        self.intake = Intake(sessions, self._parse)
         self._partial_since: dict[int, tuple[int, float]] = {}  # session id -> (request number, first seen at)
         self._too_late: set[int] = set()  # connections that were opened during the shutdown and have sent nothing
         self._sweep_due_ms = self._warning_due_ms = self._turn.now_ms
@@ -107,27 +110,33 @@ class Clients:
             if session_id in self._too_late:
                 self._reject_late(session_id, data)
             return
-        turn = self._turn
+        turn, intake, size = self._turn, self.intake, len(data)
         session.heard_ms = turn.now_ms
+        self.bytes_received += size
+        if size > SHORT_BYTES or intake.short_left <= 0 or session.unparsed is not None or session.is_backed_up:
+            intake.add(session, data)
+        else:
+            intake.short_left -= size
+            turn.allocated += PARSED_BYTES_PER_BYTE * size
+            self._parse(session, data)
+
+    def _parse(self, session: Session, data: bytes) -> None:
+        turn = self._turn
         commands = session.requests.feed(data)
         fault = session.requests.fault
         if fault is not None:
             # Queue the error as the last command, so that the earlier commands are answered first.
             turn.log_event("info", "client dropped", {"address": session.address, "reason": fault})
             commands = [*commands, Refused(fault)]
-            session.is_ending = True
+            session.is_ending, session.unparsed = True, None
         if not commands:
-            self.bytes_received += len(data)
-            self._partial_bytes += len(data)
-            if self._partial_bytes > self.config.partial_requests_bytes_max:
-                self._limit_partial_requests()
+            session.partial_bytes += len(data)
         else:
             self.commands_received += len(commands)
             if len(commands) > 1 or session.pending_replies or session.batches:
                 # kvclient sends its introduction together with HELLO, but may wait for each reply after that.
                 session.pipelines = session.pipelines or commands[-1] != INTRODUCTION
-            size = len(data)
-            self.bytes_received += size
+            size, session.partial_bytes = len(data) + session.partial_bytes, 0
             batch = RequestBatch(commands, turn.now_ms + self.config.request_timeout_ms + session.patience_ms, size)
             session.queued_bytes += size
             if not session.is_held and need_no_check(session, commands):
@@ -138,7 +147,7 @@ class Clients:
                 session.unchecked.append(batch)
                 self._check_input(session)
             self._sessions.enqueue(session)
-            if session.queued_bytes > self._sessions.queue_bytes_max and not session.is_paused:
+            if session.queued_bytes > self._sessions.queue_bytes_max:
                 self._sessions.pause(session)
             if fault is not None:
                 self._sessions.on_input_end(session)  # A waiter drops all commands behind it, including these.
@@ -148,8 +157,8 @@ class Clients:
     def on_taken(self, session_id: int) -> None:
         """Resume reading after a large chunk of input has been parsed. The runtime pauses the connection until then."""
         session = self._sessions.clients.get(session_id)
-        if session is not None and not session.is_paused and not session.is_backed_up:
-            self._turn.outputs.client_resumes += (session_id,)
+        if session is not None and not session.is_paused:
+            self._turn.outputs.set_reading(session_id, True)
 
     def on_eof(self, session_id: int) -> None:
         """Handle a half-close: answer the commands already received, up to a blocking one, and then close."""
@@ -162,15 +171,19 @@ class Clients:
                 self._sessions.on_input_end(session)
 
     def on_backed_up(self, session_id: int, is_backed_up: bool) -> None:
-        """Record whether the client has too many unread replies. While it does, none of its commands run."""
+        """Record whether the client has too many unread replies. Meanwhile, its commands neither run nor time out."""
         session = self._sessions.clients.get(session_id)
         if session is not None:
             session.is_backed_up = is_backed_up
+            self.intake.wake(session)
             if not is_backed_up:
+                session.postpone(self._turn.now_ms + self.config.request_timeout_ms)
                 self._sessions.enqueue(session)
 
     def sweep(self) -> None:
         """Time out incomplete requests and update the command rate. The node calls this periodically."""
+        self._sessions.memory.sweep()
+        self.intake.sweep()
         if self._turn.now_ms >= self._sweep_due_ms:
             self._sweep_due_ms = self._turn.now_ms + PARTIAL_SWEEP_MS
             self._end_old_partial_requests()
@@ -208,7 +221,7 @@ class Clients:
                 self._monitors.add(session, passed)  # Safety: Monitors see only what has passed the gate.
             session.batches.append(passed)
             if closes:
-                session.is_ending = True
+                session.is_ending, session.unparsed = True, None
                 session.unchecked.clear()
 
     def _on_held_done(self, session: Session) -> None:
@@ -242,18 +255,6 @@ class Clients:
 
     # Incomplete requests
 
-    def _limit_partial_requests(self) -> None:
-        """Disconnect the clients with the largest incomplete requests until the total is within the limit."""
-        bytes_max = self.config.partial_requests_bytes_max
-        clients = self._sessions.clients
-        held = sorted((session.requests.buffered_bytes, id) for id, session in clients.items())
-        self._partial_bytes = sum(size for size, _ in held)
-        while self._partial_bytes > bytes_max:
-            size, session_id = held.pop()
-            self._partial_bytes -= size
-            text = f"ERR too much incomplete request data (the limit is {bytes_max} bytes: partial_requests_bytes_max)"
-            self._end_partial(clients[session_id], text)
-
     def _end_old_partial_requests(self) -> None:
         since, self._partial_since = self._partial_since, {}
         for session in list(self._sessions.clients.values()):
@@ -271,4 +272,4 @@ class Clients:
 
     def _end_partial(self, session: Session, text: str) -> None:
         session.requests.fail(text)
-        self.on_bytes(session.id, b"")
+        self._parse(session, b"")

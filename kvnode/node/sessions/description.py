@@ -8,20 +8,22 @@ from kvnode.reply import CommandError
 from kvnode.store.commands.table import resolve
 
 
-def describe(session: Session, config: Config, now_ms: float, is_blocked: bool = False) -> str:
+def describe(session: Session, config: Config, now_ms: float, is_blocked: bool = False, unsent_bytes: int = 0) -> str:
     """Return the supported Redis 7.0 fields in Redis's order."""
     library = session.library
     age_s, idle_s = (int((now_ms - since_ms) / 1000) for since_ms in (session.started_ms, session.heard_ms))
-    unanswered = session.queued_bytes + session.requests.buffered_bytes
+    total = session.own_memory() + session.memory_in_flight() + unsent_bytes
+    queued = -1 if session.queue is None else len(session.queue.commands)
     channels, patterns, shard_channels = map(len, (session.subscriber or Subscriber()).names)
     flags = "O" * session.is_monitor
     flags += "P" * (session.subscriber is not None) + "b" * is_blocked + "r" * session.is_readonly
     return (
         f"id={session.id} addr={session.address.replace(' ', '-')} laddr={config.me.client_address} "
         f"name={session.name.decode()} age={age_s} idle={idle_s} flags={flags or 'N'} "
-        f"db={session.database} sub={channels} psub={patterns} ssub={shard_channels} multi=-1 "
-        f"qbuf={unanswered} qbuf-free=0 argv-mem=0 obl={session.pending_bytes} oll=0 "
-        f"omem=0 tot-mem={unanswered + session.pending_bytes} events={'w' if session.is_backed_up else 'r'} "
+        f"db={session.database} sub={channels} psub={patterns} ssub={shard_channels} multi={queued} "
+        f"qbuf={session.input_memory()} qbuf-free=0 argv-mem=0 multi-mem={session.transaction_memory()} "
+        f"obl={session.pending_bytes} oll=0 "
+        f"omem={unsent_bytes} tot-mem={total} events={'w' if session.is_backed_up else 'r'} "
         f"cmd={_running_command(session)} user={session.username.decode(errors='replace')} redir=-1 "
         f"resp={session.protocol} "
         f"lib-name={library.get(b'LIB-NAME', b'').decode()} lib-ver={library.get(b'LIB-VER', b'').decode()}"

@@ -76,7 +76,7 @@ class Monitors:
         self._stopwatch = stopwatch
         self._close = close
         self._sources: dict[Session, _Source] = {}
-        self._arrivals = self._backlog_bytes = 0
+        self._arrivals = self.backlog_bytes = 0
         self._delivered_turn = -1
 
     def start(self, session: Session) -> None:
@@ -92,7 +92,7 @@ class Monitors:
             if not self.watching:
                 self.backlog.clear()
                 self._sources.clear()
-                self._backlog_bytes = 0
+                self.backlog_bytes = 0
 
     def add(self, session: Session, batch: RequestBatch) -> None:
         """Show a batch that has passed the gate. Call this only if `watching`, and before the batch is queued."""
@@ -103,7 +103,7 @@ class Monitors:
             source = self._sources[session] = _Source(session)
         self.backlog.append(_Arrival(self._arrivals, source, batch, self._turn.wall_ms))
         self._arrivals += 1
-        self._backlog_bytes += self.backlog[-1].size
+        self.backlog_bytes += self.backlog[-1].size
 
     def deliver(self) -> int:
         """Send the monitors as much of the backlog as the turn allows. Return the number of bytes sent."""
@@ -117,10 +117,11 @@ class Monitors:
                 if data and not session.is_ending:
                     turn.outputs.client_writes.append((session.id, data))
                     sent += len(data)
-        if self._backlog_bytes > BACKLOG_BYTES_MAX:
+        if self.backlog_bytes > BACKLOG_BYTES_MAX:
             self._close_all()
         if self.backlog:
             turn.outputs.wants_turn = True
+        turn.allocated += sent
         return sent
 
     def _take_lines(self) -> list[tuple[int, bytes]]:
@@ -132,7 +133,7 @@ class Monitors:
             arrival = self.backlog[0]
             command, source = arrival.commands.popleft(), arrival.source
             if not arrival.commands:
-                self._backlog_bytes -= self.backlog.popleft().size
+                self.backlog_bytes -= self.backlog.popleft().size
             source.follow(command)
             if not isinstance(command, Refused) and command[0][:8].upper() != b"MONITOR":
                 words = b'" "'.join(map(_escaped, shown(command, WORDS_MAX, WORD_BYTES_MAX)))

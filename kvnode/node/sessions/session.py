@@ -10,7 +10,9 @@ are logged in order. Otherwise a pending reply is a *blocker*: the session runs 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Generator
+from itertools import chain
 from typing import Any, Final
 
 from kvnode.access.permissions import Permissions
@@ -39,10 +41,18 @@ MERGE_BYTES_MAX: Final = 64 * 1024
 # The unit of a turn's budget is one single-key command, about 4 microseconds. Other work is charged as follows.
 SLICE_COST: Final = 1_000
 """The cost of one slice of a long-running command."""
-COPY_COST_SHIFT: Final = 12
-"""Copying costs one unit per 4 KiB."""
 WORDS_COST_SHIFT: Final = 8
 """Incoming requests cost one unit per 256 bytes, because they may have many short arguments."""
+
+# The memory that Python takes besides the bytes themselves, for the budget in memory.py.
+WORD_BYTES: Final = 48
+COMMAND_BYTES: Final = 96
+BATCH_BYTES: Final = 256
+
+
+def memory_of(commands: list[Command]) -> int:
+    size: int = sum(map(len, chain.from_iterable(commands))) + WORD_BYTES * sum(map(len, commands))
+    return size + COMMAND_BYTES * len(commands) + BATCH_BYTES
 
 
 def take_first(waiting: list[Any]) -> Any:
@@ -54,11 +64,43 @@ def take_first(waiting: list[Any]) -> Any:
     return first
 
 
+class Unparsed:
+    """Input that has been read, but not parsed yet (see intake.py)."""
+
+    def __init__(self) -> None:
+        self.size = self._offset = 0
+        self._chunks: deque[bytes] = deque()
+
+    @property
+    def memory(self) -> int:
+        return self.size + self._offset + WORD_BYTES * len(self._chunks)
+
+    def add(self, data: bytes) -> None:
+        self._chunks.append(data)
+        self.size += len(data)
+
+    def take(self, size: int) -> bytes:
+        """Remove and return up to `size` bytes."""
+        parts: list[bytes] = []
+        while self._chunks and size > 0:
+            part = self._chunks[0][self._offset : self._offset + size]
+            parts.append(part)
+            size -= len(part)
+            self.size -= len(part)
+            self._offset += len(part)
+            if self._offset == len(self._chunks[0]):
+                self._chunks.popleft()
+                self._offset = 0
+        return b"".join(parts)
+
+
 class RequestBatch:
     """Commands that arrived together.
 
     `commands[position:]` have not run yet and are refused after `deadline_ms`. `size` is the approximate byte count.
     `barrier` is what they wait for if the connection has subscriptions (see pubsub/barriers.py)."""
+
+    _memory = 0
 
     def __init__(self, commands: list[Command], deadline_ms: float, size: int) -> None:
         self.commands = commands
@@ -66,6 +108,14 @@ class RequestBatch:
         self.position = 0
         self.size = size
         self.barrier: Any = None
+
+    def memory(self) -> int:
+        self._memory = self._memory or memory_of(self.commands)
+        return self._memory
+
+    def replace_next(self, command: Command) -> None:
+        self.commands[self.position] = command
+        self._memory = 0
 
 
 class CommitWaiters:
@@ -113,6 +163,7 @@ class PendingReply:
     """Whether `replies` holds the replies to several forwarded commands as one element."""
     read_seq = 0
     """The newest seq whose changes a deferred read may have seen. The reply waits until that is committed."""
+    _memory = 0
 
     def __init__(self, session: Session, commands: list[Command], deadline_ms: float) -> None:
         self.session = session
@@ -122,6 +173,16 @@ class PendingReply:
         self.reply_bytes = 0
         self.conditions = 0
         self.waiters: CommitWaiters | None = None
+
+    def memory(self) -> int:
+        self._memory = self._memory or memory_of(self.commands)
+        reply_bytes: int = self.reply_bytes or sum(map(len, self.replies))
+        return self._memory + reply_bytes + WORD_BYTES * len(self.replies)
+
+    @property
+    def is_in_flight(self) -> bool:
+        """Whether the commands have run or were forwarded, so that only the cluster's answer is missing."""
+        return self.is_logged or bool(self.replies)
 
 
 class Subscriber:
@@ -143,6 +204,11 @@ class Session:
         self.is_sentinel = False  # the client connected to the Sentinel port
         self.requests = requests
         self.started_ms = self.heard_ms = now_ms  # when the client connected, and when it last sent data
+        self.unparsed: Unparsed | None = None
+        self.partial_bytes = 0  # the input that was parsed since a command was last completed
+        self.registered_bytes = 0  # the memory of its subscriptions, and of the keys that it waits for
+        self.failed_ms = -1e18  # the deadline of the last command that got a temporary error
+        self.postponed_ms = 0.0  # the total time by which `postpone` has moved its deadlines
         self.batches: list[RequestBatch] = []  # commands that have not run yet
         self.unchecked: list[RequestBatch] = []  # later commands, which have not passed the gate yet
         self.is_held = False  # input stays unchecked until all checked commands are answered
@@ -221,11 +287,60 @@ class Session:
 
     @property
     def is_idle(self) -> bool:
-        return not self.pending_replies and not self.batches and not self.unchecked
+        return not self.pending_replies and not self.batches and not self.unchecked and self.unparsed is None
+
+    def input_memory(self) -> int:
+        """Return the memory of the requests that have not run, without those of a transaction."""
+        size = self.requests.buffered_bytes + WORD_BYTES * self.requests.buffered_arguments
+        for batch in self.batches:
+            size += batch.memory()
+        for batch in self.unchecked:
+            size += batch.memory()
+        return size if self.unparsed is None else size + self.unparsed.memory
+
+    def transaction_memory(self) -> int:
+        return 0 if self.queue is None else int(self.queue.memory)
+
+    def unfinished_memory(self) -> int:
+        """Return the memory that only more input can free."""
+        return self.requests.buffered_bytes + self.transaction_memory()
+
+    def own_memory(self) -> int:
+        """Return the memory that a disconnect would free, apart from unsent output."""
+        size = self.input_memory() + self.transaction_memory() + self.registered_bytes + self.scripts.size
+        for pending in self.pending_replies:
+            size += 0 if pending.is_in_flight else pending.memory()
+        return size + WORD_BYTES * len(self.kept_back)
+
+    def memory_in_flight(self) -> int:
+        size = 0
+        for pending in self.pending_replies:
+            size += pending.memory() if pending.is_in_flight else 0
+        return size
+
+    def postpone(self, deadline_ms: float, pending: PendingReply | None = None) -> None:
+        """Give the commands that have not started, and those of `pending`, at least until `deadline_ms`."""
+        earliest_ms = deadline_ms
+        if pending is not None and pending.deadline_ms < deadline_ms:
+            earliest_ms, pending.deadline_ms = pending.deadline_ms, deadline_ms
+        for batch in self.batches:
+            earliest_ms = min(earliest_ms, batch.deadline_ms)
+            batch.deadline_ms = max(batch.deadline_ms, deadline_ms)
+        self.postponed_ms += deadline_ms - earliest_ms
+
+    def free(self) -> None:
+        """Drop what a closed connection holds. The queues that still refer to it no longer count toward the budget."""
+        self.requests.fail("ERR the connection is closed")
+        self.queue = None
+        for pending in self.pending_replies:
+            pending.replies = [reply if reply.startswith(b"-") else b"" for reply in pending.replies]
+        # The others are never resolved, and would form a reference cycle.
+        self.pending_replies = [pending for pending in self.pending_replies if pending.is_logged]
 
     def end_input(self) -> None:
         """Drop the commands that have not started, and accept no more."""
         self.is_ending = True
+        self.unparsed = None
         self.batches.clear()
         self.unchecked.clear()
 
@@ -293,6 +408,7 @@ class Session:
 
     def _drop_temporary_error(self, pending: PendingReply) -> None:
         """Safety: No reply may follow a dropped one, because the client would match it to the wrong command."""
+        self.failed_ms = pending.deadline_ms
         if not self.wants_errors:
             kept = replies_before_closing(pending.commands, pending.replies, self.closes_when_unavailable)
             if kept is not None:
@@ -319,6 +435,9 @@ class Attempt(Session):
         self.reply = b""
         self.on_done: Callable[[Attempt], None] | None = None
 
+    def own_memory(self) -> int:
+        return 0  # Its command and its parser are the client's.
+
     def take_replies(self) -> list[bytes]:
         self.reply += b"".join(super().take_replies())
         return []
@@ -340,6 +459,9 @@ class RemoteSession(Session):
         self.logged = 0
         self.collected: list[bytes] = []
         self._collected_bytes = 0
+
+    def own_memory(self) -> int:
+        return super().own_memory() - self.scripts.size + self._collected_bytes  # The scripts are the node's.
 
     def unlogged_replies(self) -> list[bytes]:
         """Return the replies after the first `logged` ones, including those that are still held."""

@@ -17,6 +17,7 @@ from kvnode.node.applying import Applier
 from kvnode.node.command_stats import CommandStats
 from kvnode.node.disk_health import DiskHealth
 from kvnode.node.sessions.gate import Gate
+from kvnode.node.sessions.memory import ClientMemory
 from kvnode.node.sessions.monitors import Monitors
 from kvnode.node.sessions.session import (
     REPLY_BYTES_MAX,
@@ -85,6 +86,7 @@ class Sessions:
         self.redelivered = 0  # popped elements that this node has returned as the leader
         self.on_input_end: Callable[[Session], None] = lambda session: None
         self.on_held_done: Callable[[Session], None] = lambda session: None
+        self.on_unparsed_ready: Callable[[Session], None] = lambda session: None
         self._caller: Session | None = None
         applier.evaluation.check_script_call = self._check_script_call
         self._attempts: dict[Session, Attempt] = {}
@@ -93,6 +95,8 @@ class Sessions:
         self._next_turn: list[Session] = []
         self._not_reached: list[Session] = []
         self._late_answers: list[tuple[PendingReply, Callable[[Command], str]]] = []
+        self.memory = ClientMemory(config, turn, self.clients, self.all, self._evict)
+        self.memory.shared += [lambda: self.monitors.backlog_bytes, lambda: applier.keyspace.watches.memory]
 
     def all(self) -> Iterable[Session]:
         return [*self.clients.values(), *self._attempts.values(), *self._remote.values()]
@@ -123,6 +127,8 @@ class Sessions:
         """Queue the work left over from the previous turn ahead of new work.
 
         Sessions that did not run at all go first, so that a client that never stops sending cannot starve them."""
+        if self.turn.allocated >= self.memory.measure_after_bytes:
+            self.memory.measure()
         if self._late_answers:
             answers, self._late_answers = self._late_answers, []
             for pending, error_of in answers:
@@ -220,6 +226,7 @@ class Sessions:
                 turn = self.turn
                 size = len(data)
                 self.bytes_sent += size
+                turn.allocated += size
                 turn.outputs.client_writes.append((session.id, data))
                 if session.answered_turn != turn.number:
                     session.answered_turn, session.answered_bytes = turn.number, 0
@@ -231,6 +238,8 @@ class Sessions:
             return
         if session.is_held and not session.batches and not session.pending_replies:
             self.on_held_done(session)
+        if session.batches and (replies or session.id < 0):
+            self._note_progress(session)
         if session.batches:
             if not session.is_blocked:
                 self.enqueue(session)
@@ -240,17 +249,31 @@ class Sessions:
             elif session.id == 0:
                 if (attempt := self._attempts.pop(session, None)) is not None and attempt.on_done is not None:
                     attempt.on_done(attempt)
-            elif is_here:
+            elif is_here and session.unparsed is None:
                 if session.is_ending:
                     self.turn.outputs.client_closes.append(session.id)
                 elif self.is_draining and not session.pipelines:
                     self.turn.outputs.client_idle_closes += (session.id,)
+
+    def _note_progress(self, session: Session) -> None:
+        """Keep a pipeline from timing out while its commands succeed.
+
+        Only the client's node can move a deadline, so a forwarded request that runs short of time returns to it."""
+        now_ms, timeout_ms = self.turn.now_ms, self.config.request_timeout_ms
+        if not 0 < session.batches[0].deadline_ms - now_ms < timeout_ms / 2 or self.is_draining:
+            return
+        if session.id < 0:
+            if session.done:
+                session.batches.clear()
+        elif now_ms > session.failed_ms + timeout_ms:
+            session.postpone(now_ms + timeout_ms)
 
     def answer(self, pending: PendingReply, reply: Reply) -> None:
         """Complete a pending reply that has a single command."""
         if isinstance(reply, CommandError):
             remember_scripts(self.applier.evaluation, pending.session.scripts, pending.commands[0])
         pending.replies = [pending.session.encode(reply, self.known_seq)]
+        self.turn.charge_copy(len(pending.replies[0]))
         pending.conditions = 0
         self.release(pending.session)
 
@@ -340,6 +363,14 @@ class Sessions:
             self.waiting.pop(id(session), None)
             self.monitors.stop(session)
             self.on_input_end(session)
+            session.free()
+
+    def _evict(self, session_id: int) -> None:
+        """Safety: The client counts as backed up, because its last reply may be dropped. A job in it must return."""
+        if session_id in self.clients:
+            self.clients[session_id].is_backed_up = True
+        self.turn.outputs.client_aborts += (session_id,)
+        self.forget_client(session_id)
 
     @property
     def is_draining(self) -> bool:
@@ -351,16 +382,21 @@ class Sessions:
 
     def pause(self, session: Session) -> None:
         """Stop reading from this client."""
-        session.is_paused = True
-        self.turn.outputs.client_pauses += (session.id,)
+        if not session.is_paused:
+            session.is_paused = True
+            self.turn.outputs.set_reading(session.id, False)
+
+    def resume(self, session: Session) -> None:
+        if session.is_paused and not self.is_drain_period_over():
+            session.is_paused = False
+            self.turn.outputs.set_reading(session.id, True)
 
     def maybe_resume(self, session: Session) -> None:
-        """Resume reading from a paused client once its queue is below the limit."""
-        if session.is_held and session.permissions is None:
-            return
-        if session.is_paused and session.queued_bytes < self.queue_bytes_max and not self.is_drain_period_over():
-            session.is_paused = False
-            self.turn.outputs.client_resumes += (session.id,)
+        """Take more input from a paused client once its queue is below the limit."""
+        if session.unparsed is not None:
+            self.on_unparsed_ready(session)
+        elif session.queued_bytes < self.queue_bytes_max and not (session.is_held and session.permissions is None):
+            self.resume(session)
 
     # Graceful shutdown: transfer leadership, answer the remaining requests, then exit
 

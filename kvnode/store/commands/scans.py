@@ -48,7 +48,7 @@ def keys(view: View, args: list[bytes]) -> Reading:
 def _keys(view: View, pattern: Pattern) -> Reading:
     found: list[Reply] = []
     size = 0
-    with (yield from indexed(view, copies_values=False)) as snapshot:
+    with (yield from indexed(view, copied=())) as snapshot:
         for part in snapshot.slices():
             yield DETACHED
             matching = yield from pattern.select(part)
@@ -83,7 +83,7 @@ def range_(view: View, args: list[bytes]) -> Reading:
 def _range(view: View, start: bytes | None, end: bytes | None, limit: int) -> Reading:
     pairs: list[Reply] = []
     size = 0
-    with (yield from indexed(view)) as snapshot:
+    with (yield from indexed(view, copied=(bytearray,))) as snapshot:
         for part in snapshot.slices(start, end, count=min(limit, READ_SLICE)):
             for key in part[: limit - len(pairs) // 2]:
                 value = snapshot.lookup(key)

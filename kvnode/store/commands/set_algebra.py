@@ -120,7 +120,7 @@ def _count(view: View, args: list[bytes]) -> Reading:
 
 
 def _run_read(read: Callable[[View, list[bytes]], Reading], view: View, args: list[bytes]) -> Reply | Reading:
-    return at_once_or(read(view, args), lambda: on_snapshot(view, lambda snapshot: read(snapshot, args)))
+    return at_once_or(read(view, args), lambda: on_snapshot(view, args[1:], lambda snapshot: read(snapshot, args)))
 
 
 def _run_write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reply | Reading:

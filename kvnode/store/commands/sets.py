@@ -137,7 +137,7 @@ def smembers(view: View, args: list[bytes]) -> Reply | Reading:
     members = members_of(view, args[1])
     if members.count <= SPREAD_MIN:
         return _list_at_once(view, members)
-    return on_snapshot(view, lambda snapshot: _list_stable(snapshot, args[1]))
+    return on_snapshot(view, args[1:2], lambda snapshot: _list_stable(snapshot, args[1]))
 
 
 def _list_stable(view: View, key: bytes) -> Reading:
@@ -186,7 +186,7 @@ def srandmember(view: View, args: list[bytes]) -> Reply | Reading:
     count = parse_random_count(args)
     if abs(count) <= PICKS_MAX or max(-count, members_of(view, args[1]).count) <= SPREAD_MIN:
         return finish(_random_members(view, args[1], count))
-    return on_snapshot(view, lambda snapshot: _random_members(snapshot, args[1], count))
+    return on_snapshot(view, args[1:2], lambda snapshot: _random_members(snapshot, args[1], count))
 
 
 def _random_members(view: View, key: bytes, count: int) -> Reading:

@@ -267,4 +267,4 @@ def sort_ro(view: View, args: list[bytes]) -> Reply | Reading:
         return _sort(snapshot, args, lambda key: None)
 
     # This may be a follower, whose time is not authoritative. Any key with an expiry time may thus have expired.
-    return _at_once_or(view, args, view.expires_ms, lambda: on_snapshot(view, read))
+    return _at_once_or(view, args, view.expires_ms, lambda: on_snapshot(view, None, read))

@@ -40,10 +40,10 @@ def at_once_or(attempt: Reading, otherwise: Callable[[], Reading]) -> Reply | Re
         return otherwise() if slices.run_next() else slices.reply
 
 
-def on_snapshot(view: View, read: Callable[[View], Reading]) -> Reading:
-    """Run a long read of several keys, all as of one moment."""
+def on_snapshot(view: View, keys: list[bytes] | None, read: Callable[[View], Reading]) -> Reading:
+    """Run a long read of `keys`, or of any keys if that is None, all as of one moment."""
     view.see_all()  # A snapshot does not track what it reads.
-    with Snapshot(view) as snapshot:
+    with Snapshot(view, keys=keys) as snapshot:
         return (yield from read(snapshot))
 
 

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from kvnode.node import applying, node
+from kvnode.node import applying
+from kvnode.node.sessions import intake
 from kvnode.node.sessions.session import OUTCOMES_BYTES_MAX
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from tests.key_space import content
@@ -131,30 +132,17 @@ def test_an_option_that_is_there_ever_again_is_refused_at_once() -> None:
 
 
 def test_members_are_heard_before_the_many_bytes_of_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node, "INPUT_BYTES_PER_TURN", 1000)
+    monkeypatch.setattr(intake, "WORK_PER_TURN", 1000)
     cluster = led_by("A")
-    clients = [cluster.client("A").send([b"SET", b"k%d" % number, b"v" * 900]) for number in range(10)]
+    clients = [cluster.client("A").send([b"MSET", *[b"k%d" % number, b"v"] * 60]) for number in range(10)]
     leader = cluster.hosts["A"]
     leader.turn()
-    assert len(cluster["A"]._deferred_events) == 16  # of twenty: two for each client
-    cluster.settle()
+    assert 2 <= cluster["A"].clients.commands_received < 10
+    cluster.run(10)
     assert [client.take() for client in clients] == [[b"OK"]] * 10
 
 
 # Requests that have no end
-
-
-def test_who_holds_most_of_unfinished_requests_is_cut_off() -> None:
-    cluster = led_by("A", partial_requests_bytes_max=1_000_000)
-    clients = [cluster.client("A") for _ in range(4)]
-    for share, client in enumerate(clients):
-        client.send_bytes(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900000\r\n" + b"v" * (200_000 + 50_000 * share))
-        cluster.settle()
-    assert [client.is_closed for client in clients] == [False, False, False, True]
-    assert clients[3].take()[0].startswith("-ERR too much incomplete request data")
-    clients[0].send_bytes(b"v" * 700_000 + b"\r\n")
-    cluster.settle()
-    assert clients[0].take() == [b"OK"]
 
 
 def test_a_request_that_does_not_arrive_ends_its_connection() -> None:

@@ -79,7 +79,8 @@ class Between:
         self.node = node
         self.clients: dict[int, ClientConnection] = {}
         self.loading: dict[int, object] = {}
-        self.unread = self.tls_guard = self
+        self.output = self.tls_guard = self
+        self.input_bytes = 0
         self.tls = None
         self.posted: list[str] = []
 
@@ -89,10 +90,8 @@ class Between:
     def next_id(self) -> int:
         return 1
 
-    def add(self, *_: object) -> None:
-        """A client leaves its replies unread, or (`discard`) does not any more."""
-
-    discard = add
+    def discard(self, client_id: int) -> None:
+        pass
 
     def post(self, handler: str, *_: object) -> None:
         self.posted.append(handler)
@@ -103,6 +102,9 @@ class Transport:
         return None
 
     def write(self, data: bytes) -> None:
+        pass
+
+    def set_write_buffer_limits(self, high: int, low: int) -> None:
         pass
 
     def resume_reading(self) -> None:
@@ -118,10 +120,10 @@ def test_a_connection_of_an_earlier_life_tells_nothing_to_a_later_one() -> None:
     runtime = Between("a node")
     connection = ClientConnection(cast(Any, runtime))
     connection.connection_made(cast(Any, Transport()))
-    connection.pause_writing()
+    connection.set_backed_up(True)
     assert runtime.posted == ["on_client", "on_client_backed_up"]
     connection.is_known = False  # as the runtime says of all, at the end of a life
-    connection.resume_writing()
+    connection.set_backed_up(False)
     connection.data_received(b"PING\r\n")
     assert connection.eof_received()
     connection.connection_lost(None)

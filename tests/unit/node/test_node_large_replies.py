@@ -60,14 +60,14 @@ def test_a_client_that_sends_far_ahead_of_its_replies_is_paused_and_resumed() ->
     cluster = led_by("A")
     cluster.hold("A>B A>C")
     host = cluster.hosts["A"]
-    client = cluster.client("A").send("DBSIZE", [b"SET", b"k", b"x" * 1_200_000])
+    client = cluster.client("A").send("DBSIZE").send([b"SET", b"k", b"x" * 1_200_000])
     host.turn()
-    assert host.outputs.client_pauses == (client.id,)
+    assert host.outputs.client_reading == {client.id: False}
     cluster.release("A>B A>C")
-    resumed: list[int] = []
+    reading: dict[int, bool] = {}
     while cluster._step():
-        resumed += host.outputs.client_resumes
-    assert client.id in resumed
+        reading |= host.outputs.client_reading or {}
+    assert reading == {client.id: True}
     assert client.take() == [0, b"OK"]
 
 

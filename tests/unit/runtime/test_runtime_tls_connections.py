@@ -184,12 +184,14 @@ def test_a_large_reply_waits_as_plaintext_counts_as_unread_and_keeps_its_order(s
     assert caller.read_until_close_notify() == large + b"next"
 
 
-def test_the_output_limit_disconnects_a_tls_client(server):
-    caller = Caller(server).establish()
-    object.__setattr__(server.config, "unread_replies_bytes_max", 5_000_000)
-    caller.accepted.write(bytes(20_000_000))
-    server.hub.unread.look()
-    assert caller.is_closed
+def test_the_backlog_of_a_tls_client_is_counted_and_sent(server):
+    caller, large = Caller(server).establish(), random.randbytes(20_000_000)
+    connection = caller.accepted
+    server.hub.output.add(connection.id, connection, large)
+    server.run_until(connection.raw.get_write_buffer_size)
+    assert server.hub.unsent().clients[connection.id] >= len(large)
+    connection.close()
+    assert caller.read_until_close_notify() == large
 
 
 def test_a_connection_with_part_of_a_record_is_not_corked(server):

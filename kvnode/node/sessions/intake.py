@@ -1,0 +1,167 @@
+"""Decides when a client's input is parsed, and when the node reads more of it.
+
+Parsed commands take up to ten times the memory of their bytes, and their timeout is running. Input therefore stays
+unparsed until the node can use it, and the node reads no more from that client meanwhile. Short input goes ahead.
+
+A backed-up client is the exception: the node keeps reading. Most libraries write a whole pipeline before they read
+its first reply, so each side would otherwise wait for the other for good.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+from kvnode.node.sessions.memory import SMALL_BYTES
+from kvnode.node.sessions.session import WORD_BYTES, Session, Unparsed
+from kvnode.node.sessions.sessions import Sessions
+
+WORK_PER_TURN = 512 * 1024
+"""The parsing that a turn does for short input, and again for other input. It takes up to 20 ms. The unit is one byte
+of the shortest arguments."""
+SHORT_BYTES: Final = 4 * 1024
+PIECE_BYTES: Final = 64 * 1024
+"""The input that a waiting client gets parsed before it is the next one's turn."""
+FAVOR_MS: Final = 2_000.0
+SILENCE_MS: Final = 200.0
+"""While memory is tight, one client at a time may finish a large request or transaction. It gives way to the next
+after FAVOR_MS, or once it has sent nothing for SILENCE_MS."""
+
+
+class Intake:
+    """`short_left` is the short input that this turn may still parse on arrival.
+
+    `is_log_behind` returns whether more writes would only wait for the earlier ones."""
+
+    def __init__(self, sessions: Sessions, parse: Callable[[Session, bytes], None]) -> None:
+        self.short_left = self._work_left = WORK_PER_TURN
+        self.is_log_behind: Callable[[], bool] = bool
+        self.waiting: dict[Session, None] = {}  # all sessions with unparsed input
+        self._ready: OrderedDict[Session, None] = OrderedDict()  # those that may be able to go on, round-robin
+        self._large: OrderedDict[Session, None] = OrderedDict()  # those that wait to be favored
+        self._sessions = sessions
+        self._memory = sessions.memory
+        self._turn = sessions.turn
+        self._parse = parse
+        self._refilled_turn = 0
+        self._favored: Session | None = None
+        self._favored_ms = self._fed_ms = 0.0  # when it was chosen, and when its input was last parsed
+        sessions.on_unparsed_ready = self.wake
+
+    def add(self, session: Session, data: bytes) -> None:
+        """Take input that is not short, or that cannot be parsed at once."""
+        self._refill()
+        is_next = session.unparsed is None and not self._ready and self._work_left > 0
+        if is_next and not self._memory.is_tight and self._can_use(session):
+            self._parse_counted(session, data)
+            return
+        if session.unparsed is None:
+            session.unparsed = Unparsed()
+            self.waiting[session] = None
+        session.unparsed.add(data)
+        self._turn.allocated += len(data)
+        self.wake(session)
+
+    def wake(self, session: Session) -> None:
+        """Reconsider a session whose queue has shrunk, or whose client has stopped or resumed reading."""
+        if session.unparsed is not None and session not in self._large and self._can_use(session):
+            self._ready[session] = None
+        if self._reads_ahead(session):
+            self._sessions.resume(session)
+        elif session.unparsed is not None:
+            self._sessions.pause(session)
+
+    def _reads_ahead(self, session: Session) -> bool:
+        """Beyond a share of the budget, only a stalled client is read. One that reads slowly needs back pressure."""
+        if not session.is_backed_up or session.permissions is None:
+            return False
+        memory, unparsed = self._memory, session.unparsed
+        if unparsed is None or session.id in memory.unsent.stalled:
+            return True
+        return not memory.is_tight and unparsed.size < memory.limit // 4
+
+    def _can_use(self, session: Session) -> bool:
+        if session.is_backed_up or (session.is_held and session.permissions is None):
+            return False
+        return session.queued_bytes <= (SHORT_BYTES if self._memory.is_tight else self._sessions.queue_bytes_max)
+
+    def _refill(self) -> None:
+        """A node that is behind with the commands that it has takes in little, and pays off what it has overdrawn."""
+        if self._refilled_turn != self._turn.number:
+            self._refilled_turn = self._turn.number
+            if self.is_log_behind():
+                self._work_left = min(self._work_left, WORK_PER_TURN // 16)
+            elif self._turn.follows_full_turn:
+                self._work_left = min(self._work_left, 0) + WORK_PER_TURN // 16
+            else:
+                self._work_left = WORK_PER_TURN
+
+    def _parse_counted(self, session: Session, data: bytes) -> None:
+        words, queued = 0 if session.requests.is_inside_bulk(len(data)) else data.count(b"$"), session.queued_bytes
+        self._parse(session, data)
+        if session.queued_bytes > queued and session.batches:
+            words = max(words, 2 * len(session.batches[-1].commands))  # They may be inline commands.
+        self._work_left -= min(len(data), 8 * words) + (len(data) + session.queued_bytes - queued) // 16
+        self._turn.allocated += len(data) + 2 * WORD_BYTES * words
+
+    def run(self) -> None:
+        """Parse waiting input, as far as the turn and the memory budget allow."""
+        self._refill()
+        self._choose_favored()
+        while self._ready and self._work_left > 0:
+            session = self._ready.popitem(last=False)[0]
+            if session.unparsed is None or not self._can_use(session):
+                continue
+            if session is self._favored:
+                self._fed_ms = self._turn.now_ms
+            elif self._memory.is_tight and session.unfinished_memory() > SMALL_BYTES:
+                self._large[session] = None
+                self._choose_favored()
+                continue
+            self._parse_piece(session, session.unparsed)
+
+    def _parse_piece(self, session: Session, unparsed: Unparsed) -> None:
+        is_careful = self._memory.is_tight and session is not self._favored
+        data = unparsed.take(PIECE_BYTES // 4 if is_careful else PIECE_BYTES)
+        if not unparsed.size:
+            session.unparsed = None
+            del self.waiting[session]
+        self._parse_counted(session, data)
+        self._sessions.maybe_resume(session)
+        if session.is_ending and session.is_idle:
+            self._sessions.close_when_answered(session)
+        if session is self._favored:
+            self._choose_favored()
+
+    def _choose_favored(self) -> None:
+        favored, now_ms = self._favored, self._turn.now_ms
+        if not self._memory.is_tight:
+            self._favored = None
+            while self._large:
+                self._ready[self._large.popitem(last=False)[0]] = None
+            return
+        if favored is not None and favored.unfinished_memory() > SMALL_BYTES:
+            is_sending = now_ms < min(self._favored_ms + FAVOR_MS, self._fed_ms + SILENCE_MS)
+            if is_sending or (favored.unparsed is not None and not favored.is_backed_up and not favored.is_blocked):
+                return
+        self._favored = None
+        if self._large:
+            self._favored = favored = self._large.popitem(last=False)[0]
+            self._favored_ms = self._fed_ms = now_ms
+            self._ready[favored] = None
+
+    @property
+    def wants_turn(self) -> bool:
+        return bool(self._ready) and not self.is_log_behind()
+
+    def sweep(self) -> None:
+        """Some input is parsed even while the log is behind, so that its commands get an answer."""
+        self._work_left = min(self._work_left + WORK_PER_TURN // 16, WORK_PER_TURN)
+        for session in list(self.waiting):
+            if session.unparsed is None:  # Its input has been dropped.
+                del self.waiting[session]
+                self._large.pop(session, None)
+                self._ready.pop(session, None)
+            else:
+                self.wake(session)

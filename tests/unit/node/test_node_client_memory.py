@@ -1,0 +1,270 @@
+"""The memory budget for clients: what it counts, which work waits for it, and who is disconnected."""
+
+import pytest
+
+from kvnode.config import KIB, MIB
+from kvnode.node.forwarding import sender
+from kvnode.node.service.read_queues import PATIENCE_MS
+from kvnode.node.sessions.memory import EVICTED, LINK_BYTES_MAX, MEASURE_MS, Unsent
+from tests.support.small_cluster import Client, _encode, led_by
+
+LIMIT = 8 * MIB
+MEASURED_MS = MEASURE_MS + 150
+VALUE = b"x" * 200_000
+anywhere = pytest.mark.parametrize("at", "AB")
+
+
+class DeafClient(Client):
+    """Its replies stay in the node's output until it calls `read`."""
+
+    unread = b""
+
+    def receive(self, data):
+        if not self.unread:
+            self.host.post("on_client_backed_up", self.id, True)
+        self.unread += data
+
+    def read(self):
+        if self.unread:
+            super().receive(self.unread)
+            self.unread = b""
+            self.host.post("on_client_backed_up", self.id, False)
+
+
+def unsent_at(host):
+    unsent = Unsent()
+    unsent.clients = {id: len(each.unread) for id, each in host.clients.items() if getattr(each, "unread", b"")}
+    unsent.stalled = {id for id in unsent.clients if getattr(host.clients[id], "is_stalled", False)}
+    return unsent
+
+
+@pytest.fixture
+def cluster():
+    cluster = led_by("A", client_memory_bytes_max=LIMIT, output_bytes_max=LIMIT // 2, request_bytes_max=LIMIT // 2)
+    for host in cluster.hosts.values():
+        host.up.sessions.memory.get_unsent = lambda host=host: unsent_at(host)
+    cluster.run(MEASURED_MS)
+    cluster.client("A").ask([b"SET", b"large", VALUE])
+    return cluster
+
+
+def info(cluster, at, field):
+    cluster.run(MEASURED_MS)
+    return int(cluster.client(at).ask("INFO").decode().partition(f"\n{field}:")[2].split()[0])
+
+
+def names(count, size=10):
+    return [b"%0*d" % (size, number) for number in range(count)]
+
+
+def hold(cluster, at, size):
+    """Return a client that has about `size` bytes queued in a transaction."""
+    client = cluster.client(at).send("MULTI", [b"SET", b"held", bytes(size)])
+    cluster.run(MEASURED_MS)
+    return client
+
+
+def step_slowly(cluster, ms, is_done):
+    """Let each round of turns take `ms`, and yield after it."""
+    for _ in range(10_000):
+        if is_done():
+            return
+        cluster.now_ms += ms
+        for host in cluster.hosts.values():
+            host.turn()
+        cluster._step()
+        yield
+    raise AssertionError("the work does not end")
+
+
+HOLDINGS = {
+    "an incomplete request": _encode([b"SET", b"k", bytes(2 * MIB)])[:MIB] + bytes(100),
+    "short arguments": _encode([b"MGET", *names(25_000, 5)])[:-3],
+    "a transaction": _encode("MULTI") + _encode([b"SET", b"k", VALUE]) * 6,
+    "commands behind a blocking one": _encode("BLPOP none 0") + _encode("GET k") * 6000,
+    "the keys of a blocking command": _encode([b"BLPOP", *names(2000), b"0"]),
+    "subscriptions": _encode([b"SUBSCRIBE", *names(1000, 1000)]),
+    "scripts": b"".join(_encode([b"EVAL", b"return %d --%b" % (n, VALUE), b"0"]) for n in range(6)),
+    "unread replies": _encode([b"MGET", *[b"large"] * 6]),
+}
+
+
+@anywhere
+@pytest.mark.parametrize("what", HOLDINGS)
+def test_what_a_client_holds_is_counted_until_it_leaves(cluster, at, what):
+    client = (DeafClient if what == "unread replies" else Client)(cluster.hosts[at])
+    client.send_bytes(HOLDINGS[what])
+    assert MIB < info(cluster, at, "client_memory_bytes") < 3 * MIB
+    fields = dict(each.split(b"=") for each in cluster.client(at).ask(f"CLIENT LIST ID {client.id}").split())
+    assert int(fields[b"tot-mem"]) > MIB
+    assert (int(fields[b"omem"]) > MIB) == (what == "unread replies")
+    client.close()
+    assert info(cluster, at, "client_memory_bytes") < KIB
+
+
+@anywhere
+def test_the_largest_holder_is_disconnected_and_the_others_finish(cluster, at):
+    clients = [hold(cluster, at, size) for size in (2_000_000, 3_000_000, 2_000_000, 2_000_000)]
+    assert [client.is_closed for client in clients] == [False, True, False, False]
+    (fields,) = [fields for _, event, fields in cluster.hosts[at].log_events if event == EVICTED]
+    assert (fields["client"], fields["limit"]) == (clients[1].id, "client_memory_bytes_max")
+    assert info(cluster, at, "evicted_clients") == 1
+    assert clients[3].take() == [b"OK", b"QUEUED"]
+    assert clients[3].ask("EXEC") == [b"OK"]
+
+
+def test_a_client_that_has_stopped_reading_is_disconnected_before_a_larger_one(cluster):
+    stalled = DeafClient(cluster.hosts["A"]).send([b"MGET", *[b"large"] * 10])
+    stalled.is_stalled = True
+    others = [hold(cluster, "A", 3_500_000) for _ in range(2)]
+    assert [client.is_closed for client in (stalled, *others)] == [True, False, False]
+
+
+def test_a_job_returns_if_its_client_is_disconnected_for_memory(cluster):
+    """The node measures the unsent reply before it has heard that the client is backed up."""
+    cluster.client("A").ask([b"RPUSH", b"queue:q", bytes(3_500_000)])
+    cluster.run(10_000)
+    for _ in range(3):
+        hold(cluster, "B", 1_800_000)
+    worker = DeafClient(cluster.hosts["B"]).send("BLPOP queue:q 0")
+    cluster.run(100)
+    assert worker.is_closed
+    assert cluster.client("A").ask("LLEN queue:q") == 0
+    cluster.run(11_000)
+    assert cluster.client("A").ask("LLEN queue:q") == 1
+
+
+@anywhere
+def test_uploads_that_do_not_fit_together_take_turns(cluster, at):
+    data = _encode([b"SET", b"k", bytes(MIB)])
+    sent = {cluster.client(at): 0 for _ in range(16)}
+    for _ in step_slowly(cluster, 1, lambda: all(client.replies or client.is_closed for client in sent)):
+        for client, start in sent.items():
+            if start < len(data) and client.id not in client.host._held:
+                sent[client] += 32 * KIB
+                client.send_bytes(data[start : sent[client]])
+    assert [client.take() for client in sent] == [[b"OK"]] * 16
+
+
+@anywhere
+def test_large_reads_wait_for_memory_while_small_ones_go_ahead(cluster, at):
+    readers = []
+    for _ in range(60):
+        readers.append(DeafClient(cluster.hosts[at]).send("GET large"))
+        cluster.settle()
+    assert 20 < sum(bool(reader.unread) for reader in readers) < 32
+    assert cluster.client(at).ask("STRLEN large") == len(VALUE)
+    for _ in range(4):  # This takes longer than the request timeout.
+        cluster.run(PATIENCE_MS - 500)
+        for reader in readers:
+            reader.read()
+    assert all(reader.take() == [VALUE] and not reader.is_closed for reader in readers)
+
+
+@anywhere
+def test_idle_holders_give_way_to_a_read_that_has_waited(cluster, at):
+    holders = [hold(cluster, at, size) for size in (3_000_000, 3_500_000)]
+    reader = cluster.client(at).send("GET large")
+    cluster.run(PATIENCE_MS - 100)
+    assert not reader.replies
+    cluster.run(200)
+    assert reader.take() == [VALUE]
+    assert [holder.is_closed for holder in holders] == [False, True]
+
+
+@anywhere
+def test_long_reads_of_one_kind_run_one_at_a_time_and_do_not_time_out_meanwhile(cluster, at):
+    members = names(2000)
+    cluster.client("A").ask([b"SADD", b"set", *members])
+    cluster.client(at).ask("CONFIG SET request_timeout_ms 500")
+    readers = [cluster.client(at).send("SMEMBERS set", "SCARD set") for _ in range(60)]
+    other, began_ms = cluster.client(at).send("KEYS s*"), cluster.now_ms
+    for _ in step_slowly(cluster, 20, lambda: all(len(reader.replies) == 2 for reader in readers)):
+        assert len(cluster[at].applier.keyspace.db.snapshots) <= 2
+        assert other.replies == [[b"set"]] or not readers[10].replies
+    assert cluster.now_ms - began_ms > 500
+    assert all(reader.take() == [members, 2000] for reader in readers)
+
+
+@pytest.mark.parametrize("read", ["SMEMBERS set", "SUNION set set", "SRANDMEMBER set 20000", "RANGE - +", "KEYS *"])
+def test_a_long_read_does_not_copy_a_value_that_it_cannot_return(cluster, read):
+    client, db = cluster.client("A"), cluster["A"].applier.keyspace.db
+    client.ask([b"SADD", b"set", *names(30_000)] if "set" in read else [b"MSET", *names(60_000)])
+    client.ask("HSET hash field old")
+    client.send(read)
+    while not db.snapshots:
+        assert cluster._step()
+    (saved,) = db.snapshots
+    db.save(b"hash")
+    assert all(value is db.get(key) for key, (value, _) in saved.keys.items())
+
+
+@anywhere
+def test_a_client_may_write_a_whole_pipeline_before_it_reads(cluster, at):
+    client = DeafClient(cluster.hosts[at])
+    for _ in range(30):
+        client.send(*[[b"INCR", b"k" * 500]] * 100)
+        cluster.run(200)
+        assert client.id not in client.host._held
+    client.host.hear("on_client_eof", client.id)
+    while client.unread:
+        client.read()
+        cluster.run(10)
+    assert client.take() == list(range(1, 3001))
+    assert client.is_closed
+
+
+@anywhere
+def test_a_pipeline_does_not_time_out_while_its_commands_succeed(cluster, at):
+    cluster.slow_disk(50, "A", "B", "C")
+    client = cluster.client(at).send(*["MULTI", "INCR n", "EXEC"] * 150)
+    cluster.run(5000)
+    assert len(client.replies) < 450
+    cluster.run(10_000)
+    assert client.take()[2::3] == [[n] for n in range(1, 151)]
+
+
+def test_the_leader_stops_building_replies_that_it_cannot_send(cluster):
+    cluster.hold("A")
+    clients = []
+    for _ in range(60):
+        clients.append(cluster.client("A").send("MULTI", "GET large", "EXEC"))
+        cluster.settle()
+    assert sum(each.pending_bytes for each in cluster["A"].sessions.all()) < LIMIT // 2
+    assert cluster.client("A").ask("PING") == b"PONG"
+    cluster.heal()
+    cluster.run(500)
+    assert all(client.take()[2] == [VALUE] for client in clients)
+
+
+def test_requests_wait_for_a_member_that_does_not_take_its_replies():
+    cluster, unsent = led_by("A"), Unsent()
+    cluster["A"].sessions.memory.get_unsent = lambda: unsent
+    unsent.members["B"] = LINK_BYTES_MAX + 1
+    cluster.run(MEASURED_MS)
+    client = cluster.client("B").send("INCR n")
+    assert cluster.client("C").ask("INCR n") == 1
+    assert not client.replies
+    unsent.members.clear()
+    cluster.run(200)
+    assert client.take() == [2]
+
+
+def test_a_follower_forwards_only_a_window_of_large_requests(cluster, monkeypatch):
+    monkeypatch.setattr(sender, "WINDOW_BYTES", 2 * len(VALUE))
+    cluster.hold("B>A")
+    clients = [cluster.client("B").send([b"SET", b"k", VALUE]) for _ in range(6)]
+    clients.append(cluster.client("B").send("SET short 1"))
+    cluster.settle()
+    forwards = cluster.messages("B>A", sender.Forward)
+    assert sorted(request[5][0][1] for each in forwards for request in each.requests) == [b"k", b"k", b"short"]
+    cluster.heal()
+    assert [client.take() for client in clients] == [[b"OK"]] * 7
+
+
+def test_the_budget_always_has_room_for_the_largest_reply():
+    cluster = led_by("A")
+    client = cluster.client("A")
+    assert "at least twice output_bytes_max" in client.ask("CONFIG SET client_memory_bytes_max 100mb")
+    assert client.ask("CONFIG SET output_bytes_max 1gb unread_replies_bytes_max 1mb") == b"OK"
+    assert info(cluster, "A", "client_memory_bytes_max") == 2048 * MIB
