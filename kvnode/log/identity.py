@@ -1,13 +1,13 @@
 """The `identity` file, which holds the node metadata: the owner of the data directory and its voting status.
 
-    ["kvnode identity", 1, cluster id, node id, [member ids, sorted], may vote, set aside, origin]
+    ["kvnode identity", 1, cluster id, node id, [member ids, sorted], may vote, set aside, origin, cluster identity]
 
 The file is always replaced atomically. It is the last file created in a new directory, so its presence shows that the
 directory is complete, and no data is written before it exists.
 
 `may vote` starts as false and is set when the node is admitted as a voter. A node that may have lost data clears it
 again and stores the reason in `set aside` until a leader has brought it up to date. Files written by older releases end
-after `may vote` or `set aside`.
+after `may vote`, `set aside` or `origin`.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ class Identity:
     - `may_vote`: whether the node is a voter (node/voter_admission.py).
     - `set_aside`: one sentence that explains why the node was demoted to a non-voter, or "" if it was not.
     - `origin`: the state that the cluster started from (node/compatibility.py), or "" if none is recorded.
+    - `cluster_identity`: the cluster's random identity (node/compatibility.py), or "" if the node has not learned one.
     """
 
     cluster_id: str
@@ -44,6 +45,7 @@ class Identity:
     may_vote: bool
     set_aside: str = ""
     origin: str = ""
+    cluster_identity: str = ""
 
 
 def restored_origin(end: RecordEnd, digest: str) -> str:
@@ -58,6 +60,8 @@ def cluster_id(members: Iterable[str], name: str = "") -> str:
 
 def encode_identity(identity: Identity) -> bytes:
     fields = [identity.cluster_id, identity.node_id, list(identity.members), identity.may_vote, identity.set_aside]
+    if identity.cluster_identity:
+        return encode_metadata(KIND, [*fields, identity.origin, identity.cluster_identity])
     return encode_metadata(KIND, [*fields, identity.origin] if identity.origin else fields)
 
 
@@ -65,10 +69,10 @@ def decode_identity(data: bytes) -> Identity:
     """Decode the contents of the `identity` file. Raises BadRecord."""
     fields = decode_metadata(data, KIND, (str, str, list, bool))
     cluster, node, members, may_vote = fields[:4]
-    set_aside, origin = [*fields, "", ""][4:6]
-    if not all(type(text) is str for text in (*members, set_aside, origin)):
+    set_aside, origin, cluster_identity = [*fields, "", "", ""][4:7]
+    if not all(type(text) is str for text in (*members, set_aside, origin, cluster_identity)):
         raise BadRecord("a node metadata field is not a string")
-    return Identity(cluster, node, tuple(members), may_vote, set_aside, origin)
+    return Identity(cluster, node, tuple(members), may_vote, set_aside, origin, cluster_identity)
 
 
 def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:

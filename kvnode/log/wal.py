@@ -273,7 +273,7 @@ class WriteAheadLog(StoredLog):
             self.hard_state = hard_state
 
     def save_identity(self, identity: Identity) -> None:
-        """Persist the voting status and the origin. The other fields of the node metadata never change."""
+        """Persist the node metadata. Its cluster id, node id and members never change."""
         identities.refuse_foreign(self.directory, self.identity, identity)
         with self.operations("save the node metadata"):
             replace_durably(self.files, self.directory / identities.NAME, encode_identity(identity))

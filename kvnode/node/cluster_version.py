@@ -3,6 +3,8 @@
 The version is part of the replicated state and only grows. A log entry raises it when the entry commits. Version 1
 is also implied by any entry that needs it, so a command does not have to wait for the leader to raise it.
 
+From version 3 on, the leader also logs a cluster identity (compatibility.py) if there is none.
+
 Safety: the version rises only while every member is connected and advertises it. A member that is down may have been
 stopped for a rollback, whatever it advertised before.
 """
@@ -33,7 +35,9 @@ def _entry(version: int) -> Entry:
 
 
 class ClusterVersion:
-    def __init__(self, config: Config, turn: Turn, peers: Peers, applier: Applier) -> None:
+    def __init__(self, config: Config, turn: Turn, peers: Peers, applier: Applier, random_identity: str) -> None:
+        self._random_identity = random_identity
+        self._identity_due_ms = turn.now_ms
         self._config = config
         self._turn = turn
         self._peers = peers
@@ -81,7 +85,17 @@ class ClusterVersion:
         It has no data to roll back, so a member that has disconnected since its handshake still counts."""
         allowed = [self._peers.links.levels.get(peer, 0) for peer in self._raft.peers]
         version = 0 if self._raft.index.last_seq else min([self._config.cluster_version_max, *allowed])
+        if version == versions.IDENTITIES or self._lacks_identity():
+            return self._identity_entry()  # It implies its version.
         return _entry(version) if version else ("NOOP",)
+
+    def _lacks_identity(self) -> bool:
+        return self._keyspace.level >= versions.IDENTITIES and not self._keyspace.identity
+
+    def _identity_entry(self) -> Entry:
+        """A node whose log has lost the entry may still know the identity, and so may its peers."""
+        self._identity_due_ms = self._turn.now_ms + RAISE_DELAY_MS
+        return ("IDENTITY", (self._peers.links.compatibility.identity or self._random_identity).encode())
 
     def maybe_log(self, propose: Callable[[Entry], None]) -> None:
         """Report a new version and, on the leader, propose the next one when it is due. Call this periodically."""
@@ -90,9 +104,11 @@ class ClusterVersion:
             self._turn.log_event("info", "cluster version raised", {"previous": self._reported, "version": version})
             self._reported = version
             self._warn_if_not_held()  # The entry may have been logged before this node restarted.
+        can_propose = leader is not None and leader.has_committed and not leader.is_transferring
+        if can_propose and self._lacks_identity() and now_ms >= self._identity_due_ms:
+            propose(self._identity_entry())
         if version >= versions.SUPPORTED:
             return
-        can_propose = leader is not None and leader.has_committed and not leader.is_transferring
         target = min(self._advertised().values()) if can_propose else 0
         if target != self._target:
             self._target, self._target_since_ms = target, now_ms

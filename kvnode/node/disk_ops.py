@@ -70,9 +70,10 @@ class SaveHardState:
 @dataclass(frozen=True, slots=True)
 class SaveOrigin:
     origin: str
+    cluster_identity: str
 
     def perform(self, log: WriteAheadLog) -> Event:
-        log.save_identity(replace(log.identity, origin=self.origin))
+        log.save_identity(replace(log.identity, origin=self.origin, cluster_identity=self.cluster_identity))
         return "on_origin_saved", ()
 
 

@@ -5,14 +5,19 @@ connections that it dialed and receives on those that it accepted. On the record
 requests and receives the replies on the same connection.
 
     dialing side    ["kvnode peer", version, cluster id, sender id, receiver id, channel, [member ids], cluster name,
-                     highest allowed cluster version, wall clock, highest supported cluster version, origin, run id]
-    accepting side  ["welcome", version, highest supported cluster version, origin, run id]
+                     highest allowed cluster version, wall clock, highest supported cluster version, origin, run id,
+                     cluster identity]
+    accepting side  ["welcome", version, highest supported cluster version, origin, run id, cluster identity]
                     or ["refused", reason] and close
 
-Both sides check the last three fields (compatibility.py). A welcome has them only if the dialing side sent a version.
+Both sides check the last four fields (compatibility.py). A welcome has them only if the dialing side sent a version.
 
 Safety: a member is the process that answers at its address. Another process with the same id, such as a replaced
 machine that has come back, has another run id. It is refused, so that its messages are not taken for the member's.
+
+Safety: unless both sides have the same cluster identity, a control or data connection is welcomed only once this node
+has reached the same process at the member's address. Otherwise a node of another cluster could stand in for a member
+that is down. The records channel carries no terms and never waits, so two members cannot wait for each other.
 
 Safety: on a TLS connection, the certificate must name the member at the other end, in both directions. The runtime has
 verified the certificate and passes its URIs, or None for a plain connection that the TLS mode allows.
@@ -46,6 +51,8 @@ from kvnode.node.compatibility import Compatibility, PeerInfo
 from kvnode.node.turn import Turn
 
 HANDSHAKE_TIMEOUT_MS: Final = 5000.0
+CONFIRMATION_TIMEOUT_MS: Final = 3000.0
+"""How long a handshake waits for this node to reach its sender. The refusal must arrive before the sender gives up."""
 REPEAT_MS: Final = 5000.0
 HANDSHAKE_CONFIG_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
 DIFFERENCE_REPEAT_MS: Final = 3_600_000.0
@@ -56,6 +63,9 @@ LINES_MAX: Final = 50
 """Limit on distinct server log lines per REPEAT_MS. Any further lines are combined into one."""
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
 """Peers compare this text, including those that run older releases. Do not change it."""
+ANOTHER_IDENTITY: Final = "another cluster with the same name and member ids: the cluster identity differs"
+"""Peers compare this text too."""
+UNCONFIRMED: Final = "the sender does not answer at the member's address, so it may belong to another cluster"
 DUPLICATE_ID: Final = "another process with this member id answers at the member's address"
 TLS_REQUIRED: Final = "this peer port requires TLS with a member or backup certificate"
 WRONG_PORT: Final = b"-ERR this is a kvnode peer port; use the node's client port\r\n"
@@ -78,7 +88,8 @@ class Link:
         self.was_heard = False  # whether data has arrived since the last sweep, which updates `heard_ms`
         self.is_reply_pending = False  # whether a request on this link is waiting for its reply
         self.info = PeerInfo()
-        self.sent_origin = ""
+        self.sent_origin = self.sent_identity = ""
+        self.hello: list[Any] = []  # a handshake that waits until this node has reached its sender
         self.held: list[wire.PeerMessage] = []  # messages to send once the handshake is complete
         self.frames = Frames(wire.HELLO_BYTES_MAX)
 
@@ -141,6 +152,7 @@ class Links:
         self._links: dict[int, Link] = {}
         self._lines: dict[tuple[str, str, str], _Line] = {}
         self._refusals: dict[str, dict[str, str]] = {peer: {} for peer in self._peers}  # member -> channel -> reason
+        self._refused_ms: dict[str, float] = {}
 
     def send(self, link: Link, message: Message) -> None:
         self._turn.outputs.link_writes.append((link.id, wire.encode(message)))
@@ -166,20 +178,28 @@ class Links:
         """Whether the peer has refused this node because their cluster ids differ."""
         return ANOTHER_CLUSTER in self._refusals[peer].values()
 
-    def adopt_origin(self, origin: str) -> None:
-        """Disconnect the members that have another origin, and announce this one to the rest."""
-        self.compatibility.origin = origin
+    def is_mistrusted_by(self, peer: str) -> bool:
+        """Whether the peer has just refused this node because it does not find it at this member's address."""
+        is_recent = self._turn.now_ms - self._refused_ms.get(peer, -inf) < HANDSHAKE_TIMEOUT_MS
+        return is_recent and self._refusals[peer].get(wire.CONTROL) in (DUPLICATE_ID, UNCONFIRMED)
+
+    def adopt(self, origin: str, identity: str) -> None:
+        """Disconnect the members that have another origin or cluster identity, and announce these to the rest."""
+        self.compatibility.origin, self.compatibility.identity = origin, identity
         for link in [*self.accepted.values(), *self.dialed.values()]:
-            if link.info.origin:
+            if link.info.origin or link.info.identity:
                 self._close_if_incompatible(link)
         for link in self.dialed.values():
-            self._announce_origin(link)
+            self._announce(link)
 
-    def _announce_origin(self, link: Link) -> None:
+    def _announce(self, link: Link) -> None:
         """Safety: on every link the origin comes before anything that this node sends as a leader."""
         if link.sent_origin != self.compatibility.origin and link.info.supported >= versions.ORIGINS:
             link.sent_origin = self.compatibility.origin
             self.send(link, wire.OriginAdopted(link.sent_origin))
+        if link.sent_identity != self.compatibility.identity and link.info.supported >= versions.IDENTITIES:
+            link.sent_identity = self.compatibility.identity
+            self.send(link, wire.IdentityAdopted(link.sent_identity))
 
     def _close_if_incompatible(self, link: Link) -> None:
         reason = self.compatibility.check(link.peer, link.info)
@@ -199,6 +219,7 @@ class Links:
         who = self._cluster_id, self._node_id, peer, channel
         hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._level, int(self._turn.wall_ms)]
         self._links[link_id].sent_origin = self.compatibility.origin
+        self._links[link_id].sent_identity = self.compatibility.identity
         self._turn.outputs.link_writes.append((link_id, frame([*hello, *self.compatibility.fields()])))
 
     def on_accepted(self, link_id: int, address: str, uris: tuple[str, ...] | None = None) -> None:
@@ -240,7 +261,9 @@ class Links:
         for link in list(self._links.values()):
             if link.was_heard:
                 link.heard_ms, link.was_heard = now_ms, False
-            if not link.is_open and now_ms - link.since_ms > HANDSHAKE_TIMEOUT_MS:
+            if link.hello and now_ms - link.since_ms > CONFIRMATION_TIMEOUT_MS:
+                self._refuse(link, UNCONFIRMED)
+            elif not link.is_open and now_ms - link.since_ms > HANDSHAKE_TIMEOUT_MS:
                 self.close(link, "handshake timed out")
         for name, line in list(self._lines.items()):
             if now_ms - line.told_ms < REPEAT_MS:
@@ -289,7 +312,11 @@ class Links:
             self.on_large_frame()
         message = wire.decode(body)
         if type(message) is wire.OriginAdopted and link.peer in self._peers:
-            link.info = PeerInfo.parse([link.info.supported, message.origin, link.info.run_id])
+            link.info = PeerInfo.parse([link.info.supported, message.origin, link.info.run_id, link.info.identity])
+            self._close_if_incompatible(link)
+            return
+        if type(message) is wire.IdentityAdopted and link.peer in self._peers:
+            link.info = PeerInfo.parse([link.info.supported, link.info.origin, link.info.run_id, message.identity])
             self._close_if_incompatible(link)
             return
         if wire.channel_of(message) != link.channel or isinstance(message, wire.ANSWERS) != link.is_dialed:
@@ -304,6 +331,8 @@ class Links:
         if link.is_dialed:
             self._on_answer(link, hello)
             return
+        if link.hello:
+            raise FrameError("unexpected message before the handshake is complete")
         reason = self._why_refuse(hello, link.uris)
         if reason is not None:
             self._turn.outputs.link_writes.append((link.id, frame(["refused", reason])))
@@ -316,15 +345,8 @@ class Links:
         link.peer, link.channel = hello[3] or f"tool {link.id}", hello[5]
         if hello[3] != "" and hello[4] != "":
             link.info = PeerInfo.parse(hello[10:])
-            is_duplicate = any(each.is_dialed for each in self._links_of_other_processes(link))
-            conflict = DUPLICATE_ID if is_duplicate else self.compatibility.check(link.peer, link.info)
-            if conflict:
-                self._turn.outputs.link_writes.append((link.id, frame(["refused", conflict])))
-                self.close(link, conflict, "warning" if is_duplicate else "debug")
+            if not self._check_member(link, hello):
                 return
-            self.levels[link.peer] = hello[8] if len(hello) > 8 and type(hello[8]) is int else 0
-            if len(hello) > 9 and type(hello[9]) is int and 0 <= hello[9] < 2**wire.TERM_BITS:
-                self._clocks.on_told(link.peer, hello[9])
         older = self.accepted.get((link.peer, link.channel))
         if older is not None:
             self.close(older, "replaced by a newer connection", "debug")
@@ -332,6 +354,36 @@ class Links:
         fields = self.compatibility.fields() if link.info.supported >= versions.ORIGINS else []
         self._turn.outputs.link_writes.append((link.id, frame(["welcome", wire.VERSION, *fields])))
         self._open(link)
+
+    def _check_member(self, link: Link, hello: list[Any]) -> bool:
+        """Return whether to welcome a member's handshake now. If not, it has been refused or waits in `link.hello`."""
+        if self.compatibility.has_other_identity(link.info):
+            self._refuse(link, ANOTHER_IDENTITY)  # This says nothing about the member whose id the sender has.
+        elif any(each.is_dialed for each in self._links_of_other_processes(link)):
+            self._refuse(link, DUPLICATE_ID)
+        elif conflict := self.compatibility.check(link.peer, link.info):
+            self._refuse(link, conflict, "debug")
+        elif self._is_confirmed(link):
+            self.levels[link.peer] = hello[8] if len(hello) > 8 and type(hello[8]) is int else 0
+            if len(hello) > 9 and type(hello[9]) is int and 0 <= hello[9] < 2**wire.TERM_BITS:
+                self._clocks.on_told(link.peer, hello[9])
+            return True
+        elif link.channel == wire.RECORDS:
+            return True
+        else:
+            link.hello = hello
+        return False
+
+    def _is_confirmed(self, link: Link) -> bool:
+        """Whether the sender is known to belong to this cluster. Releases before 0.3.0 send no run id to check."""
+        info = link.info
+        if not info.run_id or (info.identity and info.identity == self.compatibility.identity):
+            return True
+        return any(each.peer == link.peer and each.info.run_id == info.run_id for each in self.dialed.values())
+
+    def _refuse(self, link: Link, reason: str, level: str = "warning") -> None:
+        self._turn.outputs.link_writes.append((link.id, frame(["refused", reason])))
+        self.close(link, reason, level)
 
     def _close_foreign_link(self, link: Link, hello: list[Any]) -> None:
         """Close a link from another cluster or from a misconfigured member, and log the mismatch."""
@@ -383,12 +435,15 @@ class Links:
     def _on_answer(self, link: Link, answer: list[Any]) -> None:
         if answer[:1] != ["welcome"]:
             reason = str(answer[1]) if len(answer) > 1 else "refused"
-            if reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
+            if reason == ANOTHER_IDENTITY:
+                self.compatibility.report(link.peer, self.compatibility.describe_stranger(link.peer))
+            elif reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
                 ours = f": this node has {_describe_config(self._members, self._cluster_name)}"
                 self._log_rate_limited(
                     "warning", "refused by member", link, f"{reason:.500}", ours if reason == ANOTHER_CLUSTER else ""
                 )
             self._refusals[link.peer][link.channel] = reason
+            self._refused_ms[link.peer] = self._turn.now_ms
             self._turn.outputs.link_closes.append(link.id)
             del self._links[link.id]
             return
@@ -400,9 +455,12 @@ class Links:
             return
         for other in self._links_of_other_processes(link):
             self.close(other, DUPLICATE_ID)
-        self._announce_origin(link)
+        self._announce(link)
         self.dialed[link.peer, link.channel] = link
         self._open(link)
+        for waiting in [each for each in self._links.values() if each.hello and each.peer == link.peer]:
+            hello, waiting.hello = waiting.hello, []
+            self._shake_hands(waiting, hello)
 
     def _links_of_other_processes(self, link: Link) -> list[Link]:
         """Return the open links whose other end has the same member id as this link's, but is another process."""

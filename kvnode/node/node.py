@@ -106,7 +106,10 @@ class Node:
         self.sessions = Sessions(config, access, turn, raft, applier, self.disk, CommandStats(clock))
         self.clients = Clients(config, self.sessions)
         clocks = Clocks(turn)
-        compatibility = Compatibility(turn, config.id, recovered.identity.origin, lambda: applier.keyspace.level)
+        origin, identity = recovered.identity.origin, recovered.identity.cluster_identity
+        self.compatibility = compatibility = Compatibility(
+            turn, config.id, origin, identity, lambda: applier.keyspace.level
+        )
         self.peers = Peers(
             config, cluster_id, compatibility, turn, raft, self.tail, clocks, self._on_message, self._on_link_lost
         )
@@ -138,7 +141,9 @@ class Node:
         )
         self.reporter = Reporter(self.peers, self.status)
         self.late_applier = DeferredApplier(turn, raft, applier)
-        self.cluster_version = ClusterVersion(config, turn, self.peers, applier)
+        self.cluster_version = ClusterVersion(
+            config, turn, self.peers, applier, f"{admission_nonce:016x}{first_comparison:016x}"
+        )
         self.services = services = Services(
             self.sessions, self.peers, self.time, self.status, self.late_applier, first_request
         )
@@ -153,6 +158,7 @@ class Node:
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
         self._notified_commit_seq = raft.commit_seq  # the commit seq last reported to `batches`
+        self._logged_identity = ""  # the applied cluster identity last reported to `admission`
         self._sweep_due_ms = now_ms
         self._progress_at_sweep = (0, 0)
         links = self.peers.links
@@ -332,6 +338,9 @@ class Node:
             self.batches.on_commit()
         if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
             self.late_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
+        if self._logged_identity is not self.applier.keyspace.identity:
+            self._logged_identity = self.applier.keyspace.identity
+            self.admission.adopt_identity(self._logged_identity)
         if self.services.sender.can_settle:
             self.services.sender.settle()
         self.leader_service.maybe_resume()
@@ -379,6 +388,9 @@ class Node:
         else:
             if not self.admission.is_done and isinstance(message, (m.Append, m.Heartbeat)):
                 self.admission.adopt_origin(link.info.origin)
+            if not self.compatibility.identity and isinstance(message, (m.Append, m.Heartbeat, wire.Behind)):
+                # Safety: without the identity, this node could fetch a checkpoint from a node of another cluster.
+                self.admission.adopt_identity(link.info.identity)
             self.on_peer_message(link.peer, message)
 
     def on_peer_message(self, peer: str, message: wire.PeerMessage) -> None:

@@ -175,6 +175,7 @@ class NodeStatus:
         yield "cluster_version", self._applier.keyspace.level
         yield "cluster_version_max", self.config.cluster_version_max
         yield "cluster_version_supported", versions.SUPPORTED
+        yield "cluster_identity", self._peers.links.compatibility.identity
         yield "origin", self._peers.links.compatibility.origin
         yield "incompatible_members", self._conflicts()
         yield "cluster_time_ms", self._time.now_ms
@@ -369,6 +370,11 @@ class NodeStatus:
             return ""
         if conflicts := self._conflicts():
             return conflicts
+        if refusing := ", ".join(peer for peer in raft.peers if self._peers.links.is_mistrusted_by(peer)):
+            return (
+                f"{raft.id} is refused by {refusing}, which cannot find it at the address listed there for {raft.id}: "
+                "check the network, and that no member list has an outdated address or a node of another cluster"
+            )
         away = self._unreachable_peers()
         if len(away) > len(raft.members) - raft.quorum:
             majority = f"a quorum is {raft.quorum} of {len(raft.members)}"

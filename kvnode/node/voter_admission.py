@@ -56,6 +56,7 @@ class VoterAdmission:
         self.should_persist = False
         self._turn = turn
         self._peers = peers
+        self._compatibility = peers.links.compatibility
         self._is_saving = False
         self._nonce = nonce
         # Whether this node lost its voter status because it may be missing data.
@@ -100,10 +101,17 @@ class VoterAdmission:
         """Take the origin of a new cluster or of the first leader, unless this member already has one.
 
         Safety: the disk saves it before the leader's records and the voter status, which are queued after it."""
-        links = self._peers.links
-        if origin and not links.compatibility.origin:
-            self._turn.outputs.disk.append(SaveOrigin(origin))
-            links.adopt_origin(origin)
+        if origin and not self._compatibility.origin:
+            self._adopt(origin, self._compatibility.identity)
+
+    def adopt_identity(self, identity: str) -> None:
+        """Take a committed cluster identity. It is saved because a node needs it even when its log is corrupt."""
+        if identity and identity != self._compatibility.identity:
+            self._adopt(self._compatibility.origin, identity)
+
+    def _adopt(self, origin: str, identity: str) -> None:
+        self._turn.outputs.disk.append(SaveOrigin(origin, identity))
+        self._peers.links.adopt(origin, identity)
 
     def _is_empty(self) -> bool:
         """Whether this node has never taken part in a cluster. An empty log does not prove that after data loss."""

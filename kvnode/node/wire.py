@@ -179,6 +179,13 @@ class OriginAdopted:
 
 
 @dataclass(frozen=True, slots=True)
+class IdentityAdopted:
+    """Like OriginAdopted, for the cluster identity. It is sent only to members that support cluster version 3."""
+
+    identity: str
+
+
+@dataclass(frozen=True, slots=True)
 class FetchCheckpoint:
     """Requests about `bytes_max` bytes of the checkpoint at `seq`, starting at `offset`.
 
@@ -248,6 +255,7 @@ PeerMessage = (
     | ForwardScripts
     | Fence
     | OriginAdopted
+    | IdentityAdopted
     | ComparingMessage
     | Behind
     | CheckpointWanted
@@ -316,6 +324,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     StatusReport,
     Busy,
     ReplyPart,
+    IdentityAdopted,
 )
 _APPEND: Final = 0
 _APPEND_FIELDS: Final = 7

@@ -209,7 +209,15 @@ async def _open_in_repair_mode(
     now_ms, origin = time.monotonic() * 1000, log.identity.origin
     INCIDENTS.found["log"] += len(log.holes)
     INCIDENTS.found["checkpoint"] += len(log.origin.findings)
-    machine = RepairMode(config, identity, tuple(log.holes), random=Random(), now_ms=now_ms, origin=origin)
+    machine = RepairMode(
+        config,
+        identity,
+        tuple(log.holes),
+        random=Random(),
+        now_ms=now_ms,
+        origin=origin,
+        cluster_identity=log.identity.cluster_identity,
+    )
     machine.present.incidents = INCIDENTS
     return machine, log
 

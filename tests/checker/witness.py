@@ -201,7 +201,7 @@ def changes_of(entry: Sequence[Any], read: Read) -> Changes:
             return {key: None}
         case ["APPEND", key, operand]:
             return {key: (read(key) or b"") + operand}
-        case ["NOOP" | "CHECKPOINT"] | ["LEVEL" | "VERSION" | "PERSIST", _] | ["EXPIREAT", _, _]:
+        case ["NOOP" | "CHECKPOINT"] | ["LEVEL" | "VERSION" | "IDENTITY" | "PERSIST", _] | ["EXPIREAT", _, _]:
             return {}
         case ["PUBLISH" | "SPUBLISH", _, _] | ["IN", _, _]:  # The string workloads use only database 0.
             return {}

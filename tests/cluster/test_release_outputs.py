@@ -137,8 +137,8 @@ def comparable(command, output):
     if command.startswith("kvclient info"):
         return dict.fromkeys(parse_info(output.encode()), "present")
     if command.startswith("kvnode inspect-log"):
-        # A leader's first entry is VERSION instead of NOOP if it raises the cluster version.
-        lines = [line for line in lines if not re.search(r"\b(NOOP|VERSION)\b", line)]
+        # A leader's first entry is VERSION or IDENTITY instead of NOOP if it raises the cluster version.
+        lines = [line for line in lines if not re.search(r"\b(NOOP|VERSION|IDENTITY)\b", line)]
         if command.endswith("--json"):
             return {"count": len(lines), **dict(flatten([json.loads(line) for line in lines]))}
         if "--segments" in command:

@@ -90,14 +90,14 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
     cluster.wait_until_equal()
 
 
-@pytest.mark.parametrize(("release", "text"), [("0.3.0", "needs cluster version 3"), ("0.2.0", "VERSION")])
-def test_an_older_release_does_not_start_at_the_current_version(make_cluster, release, text):
+@pytest.mark.parametrize("release", ["0.3.0", "0.2.0"])
+def test_an_older_release_does_not_start_at_the_current_version(make_cluster, release):
     cluster = started(make_cluster("A"))
     cluster.client("A").set("k", "v")
     cluster.stop("A")
     cluster.environments["A"] = release_environment(release)
     code, output = cluster.refused_start("A")
     assert code != 0
-    assert text in output
+    assert "IDENTITY" in output
     cluster.environments.clear()
     assert started(cluster).client("A").get("k") == b"v"

@@ -119,6 +119,7 @@ class Machine:
                 random=random,
                 now_ms=now_ms,
                 origin=self.log.identity.origin,
+                cluster_identity=self.log.identity.cluster_identity,
             )
         else:
             self.log = recovered.log
@@ -138,6 +139,7 @@ class Machine:
                 now_ms=now_ms,
                 wall_ms=wall_ms,
             )
+            self.machine.compatibility.run_id = f"{self.id} {self.life}"
         self.writing = LogWriter(self.log, self.post_all, lambda: self.now_ms / 1000)
         self.reading = LogReader(self.log, self.post_all)
         self.writing.begin()

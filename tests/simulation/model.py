@@ -18,7 +18,17 @@ Key = tuple[int, bytes]
 """The number of a database and a key in it."""
 Id = tuple[int, ...]
 FLUSHES = ("FLUSHALL", "FLUSHDB")
-WITHOUT_EFFECT = ("NOOP", "CHECKPOINT", "LEVEL", "VERSION", "EXPIREAT", "PERSIST", "SCRIPTLOAD", "SCRIPTFLUSH")
+WITHOUT_EFFECT = (
+    "NOOP",
+    "CHECKPOINT",
+    "LEVEL",
+    "VERSION",
+    "IDENTITY",
+    "EXPIREAT",
+    "PERSIST",
+    "SCRIPTLOAD",
+    "SCRIPTFLUSH",
+)
 
 
 class Message(NamedTuple):

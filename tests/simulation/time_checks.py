@@ -17,7 +17,7 @@ SETTLE_MS = 3000.0
 
 def check_timestamps(records: list[Record]) -> None:
     for before, record in pairwise(records):
-        if any(entry[0] == "VERSION" and entry[1] >= 2 for entry in before.entries):
+        if any(entry[0] == "IDENTITY" or (entry[0] == "VERSION" and entry[1] >= 2) for entry in before.entries):
             return
         if record.time_ms < before.time_ms:
             raise Violation(f"S12 time decreases by {before.time_ms - record.time_ms} ms below version 2 at {record!r}")

@@ -202,7 +202,7 @@ def test_stale_reads_and_lost_writes_that_are_planted_into_a_real_history_are_fo
     told = [
         place
         for place, (_, entry) in enumerate(entries)
-        if entry[0] not in ("NOOP", "VERSION") and entry[-1] not in untold
+        if entry[0] not in ("NOOP", "IDENTITY") and entry[-1] not in untold
     ]
     for seed in range(20):
         lost = Random(seed).choice(told)

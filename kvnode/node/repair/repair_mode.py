@@ -97,6 +97,7 @@ class RepairMode:
         random: Random,
         now_ms: float,
         origin: str = "",
+        cluster_identity: str = "",
     ) -> None:
         self.present = turn = Turn(now_ms)
         self._holes = holes
@@ -114,7 +115,7 @@ class RepairMode:
         self._given_by: set[str] = set()
         self._entries = self._bytes = 0
         clocks = Clocks(turn)
-        compatibility = Compatibility(turn, config.id, origin, lambda: 0)  # The cluster version is not known yet.
+        compatibility = Compatibility(turn, config.id, origin, cluster_identity, lambda: 0)  # The version is unknown.
         self._links = Links(
             turn, clocks, self._link_opened, self._take_message, self._link_lost, config, cluster_id, compatibility
         )

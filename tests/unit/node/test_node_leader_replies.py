@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from signal import ITIMER_VIRTUAL, SIGVTALRM, setitimer, signal
+from unittest.mock import ANY
 
 import pytest
 
 from kvnode.node.service.batches import LINGER_MS
 from kvnode.raft import messages as m
-from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Cluster, led_by
 
 
@@ -116,7 +116,7 @@ def test_a_failed_update_is_not_logged_and_waits_for_the_deletion_that_it_saw() 
     cluster.start_disk("B", "C")
     cluster.settle()
     assert other.take() == ["-ERR no such key"]
-    assert cluster.log("A") == [("VERSION", SUPPORTED), ("SET", b"k", b"1"), ("DEL", b"k")]
+    assert cluster.log("A") == [("IDENTITY", ANY), ("SET", b"k", b"1"), ("DEL", b"k")]
 
 
 def test_a_read_is_answered_by_a_round_that_was_sent_after_it() -> None:

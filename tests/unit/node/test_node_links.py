@@ -88,7 +88,7 @@ def test_who_dials_names_its_members_where_they_are_few(host: Host) -> None:
     host.post("on_dialed", 1000, "B", DATA, "B:1")
     host.turn()
     (written,) = (data for link, data in host.outputs.link_writes if link == 1000)
-    told = ["A", "B", "C"], "", SUPPORTED, int(host.wall_ms), SUPPORTED, ""
+    told = ["A", "B", "C"], "", SUPPORTED, int(host.wall_ms), SUPPORTED, "", host.up.compatibility.run_id
     assert unpack(Frames(1000).feed(written)[0]) == [*hello(sender="A", receiver="B"), *told]
 
 

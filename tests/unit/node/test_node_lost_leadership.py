@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode.versions import SUPPORTED
 from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -55,7 +55,7 @@ def test_what_was_cut_stays_pending_until_the_newer_term_has_committed() -> None
     cluster.lose("A")
     cluster.release("A-B")
     cluster.run(150)
-    assert cluster.log("A") == [("VERSION", SUPPORTED), ("NOOP",)]
+    assert cluster.log("A") == [("IDENTITY", ANY), ("NOOP",)]
     cluster.run(100)
     assert len(cluster["B"].sessions.waiting) == 0  # nothing has been forwarded
     assert client.replies == []
@@ -160,7 +160,7 @@ def test_a_client_that_has_gone_takes_nothing_with_it_and_is_not_run_again() -> 
     cluster.lose("A")
     cluster.heal()
     cluster.run(200)
-    assert cluster.log("B") == [("VERSION", SUPPORTED), ("NOOP",)]
+    assert cluster.log("B") == [("IDENTITY", ANY), ("NOOP",)]
 
 
 # Pipelines. One client alone: whatever becomes of the leader, its replies are those of the commands run once, in order.

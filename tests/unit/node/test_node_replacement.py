@@ -62,7 +62,8 @@ def test_a_restarted_member_is_accepted_once_its_old_connections_have_closed(hos
     dial(host, 901, "control", "old")
     host.post("on_link_closed", 901)
     accept(host, 902, "new")
-    assert open_links(host) == {902}
+    dial(host, 903, "records", "new")
+    assert open_links(host) == {902, 903}
 
 
 @pytest.mark.parametrize("run_id", ["", None, 7, ["old"]])

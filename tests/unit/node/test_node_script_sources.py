@@ -157,7 +157,7 @@ def test_script_flush_removes_loaded_scripts_at_every_member_and_from_checkpoint
     for client in clients:
         assert pipeline(client, exists(CREDIT), evalsha(CREDIT)) == [[0], NOSCRIPT]
     cluster.run(500)
-    assert cluster["C"].checkpoints.newest.entries == 1  # the key "credit"
+    assert cluster["C"].checkpoints.newest.entries == 2  # the cluster identity and the key "credit"
 
 
 @both_versions

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import pytest
 
 from kvnode.node import applying
 from kvnode.store import evaluation
 from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.commands.transactions import ANSWERED, pack
-from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Client, led_by
 
 
@@ -123,7 +124,7 @@ def test_a_script_that_ran_over_its_time_has_done_nothing(at: str) -> None:
     script = b"redis.call('SET', KEYS[1], 'half') while true do end"
     assert client.ask([b"EVAL", script, b"1", b"k"]).startswith("-ERR script aborted: it ran for more than")
     assert client.ask("GET k") is None
-    assert cluster.log("A") == [("VERSION", SUPPORTED)]
+    assert cluster.log("A") == [("IDENTITY", ANY)]
 
 
 # MULTI to EXEC in one write, as pipelines of client libraries send it
