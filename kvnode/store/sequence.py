@@ -107,7 +107,7 @@ class Deque(Collection):
         """Replace `count` items from position `at` with the sequence `added`. Return the removed items."""
         if at < 0 or count < 0 or at + count > self.count:
             raise IndexError("the range is outside the list")
-        offset, added_count = self._seek(at), len(added)
+        offset, added_count = at if len(self._chunks) == 1 else self._seek(at), len(added)
         chunk = self._chunks[self._cursor]
         if chunk.owner is not self._owner:
             chunk = self._chunks[self._cursor] = _Chunk(self._owner, chunk.items.copy())

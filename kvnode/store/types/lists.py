@@ -9,7 +9,7 @@ from kvnode import versions
 from kvnode.reply import CommandError
 from kvnode.store.contents import Contents
 from kvnode.store.effects import Effect, Entry, existing, split
-from kvnode.store.sequence import Deque
+from kvnode.store.sequence import SEQUENCE_BYTES, Deque
 from kvnode.store.types.interface import WRONG_TYPE, ValueType
 
 LIST_SLICE: Final = 10_000
@@ -38,10 +38,12 @@ def _push(contents: Contents, key: bytes, elements: Any, is_left: bool) -> int:
     value = contents.lookup(key)
     if value is None:
         list_ = Deque(contents.garbage)
-        contents.create(key, list_)
+        list_.splice(0, 0, elements)
+        contents.created_bytes += SEQUENCE_BYTES  # This saves the second journal step that `create` would need.
+        contents.put(key, list_)
     else:
         list_ = _checked(value)
-    contents.splice(key, list_, 0 if is_left else list_.count, 0, elements)
+        contents.splice(key, list_, 0 if is_left else list_.count, 0, elements)
     return list_.count
 
 
