@@ -35,7 +35,7 @@ FILLS = {
     "hash": ["HSET ? f 1 g 2.5 h abc"],
     "list": ["RPUSH ? f g 1 f h 2.5 f", "RPUSH ? 3 1 10 2.5 1"],
     "set": ["SADD ? f g h 1", "SADD ? 1 2 10 -1"],
-    "sorted-set": ["ZADD ? 0 e 0 f 0 g 0 h", "ZADD ? 0 e 1 f 2.5 g 1e17 h", "ZADD ? 1 g 1 h 2 1 3 f 4 i"],
+    "sorted-set": ["ZADD ? 0 e 0 f 0 g 0 h", "ZADD ? 0 e 1 f 2.5 g 1e17 h", "ZADD ? -1 1 -1 2.5 2 f 2 g 3 h"],
     "stream": [
         "XADD ? 1-1 f 1; XADD ? 1-2 g 2; XADD ? 2-0 h 3; XGROUP CREATE ? g1 0; XGROUP CREATE ? g2 1-1; "
         "XREADGROUP GROUP g1 c1 COUNT 2 STREAMS ? >"

@@ -74,7 +74,8 @@ def _always(kind: str, value: object) -> Explains:
 
 
 def _is_stale_encoding(command: list[bytes], ours: Typed, theirs: Typed) -> bool:
-    return ours[1] in (b"int", b"embstr", b"listpack") and theirs[1] in (b"embstr", b"raw", b"hashtable")
+    compact, general = (b"int", b"embstr", b"listpack", b"intset"), (b"embstr", b"raw", b"hashtable", b"skiplist")
+    return ours[1] in compact and theirs[1] in general
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +112,7 @@ DIFFERENCES = (
     Difference("LPOS", "A rank of -2^63 finds nothing.", is_same=True),
     Difference(
         "ZRANGE ZRANGESTORE ZRANGEBYLEX ZREVRANGEBYLEX ZLEXCOUNT ZREMRANGEBYLEX",
-        "If the scores of a large set put its names out of order, a range of names is unspecified in both servers.",
+        "If a set's scores put its names out of order, a range of names is unspecified in both servers.",
         is_same=True,
     ),
     Difference("BITOP", "At most 1,997 source keys and 64 MiB of input.", is_same=True),
@@ -198,7 +199,7 @@ DIFFERENCES = (
     Difference("DUMP RESTORE", "The format is incompatible with Redis's."),
     Difference(
         "OBJECT|ENCODING",
-        "Depends only on the current value. In Redis it also depends on earlier writes.",
+        "Depends only on the current value. In Redis it also depends on earlier commands.",
         _is_stale_encoding,
     ),
     Difference("OBJECT|IDLETIME", "Always 0.", _always(":", 0)),
