@@ -54,12 +54,13 @@ def _steps(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
     limit = min(STEP_EFFECTS, ENTRIES_PER_TURN)
     start = end = total = 0
     for entry in entries:
-        count = _quick_effects(entry)
+        verb: str = entry[0]
+        count = 1 if verb == "SET" else _quick_effects(entry)  # SET is the hot path.
         total += count
         end += 1
         if total < limit:
             continue
-        if count >= limit and entry[0] == "TX":
+        if count >= limit and verb == "TX":
             if start < end - 1:
                 yield entries[start : end - 1]
             yield from _steps(entry[1])
