@@ -140,7 +140,7 @@ def frame(payload: bytes) -> tuple[bytes, int]:
     if not 0 < len(payload) <= PAYLOAD_BYTES_MAX:
         raise InvariantError(f"cannot write a record with a payload of {len(payload)} bytes")
     checksum = _crc32c(payload)
-    return _FRAME.pack(_ARRAY2_UINT32, checksum, _BIN32, len(payload)) + payload, checksum
+    return b"".join((_FRAME.pack(_ARRAY2_UINT32, checksum, _BIN32, len(payload)), payload)), checksum
 
 
 def unframe(data: bytes, offset: int = 0) -> tuple[int, bytes]:

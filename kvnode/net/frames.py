@@ -24,6 +24,8 @@ import msgpack
 from kvnode.packing import Packing
 
 HELLO_BYTES_MAX: Final = 1024
+LARGE_FRAME_BYTES: Final = 1024 * 1024
+"""Copying and decoding a larger frame may take longer than a heartbeat interval."""
 VALUES_MAX: Final = 4 * 1024 * 1024
 """Maximum number of values in one body. A request can have a million arguments and share a frame with others."""
 ARRAYS_MAX: Final = 256 * 1024
@@ -44,6 +46,7 @@ FIXED_SIZES: Final = bytes(
 _LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xD9: 1, 0xDA: 2, 0xDC: 2, 0xDD: 4}
 """The size of the length field that follows the first byte of a binary, string or array."""
 
+_BIN32: Final = b"\xc6"
 _LENGTH: Final = struct.Struct(">I")
 _packing: Final = Packing()
 
@@ -64,6 +67,8 @@ class Frames:
         self.fault: str | None = None
         self._held = bytearray()  # an incomplete frame
         self._wanted = 0  # the size that `_held` must reach before it is parsed again
+        self._parts: list[bytes] = []  # the incomplete body of a large frame
+        self.missing = 0  # the bytes that this body lacks
 
     def feed(self, data: bytes) -> list[bytes]:
         """Consume received bytes, and return the bodies of the frames that they complete, in order.
@@ -73,7 +78,15 @@ class Frames:
         bodies: list[bytes] = []
         if self.fault is not None:
             return bodies
-        if self._held:
+        if self.missing:
+            part = data[: self.missing]
+            self._parts.append(part)
+            self.missing -= len(part)
+            if self.missing:
+                return bodies
+            bodies.append(b"".join(self._parts))  # Unlike other ways to copy, this lets the pulse thread run.
+            data, self._parts = data[len(part) :], []
+        elif self._held:
             self._held += data
             if len(self._held) < self._wanted:
                 return bodies
@@ -89,7 +102,9 @@ class Frames:
                 break
             bodies.append(data[position + 4 : end])
             position, end = end, end + 4
-        if position < size:
+        if end - position > LARGE_FRAME_BYTES:
+            self._parts, self.missing = [data[position + 4 :]], end - size
+        elif position < size:
             self._held, self._wanted = bytearray(data[position:]), end - position
         return bodies
 
@@ -97,7 +112,13 @@ class Frames:
 def frame(message: Sequence[Any]) -> bytes:
     """Encode a message as a frame."""
     body = _packing.pack(message)
-    return _LENGTH.pack(len(body)) + body
+    return b"".join((_LENGTH.pack(len(body)), body))
+
+
+def frame_head(message: Sequence[Any], size: int) -> bytes:
+    """Encode the start of a frame that has one more field, a binary value of `size` bytes, which the caller sends."""
+    head = _packing.pack([*message, None])[:-1] + _BIN32 + _LENGTH.pack(size)
+    return _LENGTH.pack(len(head) + size) + head
 
 
 def unpack(body: bytes) -> list[Any]:

@@ -33,6 +33,9 @@ FREE_SPACE_STABLE_MS: Final = 500.0
 repeatedly would change the node's reported state and move leadership each time."""
 TRANSFER_RETRY_MS: Final = 5000.0
 """How long to refuse writes after a failed leadership transfer before retrying it. Writes wait during a transfer."""
+WRITTEN_BYTES_PER_MS: Final = 16_000
+WRITING_MS_MAX: Final = 4000.0
+"""Large appends get this much more time before the disk counts as stalled, so that they do not move leadership."""
 COPIES_SHARE: Final = 8
 """Receipts may use the margin of a full disk, divided by this number, until a checkpoint has reclaimed the space."""
 
@@ -108,6 +111,13 @@ class DiskHealth:
         return self.turn.now_ms - self._pending_since_ms
 
     @property
+    def _writing_ms(self) -> float:
+        """The time that a healthy disk may need for the pending records."""
+        index = self.raft.index
+        size = index.bytes_until(index.last_seq) - index.bytes_until(self.raft.durable_seq)
+        return min(size / WRITTEN_BYTES_PER_MS, WRITING_MS_MAX)
+
+    @property
     def uncommitted_ms(self) -> float:
         """How long the commit seq has not advanced although there are uncommitted entries."""
         return self.turn.now_ms - self._committed_ms
@@ -143,7 +153,7 @@ class DiskHealth:
             self.turn.log_event("info", ROOM, {"full_s": round((now_ms - self._full_since_ms) / 1000, 1)})
         if raft.commit_seq == raft.index.last_seq or raft.commit_seq != self._committed_seq:
             self._committed_seq, self._committed_ms = raft.commit_seq, now_ms
-        raft.is_disk_stalled = self.stalled_ms > raft.options.election_timeout_ms
+        raft.is_disk_stalled = self.stalled_ms > raft.options.election_timeout_ms + self._writing_ms
         leader = raft.leading
         if leader is None or leader.is_transferring:
             return

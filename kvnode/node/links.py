@@ -44,7 +44,7 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.config import Config
 from kvnode.members import BACKUP_URI, MEMBER_URI
-from kvnode.net.frames import FrameError, Frames, frame, unpack
+from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility, PeerInfo
@@ -57,8 +57,6 @@ REPEAT_MS: Final = 5000.0
 HANDSHAKE_CONFIG_BYTES_MAX: Final = wire.HELLO_BYTES_MAX // 2
 DIFFERENCE_REPEAT_MS: Final = 3_600_000.0
 """How often a configuration mismatch is logged. Mismatched nodes keep reconnecting until an operator fixes it."""
-LARGE_FRAME_BYTES: Final = 1024 * 1024
-"""Checking and decoding a larger frame may take longer than a heartbeat interval."""
 LINES_MAX: Final = 50
 """Limit on distinct server log lines per REPEAT_MS. Any further lines are combined into one."""
 ANOTHER_CLUSTER: Final = "another cluster or another set of members"
@@ -281,6 +279,8 @@ class Links:
         if link is None:
             return
         link.was_heard = True
+        if 0 < link.frames.missing <= len(data):
+            self.on_large_frame()
         bodies = link.frames.feed(data)
         try:
             for body in bodies:

@@ -12,12 +12,13 @@ from typing import Any, Final
 
 from kvnode import versions
 from kvnode.config import Config
+from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks
 from kvnode.node.compatibility import Compatibility
 from kvnode.node.disk_ops import ReadRecords
 from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts, ReplyPart
-from kvnode.node.links import LARGE_FRAME_BYTES, Link, Links, Message
+from kvnode.node.links import Link, Links, Message
 from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
 from kvnode.node.wire import CONTROL, DATA, RECORDS
@@ -158,9 +159,7 @@ class Peers:
             return
         raw = self._tail.read(append.prev_seq, append.last_seq)
         if raw is not None and not queue:
-            if len(raw) > LARGE_FRAME_BYTES:
-                self.links.on_large_frame()
-            self._turn.outputs.link_writes.append((link.id, wire.encode_append(append, raw)))
+            self._write_append(link, append, raw)
             return
         if queue and queue[-1].append.last_seq != append.prev_seq:
             queue.clear()  # The leader has restarted replication from a different seq.
@@ -172,6 +171,14 @@ class Peers:
             waiting.rest = self._tail.read(waiting.middle_seq, append.last_seq) or b""
             waiting.size = index.bytes_until(waiting.middle_seq) - index.bytes_until(append.prev_seq)
             self._maybe_read(peer)
+
+    def _write_append(self, link: Link, append: m.Append, raw: bytes) -> None:
+        """Large records are not copied into a frame, so all followers share them."""
+        writes = self._turn.outputs.link_writes
+        if len(raw) > LARGE_FRAME_BYTES:
+            writes += (link.id, wire.encode_append_head(append, len(raw))), (link.id, raw)
+        else:
+            writes.append((link.id, wire.encode_append(append, raw)))
 
     def _maybe_read(self, peer: str) -> None:
         """Start the disk read for the peer's next queued Append.
@@ -210,7 +217,7 @@ class Peers:
             return waiting.append.prev_seq
         waiting.raw = data + waiting.rest if waiting.rest else data
         while queue and (raw := queue[0].raw) is not None:
-            self._turn.outputs.link_writes.append((link.id, wire.encode_append(queue.popleft().append, raw)))
+            self._write_append(link, queue.popleft().append, raw)
         return None
 
     def on_change(self) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, get_type_hints
 from kvnode.log.record import BadRecord, Record, split
 from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
-from kvnode.net.frames import FrameError, frame, unpack
+from kvnode.net.frames import FrameError, frame, frame_head, unpack
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
@@ -406,8 +406,18 @@ def encode(message: PeerMessage | RecordsMessage) -> bytes:
 
 def encode_append(append: m.Append, raw: bytes) -> bytes:
     """Encode an Append as a frame. `raw` is the bytes of its records."""
-    a = append
-    return frame([_APPEND, a.term, a.prev_seq, a.prev_term, a.commit_seq, a.round, a.catch_up_to, a.last_seq, raw])
+    fields = _append_fields(append)
+    fields.append(raw)
+    return frame(fields)
+
+
+def encode_append_head(append: m.Append, size: int) -> bytes:
+    """Encode the part of an Append's frame that precedes the `size` bytes of its records."""
+    return frame_head(_append_fields(append), size)
+
+
+def _append_fields(a: m.Append) -> list[Any]:
+    return [_APPEND, a.term, a.prev_seq, a.prev_term, a.commit_seq, a.round, a.catch_up_to, a.last_seq]
 
 
 def decode(body: bytes) -> PeerMessage | RecordsMessage:

@@ -14,9 +14,9 @@ from typing import Final
 
 from kvnode.latencies import Latencies
 from kvnode.log.record import encode as encode_record
+from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node.cluster_time import ClusterTime
 from kvnode.node.forwarding.outcomes import OpenOutcomes
-from kvnode.node.links import LARGE_FRAME_BYTES
 from kvnode.node.sessions.session import CommitWaiters, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.turn import Turn
@@ -94,7 +94,7 @@ class Batches:
         self._commit_latencies = commit_latencies
         self.open = CommitWaiters()
         self.outcomes = OpenOutcomes()
-        self.open_bytes = 0
+        self.open_bytes = self.uncommitted_bytes = 0
         self.below_uncommitted_limit = True
         self._delay = GroupCommitDelay(self._turn)
         self._uncommitted_bytes_max = sessions.config.uncommitted_bytes_max
@@ -209,6 +209,7 @@ class Batches:
         index = self._raft.index
         uncommitted = index.bytes_until(index.last_seq) - index.bytes_until(self._raft.commit_seq)
         uncommitted += self._evaluation.journal.padding_after(self._raft.commit_seq)
+        self.uncommitted_bytes = uncommitted
         was_below_limit, self.below_uncommitted_limit = (
             self.below_uncommitted_limit,
             uncommitted < self._uncommitted_bytes_max,
