@@ -15,7 +15,7 @@ import time
 from array import array
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from itertools import count
+from itertools import count, islice
 from typing import Any, Final
 
 from kvnode.access.state import Access
@@ -43,8 +43,10 @@ the probes its peers would take it for connected and refuse its replacement."""
 LARGE_READ_BYTES: Final = 64 * 1024
 """After a read of this size, reading from the client pauses until the node has processed the data. Otherwise the event
 loop could read another 8 MB first, which takes about 100 MB of memory when parsed into short commands."""
-INPUT_BYTES_PER_TURN: Final = 16 * 1024 * 1024
-"""A turn starts at once after this much input. One iteration of the event loop can read 256 KB from every client."""
+INPUT_BYTES_PER_TURN: Final = 32 * 1024 * 1024
+RELEASED_AT_ONCE: Final = 100
+"""One iteration of the event loop can read 256 KB from every client. After INPUT_BYTES_PER_TURN, all clients are
+therefore throttled, and each later iteration releases this many of them."""
 HANDSHAKE_WARNING_INTERVAL_S: Final = 60.0
 """Minimum interval between warnings about connections closed because of `handshakes_max`."""
 REDIAL_ROUND_S: Final = 0.5
@@ -75,6 +77,7 @@ class Hub:
         self.links: dict[int, LinkConnection] = {}
         self.pending_handshakes: dict[int, LinkConnection] = {}
         self.output = ClientOutput(config, loop, logger, self._on_backed_up)
+        self.throttled: dict[ClientConnection, None] = {}  # in the order of their release
         self.input_bytes = 0  # what clients have sent since the last turn, or since `on_much_input`
         self.events: list[Event] = []
         self.is_turn_due = False
@@ -111,11 +114,24 @@ class Hub:
         return unsent
 
     def on_much_input(self) -> None:
-        """Have the input counted against the memory budget before more is read."""
+        """Stop reading from clients, so that peers are heard and the input is counted against the memory budget."""
         self.input_bytes = 0
-        if self.node is not None:
-            self._take_turn()
-            return
+        if not self.throttled:
+            self._loop.call_soon(self._release_some)
+        for client in self.clients.values():
+            self.throttled[client] = None
+            client.transport.pause_reading()
+        if self.loading:
+            self._limit_loading_clients()
+
+    def _release_some(self) -> None:
+        for client in list(islice(self.throttled, RELEASED_AT_ONCE)):
+            del self.throttled[client]
+            client.set_reading(client.is_reading)
+        if self.throttled:
+            self._loop.call_soon(self._release_some)
+
+    def _limit_loading_clients(self) -> None:
         unsent = self.output.unsent().clients
         held = sorted([(each.session.own_memory() + unsent.get(id, 0), id) for id, each in self.loading.items()])
         excess = sum([size for size, _ in held]) - self.config.client_memory_limit
@@ -219,6 +235,7 @@ class ClientConnection(Connection):
         self.loading: LoadingClient | None = None
         self.is_known = False
         self.is_backed_up = False
+        self.is_reading = True
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.attach(transport)
@@ -251,7 +268,7 @@ class ClientConnection(Connection):
         elif self.is_known:
             self.hub.post("on_client_bytes", self.id, data)
             if len(data) >= LARGE_READ_BYTES:
-                self.transport.pause_reading()
+                self.set_reading(False)
                 self.hub.post("on_client_taken", self.id)
         self.hub.input_bytes += len(data)
         if self.hub.input_bytes > INPUT_BYTES_PER_TURN:
@@ -266,7 +283,7 @@ class ClientConnection(Connection):
             del self.hub.loading[self.id]
             if self.is_backed_up:
                 self._post("on_client_backed_up", True)
-                self.transport.resume_reading()
+                self.set_reading(True)
 
     def cork(self) -> bool:
         """Hold back output until the connection closes (TCP_CORK), and return True.
@@ -305,9 +322,14 @@ class ClientConnection(Connection):
         self.is_backed_up = is_backed_up
         if self.loading is None:
             self._post("on_client_backed_up", is_backed_up)
-        elif is_backed_up:
-            self.transport.pause_reading()
         else:
+            self.set_reading(not is_backed_up)
+
+    def set_reading(self, is_reading: bool) -> None:
+        self.is_reading = is_reading
+        if not is_reading:
+            self.transport.pause_reading()
+        elif self not in self.hub.throttled:
             self.transport.resume_reading()
 
     def close(self) -> None:

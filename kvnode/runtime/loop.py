@@ -253,7 +253,9 @@ class Runtime:
                 written += len(data)
                 client.write(data)
         if outputs.client_reading is not None:
-            self._set_reading(outputs.client_reading)
+            for session_id, is_reading in outputs.client_reading.items():
+                if session_id in clients:
+                    clients[session_id].set_reading(is_reading)
         for session_id in outputs.client_aborts:
             self.hub.output.abort(session_id)
             if session_id in clients:
@@ -266,13 +268,6 @@ class Runtime:
                 links[link_id].transport.close()
         for level, event, fields in outputs.log_events:
             self.timeline_logger.log(level, event, **fields)
-
-    def _set_reading(self, reading: dict[int, bool]) -> None:
-        for client in [self.hub.clients[id] for id in reading if id in self.hub.clients]:
-            if reading[client.id]:
-                client.transport.resume_reading()
-            else:
-                client.transport.pause_reading()
 
     def _cork(self, session_ids: tuple[int, ...]) -> list[int]:
         """Cork the connections that have no unread input, and return their ids.

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import pytest
+import redis
 import uvloop
 
 from kvnode.config import MIB
@@ -94,6 +95,7 @@ CROWDS = {
     "scripts": lambda: [deaf(200, scripts())],
     "introspection": lambda: [Group(2000, request("INFO") + request("CLIENT", "LIST") + request("COMMAND", "DOCS"))],
     "mixed": lambda: [
+        Group(1, b"".join(request("SETRANGE", name, 15 * MIB, "x") for name in names(10)), is_served=False),
         deaf(300, request("GET", "large") * 10),
         deaf(300, request("HGETALL", "hash")),
         deaf(20, request("MULTI") + upload(1_000_000) * 50),
@@ -175,12 +177,15 @@ def member(cluster, role):
 def test_a_crowd_causes_no_crash_and_no_election(capped, name, role):
     node, groups = member(capped, role), CROWDS[name]()
     term, bystander = capped.info(node)["term"], capped.client(node)
-    began_s, slowest_s = time.monotonic(), 0
+    began_s, slowest_s, errors = time.monotonic(), 0, []
     with ThreadPoolExecutor() as pool:
         crowd = pool.submit(uvloop.run, run_crowd(capped.address(node), groups))
         while not crowd.done():
             asked_s = time.monotonic()
-            assert bystander.incr("bystander") == int(bystander.get("bystander"))
+            try:
+                assert bystander.incr("bystander") == int(bystander.get("bystander"))
+            except redis.RedisError as error:
+                errors.append(error)
             slowest_s = max(slowest_s, time.monotonic() - asked_s)
             time.sleep(0.1)
     print(
@@ -191,6 +196,7 @@ def test_a_crowd_causes_no_crash_and_no_election(capped, name, role):
     eventually(lambda: capped.info(node, "clients")["client_memory_bytes"] < MIB, "the memory is free again")
     assert [capped.info(id)["term"] for id in capped.ids] == [term] * 3
     assert not any("MemoryError" in capped.log_text(id) for id in capped.ids)
+    assert not errors
     for group, outcomes in zip(groups, crowd.result(), strict=True):
         assert not group.is_served or outcomes == {"served": group.count}
 

@@ -36,6 +36,7 @@ WINDOW_BYTES = 16 * 1024 * 1024
 """Once the unanswered requests take this much memory, only short ones are forwarded. The others wait at this node,
 because the leader can neither slow down nor disconnect the clients of another node."""
 PARSED_WORD_BYTES: Final = 80
+LAG_MS_MAX: Final = 500.0
 TOO_LONG: Final = "ERR the request and its scripts are too long to forward to the leader. The command was not applied"
 WORD_BYTES: Final = 5
 """Maximum msgpack overhead per argument."""
@@ -81,8 +82,20 @@ class ForwardSender:
         self._applied_fence: Fence | None = None
         self._window_bytes = 0
         self.is_window_full = False
+        self._written_seq = self._awaited_seq = 0  # the newest acknowledged write, now and at `_awaited_ms`
+        self._awaited_ms = 0.0
+        self._opened_turn = -1  # the last turn in which the window ceased to be full
+        self.answered_ms = -inf  # when the leader last answered a request
+        self._is_lagging = False
+        """Whether this node applies its own clients' writes more than LAG_MS_MAX after they were acknowledged. Clients
+        that wrote on at full speed would push it out of the leader's log."""
         self.can_settle = False
         """Whether a record has been applied that may settle requests."""
+
+    @property
+    def is_behind(self) -> bool:
+        """A window that has just opened belongs to the requests that have waited for it."""
+        return self.is_window_full or self._opened_turn == self._turn.number or self._is_lagging
 
     # Sending
 
@@ -108,6 +121,7 @@ class ForwardSender:
             if size > self._sessions.config.record_bytes_max:
                 self._sessions.answer_refused(pending, TOO_LONG)
                 return
+            self._peers.links.on_large_frame()
             self.flush()
         if not self._unsent:
             self._are_unsent_logged = self._keyspace.level >= versions.LOGGED_OUTCOMES
@@ -141,6 +155,7 @@ class ForwardSender:
     def on_change(self) -> None:
         """Requeue the unsent requests after a change of term or leader."""
         self.scripts.reset()
+        self._written_seq = self._awaited_seq = 0  # A write with an unknown outcome may have been lost.
         for unsent in self._unsent:
             self._run_again(unsent[0])
         self._unsent = []
@@ -150,7 +165,7 @@ class ForwardSender:
         request = self._requests.pop(request_id)
         self._window_bytes -= request.memory
         if self.is_window_full and self._window_bytes < WINDOW_BYTES:
-            self.is_window_full = False
+            self.is_window_full, self._opened_turn = False, self._turn.number
             self._sessions.retry_waiting()
         return request.pending
 
@@ -184,6 +199,7 @@ class ForwardSender:
         if pending.conditions == 0:
             return
         session = pending.session
+        self._written_seq, self.answered_ms = max(self._written_seq, last_write_seq), self._turn.now_ms
         session.last_write_seq = max(session.last_write_seq, last_write_seq)
         pending.replies = [b"" if session.drops_reply() else data]
         pending.is_joined = done > 1
@@ -229,6 +245,9 @@ class ForwardSender:
         elif raft.leader is not None:
             self._peers.send(raft.leader, fence)
         self._forget_outcomes()
+        if self._sessions.applier.applied_seq >= self._awaited_seq:
+            self._awaited_seq, self._awaited_ms = self._written_seq, self._turn.now_ms
+        self._is_lagging = self._turn.now_ms - self._awaited_ms > LAG_MS_MAX
 
     def _give_up(self, request_id: int) -> None:
         pending = self._remove(request_id)

@@ -13,11 +13,21 @@ from kvnode.node.sessions.session import Attempt, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 
 FEW_COMMANDS: Final = 8
+NEWEST: Final = 32
 
 
 def _has_much_work(session: Session) -> bool:
     batch = session.batch
     return batch is not None and (len(batch.commands) > FEW_COMMANDS or batch.size > SHORT_BYTES)
+
+
+def _reorder(runnable: list[Session], turn_number: int) -> None:
+    """Let different sessions go first in successive turns of an overloaded node. Each may take a whole turn.
+
+    Pipelines alternate with the others. Short commands can be expensive too, so the newest sometimes overtake them."""
+    if turn_number % 4 == 1 and len(runnable) > NEWEST:
+        runnable[:] = runnable[: -NEWEST - 1 : -1] + runnable[:-NEWEST]
+    runnable.sort(key=_has_much_work, reverse=turn_number % 2 == 0)
 
 
 class Scheduler:
@@ -33,8 +43,7 @@ class Scheduler:
         while sessions.runnable:
             runnable, sessions.runnable = sessions.runnable, []
             if sessions.turn.follows_full_turn:
-                # Pipelines and other clients go first in alternate turns. Each pipeline can take a whole turn.
-                runnable.sort(key=_has_much_work, reverse=sessions.turn.number % 2 == 0)
+                _reorder(runnable, sessions.turn.number)
             serves = self._leading.can_serve()
             for session in runnable:
                 session.is_queued = False

@@ -11,7 +11,7 @@ from kvnode.node.commands.host import NodeHost
 from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.forwarding.receiver import ForwardReceiver
 from kvnode.node.forwarding.scripts import ForwardedScripts
-from kvnode.node.forwarding.sender import ForwardSender
+from kvnode.node.forwarding.sender import WINDOW_BYTES, ForwardSender
 from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.peers import Peers
 from kvnode.node.pubsub.counts import ClusterCounts
@@ -100,10 +100,10 @@ class Services:
             self.counts.flush()  # Counts precede this turn's forwards, so a PUBLISH counts earlier subscriptions.
 
     def is_log_behind(self) -> bool:
-        """Whether further writes would have to wait until earlier ones have committed."""
+        """Whether further writes would only wait for earlier ones. The leader's own clients get a follower's window."""
         if self._raft.leading is None:
-            return self.sender.is_window_full
-        return not self.batches.below_uncommitted_limit or self._sessions.memory.is_congested
+            return self.sender.is_behind
+        return self.batches.uncommitted_bytes >= WINDOW_BYTES or self._sessions.memory.is_congested
 
     def _on_applied(self, record: Record) -> None:
         """Safety: Waiters and subscribers hear of a record only when all of it is committed and applied."""

@@ -84,10 +84,14 @@ class ClientMemory:
         """Return the bytes that are held, and the part of them that is in flight."""
         used = sum(unsent.clients.values()) - unsent.shared_bytes + sum(unsent.members.values())
         in_flight = 0
+        scripts: dict[int, int] = {}
         for session in self._all_sessions():
             used += session.own_memory()
             in_flight += session.memory_in_flight()
-        return used + in_flight + sum([count() for count in self.shared]), in_flight
+            if session.scripts.large:
+                used -= sum(session.scripts.large.values())
+                scripts.update(session.scripts.large)
+        return used + in_flight + sum(scripts.values()) + sum([count() for count in self.shared]), in_flight
 
     def sweep(self) -> None:
         if self.is_tight or self.is_congested or self.slow_members or self._turn.now_ms >= self._measure_due_ms:

@@ -461,7 +461,7 @@ class RemoteSession(Session):
         self._collected_bytes = 0
 
     def own_memory(self) -> int:
-        return super().own_memory() - self.scripts.size + self._collected_bytes  # The scripts are the node's.
+        return super().own_memory() + self._collected_bytes
 
     def unlogged_replies(self) -> list[bytes]:
         """Return the replies after the first `logged` ones, including those that are still held."""

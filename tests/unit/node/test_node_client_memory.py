@@ -103,6 +103,13 @@ def test_what_a_client_holds_is_counted_until_it_leaves(cluster, at, what):
 
 
 @anywhere
+def test_a_script_that_many_connections_use_counts_once(cluster, at):
+    for _ in range(50):
+        assert cluster.client(at).ask([b"EVAL", b"return 1 --" + VALUE, b"0"]) == 1
+    assert len(VALUE) < info(cluster, at, "client_memory_bytes") < 3 * len(VALUE)
+
+
+@anywhere
 def test_the_largest_holder_is_disconnected_and_the_others_finish(cluster, at):
     clients = [hold(cluster, at, size) for size in (2_000_000, 3_000_000, 2_000_000, 2_000_000)]
     assert [client.is_closed for client in clients] == [False, True, False, False]
