@@ -6,15 +6,18 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
 from redis.sentinel import Sentinel
 
+from tests.certificates import Authority
 from tests.cluster.conftest import MakeCluster, started
-from tests.cluster.harness import HOST, Cluster, eventually, free_ports
+from tests.cluster.harness import HOST, Cluster, eventually, free_ports, node_environment, program
+from tests.cluster.sentinel_ports import add_sentinel_ports
 from tests.cluster.wire import Wire
 
 QUESTIONS = [
@@ -128,7 +131,8 @@ def test_a_client_can_connect_to_the_reported_address(
     cluster.host, port = listen, cluster.client_ports["A"]
     cluster.start(cluster=f"A={member_host}:{port}/{cluster.peer_ports['A']}", listen=listen)
     client = cluster.client("A", protocol=2, decode_responses=True)
-    address = eventually(lambda: client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"), "a master")
+    eventually(client.sentinel_masters, "a master")
+    address = client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
     assert address == [reported, str(port)]
     with Wire((reported, port)) as wire:
         assert ask(wire, "ROLE")[1][0] == (b"$", b"master")
@@ -150,3 +154,50 @@ def test_idle_redis_py_with_default_settings_sees_no_error_during_an_election(ma
         assert master.connection_pool.master_address == cluster.address(cluster.wait_for_leader())
     for each in sentinel.sentinels:
         each.close()
+
+
+@pytest.mark.long
+def test_the_sentinel_port_identifies_itself_as_redis_sentinel_does(
+    make_cluster: MakeCluster, redis_sentinel: Wire
+) -> None:
+    cluster = make_cluster("A")
+    offset = add_sentinel_ports(cluster)
+    with Wire((HOST, started(cluster).client_ports["A"] + offset)) as node:
+        for protocol in (2, 3):
+            ours, theirs = (ask(wire, f"HELLO {protocol}")[1] for wire in (node, redis_sentinel))
+            assert (ours[::2], ours[8:]) == (theirs[::2], theirs[8:])
+            assert ask(node, "ROLE") == ask(redis_sentinel, "ROLE")
+
+
+def test_the_sentinel_port_is_protected_like_the_client_port(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "certificates")
+    cluster = make_cluster("A", {**authority.node_options("A", hosts=[HOST]), "clients_max": 8})
+    port = cluster.client_ports["A"] + add_sentinel_ports(cluster)
+    code, output = cluster.refused_start("A", protected="true", listen="0.0.0.0")
+    assert (code, "protected is set" in output) == (2, True), output
+    with socket.create_server((HOST, port)):
+        assert f"{port} for Sentinel clients" in cluster.refused_start("A")[1]
+
+    cluster.environments["A"] = {"KVNODE_PASSWORD": "secret"}
+    tls: dict[str, Any] = {"ssl": True, "ssl_ca_certs": str(authority.ca_file)}
+    cluster.credentials = {"password": "secret", **tls}
+    started(cluster)
+    with Wire((HOST, port)) as plain:
+        assert b"TLS" in ask(plain, "AUTH secret")[1]
+    with redis.Redis(HOST, port, retry=None, **tls) as anonymous, pytest.raises(redis.AuthenticationError):
+        anonymous.ping()
+    with redis.Redis(HOST, port, **cluster.credentials) as client:
+        assert client.role() == [b"sentinel", [b"mymaster"]]
+    with ExitStack() as stack:
+        for _ in range(8):
+            stack.enter_context(Wire((HOST, port)))
+        eventually(lambda: cluster.info("A", "stats")["rejected_connections"], "a connection exceeds clients_max")
+
+
+def test_transfer_leader_is_not_misled_by_report_as_master(make_cluster: MakeCluster) -> None:
+    cluster = started(make_cluster("ABC", {"report_as_master": "true"}))
+    leader, (asked, successor) = cluster.wait_for_leader(), cluster.followers()
+    cluster.wait_for_info(asked, "replication", role="master", is_leader=0)
+    command = [*program("kvnode"), "transfer-leader", successor, "--cluster", cluster.spec]
+    result = subprocess.run(command, capture_output=True, text=True, env=node_environment(), check=True)
+    assert result.stdout == f"Transferred leadership from {leader} to {successor}.\n"

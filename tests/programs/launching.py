@@ -32,6 +32,8 @@ QUEUES = [
 def interpreter(program: str) -> str:
     if program.endswith(".mjs"):
         path = shutil.which("node") if (INSTALLED / "node_modules").exists() else None
+    elif program.endswith(".php"):
+        path = shutil.which("php") if Path("/usr/share/php/Predis").exists() else None
     elif program.endswith(".rb"):
         path = shutil.which("ruby") if shutil.which("sidekiq") else None
     elif program.startswith("redis_"):

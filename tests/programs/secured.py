@@ -22,8 +22,6 @@ USERS = {
     "admin": ["~*", "&*", "+@all"],
     "app": [],
     "shop": ["~shop:*", "&shop:*"],
-    # The failover detector of ioredis subscribes to this channel, and reports no error if that is denied.
-    "shop-ioredis": ["~shop:*", "&shop:*", "&+switch-master"],
     "shop-celery": ["~shop:*", "&shop:*", *CELERY_PATTERNS],
     "health": ["+info"],
     "exporter": ["+info", "+config|get", "+client|setname", "+latency|latest", "+slowlog|get", "+slowlog|len"],

@@ -24,8 +24,8 @@ from tests.programs.secured import SecuredCluster
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
 RESTRICTED_USERS = {
-    "secured-ioredis.mjs": "shop-ioredis",
-    "secured-bullmq.mjs": "shop-ioredis",
+    "secured-ioredis.mjs": "shop",
+    "secured-bullmq.mjs": "shop",
     "celery_secured.py": "shop-celery",
 }
 each_program = pytest.mark.parametrize("program", RESTRICTED_USERS)
@@ -70,7 +70,7 @@ def test_a_user_with_key_patterns_survives_a_leader_kill_through_sentinel(
 def test_ioredis_receives_the_event_that_replaces_a_frozen_leader(secured: SecuredCluster, tmp_path: Path) -> None:
     leader = secured.wait_for_leader()
     nodes = [secured.address(id) for id in (*secured.followers(), leader)]
-    with running("secured-ioredis.mjs", nodes, secured.login("shop-ioredis"), tmp_path / "output") as client:
+    with running("secured-ioredis.mjs", nodes, secured.login("shop"), tmp_path / "output") as client:
         client.wait_for_progress()
         secured.send_signal(leader, signal.SIGSTOP)
         client.wait_for_progress()

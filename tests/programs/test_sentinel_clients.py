@@ -19,7 +19,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.conftest import started
 from tests.cluster.harness import HOST, PRODUCT_TIMEOUTS, ROOT, Cluster
+from tests.cluster.sentinel_ports import add_sentinel_ports
 from tests.programs.counter_program import Program
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter
 from tests.torture.links import Links, isolate
@@ -27,26 +29,29 @@ from tests.torture.links import Links, isolate
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
 LONG = ["sentinel_redis_py.py asyncio", "sentinel_django_redis.py", "sentinel-ioredis.mjs", "sentinel-node-redis.mjs"]
-ALL = ["sentinel_redis_py.py", *LONG]
-DEFAULTS = [f"{program} defaults" for program in ALL if "django" not in program]
+PREDIS = "sentinel_predis.php"
+ALL = ["sentinel_redis_py.py", *LONG, PREDIS]
+DEFAULTS = [f"{program} defaults" for program in ALL if "django" not in program and program != PREDIS]
 
 
 @contextmanager
 def running(
-    program: str, cluster: Cluster, directory: Path, python: str = "", asks_follower: bool = False
+    program: str, cluster: Cluster, directory: Path, python: str = "", asks_follower: bool = False, order: str = ""
 ) -> Iterator[Program]:
     """By default the leader is the first Sentinel, so a failure takes the client's master and its Sentinel at once."""
     name, *arguments = program.split()
-    nodes = [cluster.address(id) for id in (cluster.wait_for_leader(), *cluster.followers())]
+    offset = int(str(cluster.options.get("sentinel_port_offset", 0)))
+    ids = order or (cluster.wait_for_leader(), *cluster.followers())
+    nodes = [(cluster.host, cluster.client_ports[id] + offset) for id in ids]
     if asks_follower:
         nodes.reverse()
     command = [python or interpreter(name), str(HERE / name), json.dumps(nodes), *arguments]
     output = directory / "output"
     with output.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, env=ENVIRONMENT) as process:
         try:
-            started = Program(process, output)
-            started.wait_for_progress()
-            yield started
+            client = Program(process, output)
+            client.wait_for_progress()
+            yield client
         finally:
             process.kill()
 
@@ -96,6 +101,14 @@ def test_client_leaves_a_frozen_leader_when_its_sentinel_announces_another(
         assert client.error_codes() == set()
 
 
+def start_with_links(cluster: Cluster, links: Links) -> None:
+    for id in cluster.ids:
+        ports = {peer: links.ports.get((id, peer), cluster.peer_ports[id]) for peer in cluster.ids}
+        members = [f"{peer}={HOST}:{cluster.client_ports[peer]}/{port}" for peer, port in ports.items()]
+        cluster.start(id, cluster=",".join(members))
+    cluster.wait_until_all_vote()
+
+
 @pytest.mark.parametrize("program", [*ALL, *DEFAULTS])
 def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str, tmp_path: Path) -> None:
     """A client with its default settings needs nodes that close its connection."""
@@ -104,11 +117,7 @@ def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str,
         closing(Cluster(tmp_path / "cluster", options=options)) as cluster,
         closing(Links(cluster.peer_ports)) as links,
     ):
-        for id in cluster.ids:
-            ports = {peer: links.ports.get((id, peer), cluster.peer_ports[id]) for peer in cluster.ids}
-            members = [f"{peer}={HOST}:{cluster.client_ports[peer]}/{port}" for peer, port in ports.items()]
-            cluster.start(id, cluster=",".join(members))
-        cluster.wait_until_all_vote()
+        start_with_links(cluster, links)
         with running(program, cluster, tmp_path) as client:
             links.impose(isolate(cluster.ids, cluster.wait_for_leader()), held=True)
             client.wait_for_progress()
@@ -116,10 +125,54 @@ def test_client_leaves_a_leader_that_is_partitioned_from_its_peers(program: str,
             assert client.error_codes() <= (set() if program in DEFAULTS else {"UNKNOWN", "CLUSTERDOWN"})
 
 
+@pytest.mark.parametrize("port", ["client", "sentinel"])
+@pytest.mark.parametrize("program", [*ALL, "sentinel_redis_rb.rb"])
+def test_client_asks_the_next_node_if_the_first_is_partitioned(program: str, port: str, tmp_path: Path) -> None:
+    with (
+        closing(Cluster(tmp_path / "cluster", options=PRODUCT_TIMEOUTS)) as cluster,
+        closing(Links(cluster.peer_ports)) as links,
+    ):
+        if port == "sentinel":
+            add_sentinel_ports(cluster)
+        start_with_links(cluster, links)
+        leader, (first, last) = cluster.wait_for_leader(), cluster.followers()
+        links.impose(isolate(cluster.ids, first), held=True)
+        cluster.wait_for_info(first, leader="")
+        assert not cluster.client(first, protocol=2).sentinel_masters()  # This waits until it expects no leader.
+        with running(program, cluster, tmp_path, order=first + leader + last) as client:
+            assert client.error_codes() == set()
+
+
+@pytest.mark.parametrize("program", ALL)
+def test_client_of_the_sentinel_ports_leaves_a_frozen_leader(program: str, tmp_path: Path) -> None:
+    with closing(Cluster(tmp_path / "cluster", options=PRODUCT_TIMEOUTS)) as cluster:
+        add_sentinel_ports(cluster)
+        with running(program, started(cluster), tmp_path, asks_follower=True) as client:
+            cluster.send_signal(cluster.wait_for_leader(), signal.SIGSTOP)
+            client.wait_for_progress()
+            assert client.repeated_writes() <= 1
+            assert client.error_codes() == set()
+
+
+@pytest.mark.parametrize(
+    "program",
+    ["glide_counter.py", "sentinel_redis_py.py", "sentinel-ioredis.mjs defaults", "sentinel-node-redis.mjs", PREDIS],
+)
+def test_client_survives_a_kill_when_every_node_reports_master(program: str, tmp_path: Path) -> None:
+    with (
+        closing(Cluster(tmp_path / "cluster", options={**PRODUCT_TIMEOUTS, "report_as_master": "true"})) as cluster,
+        running(program, started(cluster), tmp_path, asks_follower=True) as client,
+    ):
+        cluster.kill(cluster.wait_for_leader())
+        client.wait_for_progress()
+        assert client.repeated_writes() <= (0 if "glide" in program else 1)
+        assert client.error_codes() == set()
+
+
 def test_documented_settings_are_those_of_the_programs() -> None:
     section = (ROOT / "docs" / "FAILOVER.md").read_text().partition("## Sentinel clients")[2].partition("\n## ")[0]
-    examples = re.findall(r"```(?:python|js)\n(.*?)```", section, re.DOTALL)
-    sources = [(HERE / program.split()[0]).read_text() for program in LONG]
+    examples = re.findall(r"```(?:python|js|php)\n(.*?)```", section, re.DOTALL)
+    sources = [(HERE / program.split()[0]).read_text() for program in (*LONG, PREDIS)]
     assert len(examples) == len(sources)
     for example, source in zip(examples, sources, strict=True):
         assert [line for line in example.splitlines() if line not in source and not line.startswith("from ")] == []

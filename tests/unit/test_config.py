@@ -369,3 +369,18 @@ def test_redis_settings_get_specific_advice(tmp_path: Path) -> None:
 def test_a_member_with_an_invalid_address_is_reported_once() -> None:
     (fault,) = faults({"id": "A", "cluster": "A=a:60000,B=b:3000"})
     assert "invalid peer port" in fault
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"sentinel_port_offset": 1}, "gives member A the port 3001, which is the client port of member B"),
+        ({"sentinel_port_offset": 10_000}, "which is the peer port of member A"),
+        ({"sentinel_port_offset": 62_534}, "gives member C the port 65536, which is above 65535"),
+        ({"sentinel_port_offset": 5_080, "http": ":8080"}, "is the Sentinel port of member A"),
+        ({"sentinel_port_offset": "true"}, "is not a number"),
+    ],
+)
+def test_a_sentinel_port_must_be_a_port_of_its_own(options, text):
+    with pytest.raises(ConfigError, match=text):
+        load({"id": "A", **options}, {})
