@@ -334,6 +334,12 @@ def _has_log(directory: Path) -> bool:
     return (directory / "identity").exists() or any(directory.glob("*.log"))
 
 
+def _member_ids(value: object) -> str:
+    if not isinstance(value, str):
+        raise ValueError('must be a string of member ids, such as "D,E"')
+    return value
+
+
 def _listen(value: object) -> str:
     """Parse the host to bind to. No port follows it, so an IPv6 address needs no brackets."""
     if value == "" or (isinstance(value, str) and is_ipv6(value)):
@@ -359,6 +365,7 @@ def parse_http(value: object) -> str:
 
 _TEXTS: dict[str, Callable[[object], str]] = {
     "cluster_name": parsing.parse_cluster_name,
+    "gone_members": _member_ids,
     "http": parse_http,
     "listen": _listen,
     "redeliver_keys": parsing.parse_key_patterns,
