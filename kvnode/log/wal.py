@@ -194,7 +194,8 @@ class WriteAheadLog(StoredLog):
         `reason` is one sentence. If a reason is already stored, that one is kept. If the truncation raises
         NoSpaceError, the node has already been demoted.
         """
-        self.save_identity(replace(self.identity, may_vote=False, set_aside=self.identity.set_aside or reason))
+        identity = replace(self.identity, cluster_identity="")  # Its entry may be among those that are truncated.
+        self.save_identity(replace(identity, may_vote=False, set_aside=identity.set_aside or reason))
         with self.operations("remove checkpoints"):
             for seq in reversed(checkpoint_seqs(self.files, self.directory)):
                 if seq > after_seq:

@@ -178,3 +178,25 @@ def test_the_first_identity_survives_in_checkpoints_and_backups(with_log):
     disk, path = cluster.hosts["B"].disk, DIRECTORY / "backup"
     write_backup(disk, path, read_copy(disk, DIRECTORY, from_oldest=with_log).source, with_log=with_log)
     assert identity_of(read_backup(disk, path)) == identity
+
+
+def test_a_member_rejoins_a_quorum_that_was_rolled_back_to_before_the_upgrade(monkeypatch):
+    monkeypatch.setattr(cluster_version, "RAISE_DELAY_MS", 3_000.0)
+    cluster = led_by("A", cluster_version_max=2)
+    cluster.crash(*"ABC")
+    copies = {member: cluster.hosts[member].disk.copy() for member in "AB"}
+    cluster.settings.clear()
+    cluster.start(*"ABC")
+    cluster.run(5_000)
+    (lost,) = identities(cluster)
+    cluster.crash(*"ABC")
+    for member, disk in copies.items():
+        cluster.hosts[member].disk = disk
+    cluster.start("A", "B")
+    for member in "ABABA":
+        cluster.elect(member)
+    cluster.start("C")
+    cluster.run(7_000)
+    (identity,) = identities(cluster)
+    assert identity not in ("", lost)
+    assert cluster["C"].raft.may_vote

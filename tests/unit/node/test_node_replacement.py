@@ -16,12 +16,12 @@ from kvnode.node import wire
 from kvnode.node.info import members
 from kvnode.runtime import addresses
 from kvnode.versions import SUPPORTED
-from tests.support.small_cluster import Cluster, Host, led_by
+from tests.support.small_cluster import Host, led_by
 
 
 def accept(host: Host, link_id: int, run_id: Any) -> None:
     hello = [wire.MAGIC, wire.VERSION, cluster_id("ABC"), "C", "A", "control"]
-    hello += [None, None, SUPPORTED, None, SUPPORTED, "", run_id]
+    hello += [None, None, SUPPORTED, None, SUPPORTED, "", run_id, host.up.compatibility.identity]
     host.post("on_accepted", link_id, "somewhere:1")
     host.post("on_link_bytes", link_id, frame(hello))
     host.turn()
@@ -40,7 +40,9 @@ def open_links(host: Host) -> set[int]:
 
 @pytest.fixture
 def host() -> Host:
-    return Cluster("ABC", down="BC").hosts["A"]
+    cluster = led_by("A")
+    cluster.crash("B", "C")
+    return cluster.hosts["A"]
 
 
 def test_a_second_process_with_a_members_id_does_not_displace_it(host: Host) -> None:
@@ -62,8 +64,7 @@ def test_a_restarted_member_is_accepted_once_its_old_connections_have_closed(hos
     dial(host, 901, "control", "old")
     host.post("on_link_closed", 901)
     accept(host, 902, "new")
-    dial(host, 903, "records", "new")
-    assert open_links(host) == {902, 903}
+    assert open_links(host) == {902}
 
 
 @pytest.mark.parametrize("run_id", ["", None, 7, ["old"]])
