@@ -22,7 +22,8 @@ from kvnode.cli.common import interruptible
 @click.option("--http", metavar="HOST:PORT", default="",
               help="Address at which each node serves metrics, probes and the live page, such as 0.0.0.0:8080. Members "
               "on the same host get consecutive ports. This also creates the user `metrics`.")  # fmt: skip
-@click.option("--cluster-name", metavar="NAME", default="", help="Name that distinguishes this cluster from others.")
+@click.option("--cluster-name", metavar="NAME", default="",
+              help="Name that distinguishes this cluster from others. [default: a random one]")  # fmt: skip
 @click.option("--host", "hosts", metavar="HOST", multiple=True,
               help="Another host for all member certificates, such as a load balancer. May be repeated.")  # fmt: skip
 @days_option
@@ -51,7 +52,7 @@ def init(
     Exit codes:
       0    the folders were written
       1    a file could not be written; nothing is left behind
-      2    invalid usage, or a folder already exists
+      2    invalid usage, or a folder or data directory already exists
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     with interruptible("nothing was written"):

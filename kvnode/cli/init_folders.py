@@ -17,7 +17,10 @@ from kvnode.cli.cert_files import refuse_existing, write_files
 from kvnode.cli.cert_options import CA_CERT, CA_KEY, member_hosts
 from kvnode.cli.common import Refusal
 from kvnode.config import Config, load, load_members
-from kvnode.members import Address, Member, is_loopback, parse_address
+from kvnode.log.identity import NAME as IDENTITY
+from kvnode.log.identity import cluster_id, decode_identity
+from kvnode.log.record import BadRecord
+from kvnode.members import PEER_PORT_OFFSET, Address, Member, is_loopback, parse_address
 from kvnode.parsing import clean
 
 _OPERATOR: Final = "operator"
@@ -66,6 +69,8 @@ unset kvnode_folder KVCLIENT_PASSWORD
 def configure(cluster: str, data: str, listen: str, cluster_name: str, http: str = "") -> list[Config]:
     """Validate the options as a node would, and return each member's settings. Raises ConfigError or Refusal."""
     members = load_members({"cluster": cluster}, {})
+    # A node refuses a data directory of another name, such as that of an earlier `init`.
+    cluster_name = cluster_name if clean(cluster_name) else f"kvnode-{secrets.token_hex(6)}"
     options = {"cluster": cluster, "listen": listen, "cluster_name": cluster_name}
     first_http = load(options | {"id": members[0].id, "http": http}, {}).http
     data = clean(data)
@@ -92,7 +97,7 @@ def _http_addresses(first: str, members: Sequence[Member]) -> dict[str, str]:
 
 
 def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], days: int, ca_days: int) -> None:
-    ca = create_ca(configs[0].cluster_name or "kvnode", ca_days)
+    ca = create_ca(configs[0].cluster_name, ca_days)
     password = secrets.token_hex(32).encode()
     users = f"user default off\nuser admin on #{hash_password(password)} ~* &* +@all\n"
     for_scraping = {}
@@ -119,7 +124,25 @@ def write_folders(out: Path, configs: Sequence[Config], hosts: Sequence[str], da
             "node.key": node.key_pem,
         }
     refuse_existing(folders)
+    for config in configs:
+        _refuse_used_directory(config)
     write_files({folder / name: data for folder, files in folders.items() for name, data in (files | shared).items()})
+
+
+def _refuse_used_directory(config: Config) -> None:
+    """Raise Refusal if this machine has an earlier cluster's data where the member would keep its own."""
+    try:
+        directory = config.data.expanduser()
+        found = decode_identity((directory / IDENTITY).read_bytes())
+    except (OSError, RuntimeError, BadRecord):
+        return
+    is_same_name = found.cluster_id == cluster_id(config.member_ids, config.cluster_name)
+    # A non-voter with this name may have been restored for this cluster. A member elsewhere has its own directory.
+    if found.may_vote if is_same_name else is_loopback(config.me.host):
+        raise Refusal(
+            f"{directory} has the data of an earlier cluster. Nothing was written. Choose another --data, or keep that "
+            "cluster and change its credentials with `kvnode cert` and `kvnode user`"
+        )
 
 
 def _folder_name(config: Config) -> str:
@@ -131,10 +154,15 @@ def _config_file(config: Config) -> bytes:
     optional = {"cluster_name": config.cluster_name, "listen": config.listen, "http": config.http}
     return _CONFIG.format(
         id=_toml(config.id),
-        cluster=_toml(",".join(map(str, config.members))),
+        cluster=_toml(",".join(map(_member_text, config.members))),
         optional="".join(f"{name} = {_toml(value)}\n" for name, value in optional.items() if value),
         data=_toml(str(config.data)),
     ).encode()
+
+
+def _member_text(member: Member) -> str:
+    """Leave out a default peer port, so that it follows the client port when someone edits that."""
+    return str(member).removesuffix(f"/{member.client_port + PEER_PORT_OFFSET}")
 
 
 def _toml(text: str) -> str:

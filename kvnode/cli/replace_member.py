@@ -122,6 +122,11 @@ def plan_changes(
                 )
             if old == new:
                 continue
+            changes[member] = wanted
+            if old.peer_address == new.peer_address:  # The members connect to the new node without being told.
+                if not infos[new.id]["leader"]:
+                    raise Failure(f"{new.id} keeps its peer address, but follows no leader yet. Try again once it does")
+                continue
             if "alive=1" in str(info[f"member_{old.id}"]).split(","):
                 raise Failure(
                     f"{old.id} is not dead: {member.id} is connected to it at {old.peer_address}. Check the ID, or "
@@ -130,7 +135,6 @@ def plan_changes(
             # Safety: a voter may be a machine that was replaced earlier, and would lack acknowledged writes.
             if infos[new.id]["may_vote"]:
                 raise Failure(f"{new.id} at {new.client_address} is already a voter; start it with an empty directory")
-            changes[member] = wanted
     return changes
 
 
