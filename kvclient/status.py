@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from kvclient.calls import NodeStatus
 from kvclient.client import KVClient
@@ -12,6 +13,7 @@ from kvclient.output import Form, Output
 from kvclient.requests import Fields
 
 _COLUMNS = ("node", "role", "leader", "term", "last_seq", "durable_seq", "commit_seq", "applied_seq", "state")
+OTHER_CLUSTER = "other cluster"
 _STATE_LABELS = {
     "cut off": "no quorum",
     "damage": "corrupt",
@@ -32,6 +34,62 @@ def is_leader(status: NodeStatus, *, and_writes: bool) -> bool:
     return fields.get("role") == "leader" and not (and_writes and fields.get("why_no_writes"))
 
 
+def strangers(nodes: Mapping[str, Fields]) -> dict[str, str]:
+    """Given INFO raft by address, return the addresses of nodes that belong to another cluster, with an explanation.
+
+    The intended cluster is that of the node whose member list has the most of these addresses, or else the largest."""
+    identities = [fields.get("cluster_identity", "") for fields in nodes.values()]
+
+    def rank(fields: Fields) -> tuple[int, int, bool]:
+        listed = nodes.keys() & _client_addresses(fields).values()
+        return len(listed), identities.count(fields.get("cluster_identity", "")), fields.get("role") == "leader"
+
+    main = max(nodes.values(), key=rank, default={})
+    return {
+        address: f"belongs to another cluster than {main['node']}; check the member lists and its data directory"
+        for address, fields in nodes.items()
+        if _is_stranger(fields, main)
+    }
+
+
+def _is_stranger(fields: Fields, main: Fields) -> bool:
+    """Without identities, a node is a stranger if `main` has no contact with it and it lists only other peers."""
+    if fields.get("cluster_identity") and main.get("cluster_identity"):
+        return fields["cluster_identity"] != main["cluster_identity"]
+    peers = {address for id, address in _client_addresses(fields).items() if id != fields.get("node")}
+    return len(peers) > 1 and peers.isdisjoint(_client_addresses(main).values()) and _is_unheard(fields, main)
+
+
+def _client_addresses(fields: Fields) -> dict[str, str]:
+    members = (member.partition("=") for member in str(fields.get("members", "")).split(","))
+    return {id: address.partition("/")[0] for id, _, address in members}
+
+
+def _is_unheard(fields: Fields, by: Fields) -> bool:
+    return "alive=0" in str(by.get(f"member_{fields.get('node')}", "")).split(",")
+
+
+def checked_state(fields: Fields, leader: Fields | None) -> Fields:
+    """Return a member's fields, with a state if it reports no problem but does not follow this leader."""
+    if fields.get("state") != "" or fields is leader:
+        return fields
+    if leader is None:
+        return fields if fields.get("leader") else {**fields, "state": "no leader"}
+    is_following = (fields.get("leader"), fields.get("term")) == (leader.get("node"), leader.get("term"))
+    return fields if is_following and not _is_unheard(fields, leader) else {**fields, "state": "not following"}
+
+
+def _cross_checked(statuses: Sequence[NodeStatus]) -> list[NodeStatus]:
+    """Add the states that no node can see by itself."""
+    nodes = {status.node: status.fields for status in statuses if status.fields is not None}
+    foreign = strangers(nodes)
+    leaders = [fields for address, fields in nodes.items() if address not in foreign and fields.get("role") == "leader"]
+    leader = max(leaders, key=lambda fields: int(fields.get("term", 0)), default=None)
+    for address, fields in nodes.items():
+        nodes[address] = {**fields, "state": OTHER_CLUSTER} if address in foreign else checked_state(fields, leader)
+    return [replace(status, fields=nodes.get(status.node)) for status in statuses]
+
+
 def others(client: KVClient, statuses: Sequence[NodeStatus]) -> str:
     """If only one node was queried, return the other members as `B=host:port/peerport,…`. Otherwise return ""."""
     if len(statuses) > 1:
@@ -48,7 +106,7 @@ def others(client: KVClient, statuses: Sequence[NodeStatus]) -> str:
 
 def summary(statuses: Sequence[NodeStatus]) -> list[str]:
     """Return the lines below the table, starting with why there is no leader or why writes are rejected."""
-    alive = [status.fields for status in statuses if status.fields is not None]
+    alive = [status.fields for status in statuses if status.fields and status.fields.get("state") != OTHER_CLUSTER]
     leader = next((fields for fields in alive if fields.get("role") == "leader"), None)
     lines = why_no_leader(alive, has_leader=leader is not None)
     if leader and (why := leader.get("why_no_writes")):
@@ -61,6 +119,7 @@ def why_no_leader(members: Sequence[Fields], *, has_leader: bool) -> list[str]:
     if has_leader:  # `details` prints the leader's report of incompatible members.
         members = [fields for fields in members if not fields.get("incompatible_members")]
     non_voters = [fields for fields in members if fields.get("state") == "no vote" and not fields.get("leader")]
+    non_voters = [fields for fields in non_voters if not fields.get("newly_restored")]  # These need no leader.
     has_data = any(fields.get("last_seq") for fields in members)  # All members of a new cluster start as non-voters.
     lacks_voters = non_voters and 2 * len(non_voters) >= len(str(non_voters[0]["members"]).split(","))
     if lacks_voters and has_data and not has_leader:
@@ -155,6 +214,7 @@ def size(count: int) -> str:
 
 def show(statuses: Sequence[NodeStatus], output: Output) -> None:
     """Print the statuses as an aligned table, as tab-separated values, or as JSON."""
+    statuses = _cross_checked(statuses)
     if output.form is Form.JSON:
         output.reply([{"address": s.node, "error": s.error, **(s.fields or {})} for s in statuses])
         return

@@ -18,7 +18,7 @@ from typing import Any
 import click
 
 from kvclient.nodes import NODES_VARIABLE
-from kvclient.status import details, state_label, why_no_leader
+from kvclient.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
 from kvnode.cli.common import Refusal, cluster_option, config_option, styled, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
@@ -33,7 +33,8 @@ Target = tuple[str, str]
 Status = dict[str, Any]
 """One member in the --json output: `id`, `address`, `alive`, `lag` and the fields of `INFO raft security`.
 
-If `INFO raft` is unavailable, `problem` gives the reason. A node that is loading adds its `INFO persistence` fields.
+If `INFO raft` is unavailable or comes from another cluster, `alive` is false and `problem` gives the reason. A node
+that is loading adds its `INFO persistence` fields.
 `denied` is present if the reason is the credentials or TLS, in which case the node may well be healthy.
 """
 
@@ -73,11 +74,14 @@ def status(
     \b
     Exit codes:
       0  the cluster has a leader
-      1  there is no leader, or (with --writes) writes are refused
+      1  there is no leader, a node belongs to another cluster, or
+         (with --writes) writes are refused
       2  invalid usage or configuration, or no member granted access
     """
     connector, statuses, found = ask_members(connect, cluster, file, nodes, timeout)
     leader = find_leader(statuses, found)
+    leading = next((member for member in statuses if member["id"] == leader and member["alive"]), None)
+    statuses = [checked_state(member, leading) if member["alive"] else member for member in statuses]
     add_lag(statuses, leader)
     why_no_writes = _why_no_writes(statuses, leader)
     security = security_warnings(statuses, time.time()) + compare_users(connector, statuses, timeout)
@@ -88,7 +92,8 @@ def status(
         click.echo("\n".join([table(statuses, leader), "", summary(statuses, leader), *security]))
     if _is_denied(statuses):
         sys.exit(Refusal.exit_code)
-    sys.exit(0 if leader and not (wants_writes and why_no_writes) else 1)
+    is_mixed = any(member.get("state") == OTHER_CLUSTER for member in statuses)
+    sys.exit(0 if leader and not is_mixed and not (wants_writes and why_no_writes) else 1)
 
 
 def ask_members(
@@ -113,6 +118,10 @@ def ask_members(
         statuses = _follow_moves(connector, statuses, timeout)
     found = _ask_all(connector, _others(statuses[0]), timeout) if len(nodes) == len(targets) == 1 else []
     statuses = sorted(statuses + found, key=lambda member: str(member["id"])) if found else statuses
+    foreign = strangers({member["address"]: member for member in statuses if member["alive"]})
+    for member in statuses:
+        if problem := foreign.get(member["address"]):
+            member.update(alive=False, state=OTHER_CLUSTER, problem=problem)
     return connector, statuses, [member["id"] for member in found]
 
 
@@ -149,7 +158,8 @@ def _problems(statuses: Sequence[Status]) -> list[str]:
 def _follow_moves(connector: Connector, statuses: list[Status], timeout: float) -> list[Status]:
     """Ask each silent member again if the others list it at another address, as they do after `replace-member`."""
     silent = {member["id"]: member["address"] for member in statuses if "node" not in member}
-    listed = sorted({target for member in statuses for target in _others(member)})
+    foreign = strangers({member["address"]: member for member in statuses if member["alive"]})
+    listed = sorted({target for member in statuses if member["address"] not in foreign for target in _others(member)})
     targets = [(id, address) for id, address in listed if silent.get(id, address) != address]
     moved = {member["id"]: member for member in _ask_all(connector, targets, timeout) if "node" in member}
     for id, member in moved.items():
