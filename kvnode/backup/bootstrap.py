@@ -5,8 +5,8 @@
 2. Write the checkpoint, `mark`, `ballot` and the first segment.
 3. Rename `restore.unfinished` to `identity`, which atomically makes the directory valid.
 
-Safety: A restored member can be a voter immediately, because it has never voted or acknowledged an entry in the new
-cluster. A member that starts with an empty directory must be admitted as a voter by a leader.
+Safety: A restored member starts as a non-voter (node/voter_admission.py). It may have been restored before, and have
+voted and acknowledged entries in the new cluster since.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def found_member(files: Files, directory: Path, identity: Identity, write: Calla
         replace_durably(files, directory / hard_states.NAME, encode_hard_state(HardState(state.end.term)))
         header = header_after(state.end, identity)
         replace_durably(files, directory / segment_name(header.first_seq), encode_header(header))
-        identity = replace(identity, origin=restored_origin(state.end, state.digest))
+        identity = replace(identity, may_vote=False, origin=restored_origin(state.end, state.digest))
         replace_durably(files, directory / UNFINISHED, encode_identity(identity))
         files.rename(directory / UNFINISHED, directory / identities.NAME)
         files.fsync_dir(directory)

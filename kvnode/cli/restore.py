@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from kvnode.cli.common import Refusal, cluster_option, config_option, interruptible, warn
-from kvnode.config import load
+from kvnode.config import config_file, load
 
 
 @click.command(short_help="Restore a node from a backup or copied data directories.")
@@ -39,7 +39,8 @@ def restore(
       kvnode start --cluster-name new --id A --data data/A   # also B and C
 
     Restore a quorum of the members from the same sources, and start the others with empty directories. The new cluster
-    name keeps members of the old cluster from joining.
+    name keeps members of the old cluster from joining. A restored member votes once all the others have answered it. If
+    one is gone for good, name it with `kvnode start --gone-members ID`.
 
     For point-in-time recovery, use --until-seq or --until-time with a data directory or a backup taken with --with-log.
     The command prints the first entry left out, so check that it is the one you expect. TIME is ISO 8601 (2026-12-25
@@ -61,7 +62,15 @@ def restore(
         time_ms = None if until_time is None else parse_moment(until_time)
     except ValueError as error:
         raise Refusal(f"--until-time: {error}") from None
-    given = {"--cluster": options["cluster"], "--config": file, "--cluster-name": options["cluster_name"]}
+    # A file that names the member is that member's own. With --id, the members may share one.
+    is_own = config_file(os.environ, file) is not None and options["id"] is None
+    given = {
+        "--cluster": options["cluster"],
+        "--config": None if is_own else file,
+        "--cluster-name": options["cluster_name"],
+        "--data": "DIR" if is_own and options["data"] else None,
+    }
     again = [*sources, *(str(word) for item in given.items() if item[1] is not None for word in item)]
     with interruptible("nothing was restored"):
-        restore_member(sources, until_seq or SEQ_MAX, time_ms, load(options, os.environ, file, warn), again)
+        config = load(options, os.environ, file, warn)
+        restore_member(sources, until_seq or SEQ_MAX, time_ms, config, again, has_config_file=is_own)

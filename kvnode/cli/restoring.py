@@ -13,7 +13,7 @@ from kvnode.backup.bootstrap import found_member, require_empty_directory
 from kvnode.backup.build import Summary, write_initial_checkpoint
 from kvnode.backup.data_dir import Copy, NoStateError, read_copy
 from kvnode.backup.file import read_backup
-from kvnode.backup.source import Source, contradicts, latest
+from kvnode.backup.source import Source, contradicts, identity_of, latest
 from kvnode.cli.backup_file import path_of, refuse_other_files
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 from kvnode.cli.entries import time_text
@@ -44,14 +44,22 @@ def refuse_import_files(texts: Sequence[str]) -> None:
 
 
 def restore_member(
-    texts: Sequence[str], until_seq: int, time_ms: int | None, config: Config, again: Sequence[str]
+    texts: Sequence[str],
+    until_seq: int,
+    time_ms: int | None,
+    config: Config,
+    again: Sequence[str],
+    *,
+    has_config_file: bool,
 ) -> None:
     """Restore one member from the sources in `texts`.
 
     `again` holds the arguments to print for restoring the other members. Raises Refusal if the restore cannot start, or
     Failure if it fails later.
     """
-    identity = Identity(cluster_id(config.member_ids, config.cluster_name), config.id, config.member_ids, may_vote=True)
+    identity = Identity(
+        cluster_id(config.member_ids, config.cluster_name), config.id, config.member_ids, may_vote=False
+    )
     if not config.cluster_name:
         raise Refusal("--cluster-name is missing: the new cluster needs a different name from the old one")
     try:
@@ -92,7 +100,7 @@ def restore_member(
         again = [*again, "--until-seq", str(seq)]
     if copies:
         click.echo("\n".join(_possible_losses(copies, best, summary)))
-    click.echo("\n".join(_next_steps(config, again)))
+    click.echo("\n".join(_next_steps(config, again, has_config_file=has_config_file)))
     warn_if_not_owner(config.data)
 
 
@@ -169,6 +177,10 @@ def _best(found: Sequence[Source | Copy], new_id: str) -> Source:
     for other in sources:
         if other.cluster_id != first.cluster_id:
             raise Refusal(f"{first.path} and {other.path} belong to different clusters")
+    identities = {identity: each.path for each in sources if len(sources) > 1 and (identity := identity_of(each))}
+    if len(identities) > 1:
+        paths = " and ".join(map(str, identities.values()))
+        raise Refusal(f"{paths} belong to different clusters with the same name: their cluster identities differ")
     origins = {each.source.path: each.restored_from for each in found if isinstance(each, Copy) and each.restored_from}
     if len(set(origins.values())) > 1:
         listed = "; ".join(f"{path} started from {origin}" for path, origin in origins.items())
@@ -239,13 +251,16 @@ def _possible_losses(copies: Sequence[Copy], source: Source, summary: Summary) -
     yield f"- writes committed after seq {agreed_seq}: {'; '.join(reasons)}"
 
 
-def _next_steps(config: Config, again: Sequence[str]) -> Iterator[str]:
+def _next_steps(config: Config, again: Sequence[str], *, has_config_file: bool) -> Iterator[str]:
     name, members = shlex.quote(config.cluster_name), config.member_ids
     yield ""
     if len(members) > 1:
         yield f"Restore a quorum of the members ({len(members) // 2 + 1} of {', '.join(members)}) in the same way:"
-        yield f"  kvnode restore {shlex.join(again)} --id ID --data DIR"
+        yield f"  kvnode restore {shlex.join(again)} {'--config FILE' if has_config_file else '--id ID --data DIR'}"
+        if has_config_file:
+            yield "FILE is that member's own configuration file."
         yield f"Then start all members with --cluster-name {name}. Those not restored start with an empty directory."
+        yield "They wait for each other. If one is gone for good, start the others with --gone-members ID."
         yield "Once this cluster has accepted writes, a member that loses its disk must start empty: do not restore it."
     else:
         yield f"Now start the node with --cluster-name {name}."

@@ -53,6 +53,11 @@ def restored_origin(end: RecordEnd, digest: str) -> str:
     return f"seq {end.seq} (term {end.term}, checksum {end.checksum:08x}, digest {digest[:16]})"
 
 
+def is_restored_at(origin: str, seq: int, term: int) -> bool:
+    """Whether `origin` is that of a cluster that was restored at this log position."""
+    return origin.startswith(f"seq {seq} (term {term},")
+
+
 def cluster_id(members: Iterable[str], name: str = "") -> str:
     """Derive the cluster id (32 hex digits) from the member ids, in any order, and the cluster name."""
     return blake2b(msgpack.packb([name, sorted(members)]), digest_size=16).hexdigest()
@@ -92,6 +97,10 @@ def refuse_foreign(place: object, found: Identity, wanted: Identity) -> None:
         advice = "Set --cluster-name to the name with which the directory was created or restored"
         if not (found.may_vote or found.set_aside):
             advice += ", or move the directory away if that name was a mistake (the node has never been a voter)"
+        advice += (
+            ". Each `kvnode init` names a new cluster: after a second one, use the files of the first, or give the new "
+            "cluster its own data directories"
+        )
         raise ForeignLogError(
             f"{place} belongs to another cluster (id {found.cluster_id}, expected {wanted.cluster_id}): the "
             f"cluster name differs. Nothing was changed. {advice}."

@@ -119,7 +119,7 @@ class Node:
             turn, self.peers, clocks, applier.keyspace, recovered.time_ms, first_request, self.sessions.retry_waiting
         )
         self.storage = Storage(turn, raft, self.tail, applier, self.catch_up, self.time, self.disk)
-        self.admission = VoterAdmission(turn, self.peers, recovered.identity, admission_nonce)
+        self.admission = VoterAdmission(turn, self.peers, recovered.identity, admission_nonce, config.gone_ids)
         self.scrubbing = Scrubber(config, turn, self.peers, self.tail, first_fetch)
         self.receiving = CheckpointReceiver(turn, self.peers.links, raft.peers, first_part)
         self.records = RecordServer(turn, self.peers, self.scrubbing, self.receiving)

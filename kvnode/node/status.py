@@ -171,6 +171,7 @@ class NodeStatus:
         yield "applied_seq", applied_seq
         yield "log_checksum", f"{raft.index.checksum_at(applied_seq):08x}"
         yield "may_vote", int(raft.may_vote)
+        yield "newly_restored", int(self._admission.is_newly_restored())
         yield "kvnode_version", __version__
         yield "cluster_version", self._applier.keyspace.level
         yield "cluster_version_max", self.config.cluster_version_max
@@ -390,6 +391,12 @@ class NodeStatus:
             hint = "; after a restore, check that a quorum of the members was restored" if is_restored else ""
             return f"{raft.id} is waiting for an election, which takes about a second with a quorum of voters{hint}"
         missing = ", ".join(self._admission.missing())
+        if missing and self._admission.is_newly_restored():
+            return (
+                f"{raft.id} was restored and is a non-voter until it gets a reply from {missing}: start all members, "
+                f"restored or empty. If a member is gone for good, restart {raft.id} with --gone-members ID; any "
+                "writes that only that member has are then lost"
+            )
         if missing:
             return f"{raft.id} is a non-voter until it gets a reply from {missing}: start any nodes that are down"
         return (

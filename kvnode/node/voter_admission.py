@@ -1,11 +1,13 @@
-"""Decides when a node that started with an empty data directory, or lost data, may become a voter.
+"""Decides when a node that started with an empty or restored data directory, or lost data, may become a voter.
 
-A directory without an `identity` file may be new, or may belong to a member that lost its disk. Such a member has
+Such a directory may be new, or may belong to a member that lost its disk or was restored again. That member has
 forgotten the votes that it cast and the acknowledgments that commits depend on.
 
 Safety: the node neither votes nor counts toward a quorum until one of these conditions holds:
 
   * Every other member has replied that it is also empty (no records and no hard state), so the cluster is new.
+  * The node is newly restored, and every other member is empty or still in the term of the restored state. The restored
+    cluster has then held no election.
   * The node has durably stored the leader's log up to a commit seq named by that leader, and every other member has
     reported its term. The leader must have committed an entry in its own term, and a quorum *without this node* must
     have confirmed its leadership since this node started. The node then votes only in terms after the reported ones,
@@ -27,6 +29,9 @@ voted for it earlier has the term and reports it.
 
 A node that became a non-voter because of corruption never counts as empty, so it must meet the second condition.
 
+The operator may declare members gone for good (`gone_members`). Only a newly restored node stops waiting for them, so
+that a forgotten setting does not weaken the admission of a member that loses its disk later.
+
 The nonce is new at every start, so replies to requests from before a restart are ignored.
 """
 
@@ -36,7 +41,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from kvnode.log.identity import EMPTY_ORIGIN, Identity
+from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
 from kvnode.node.disk_ops import SaveOrigin
 from kvnode.node.peers import Peers
 from kvnode.node.turn import Turn
@@ -50,7 +55,7 @@ class VoterAdmission:
 
     `should_persist` tells the node to persist its voter status, after the hard state that Raft has queued."""
 
-    def __init__(self, turn: Turn, peers: Peers, identity: Identity, nonce: int) -> None:
+    def __init__(self, turn: Turn, peers: Peers, identity: Identity, nonce: int, gone: set[str]) -> None:
         self.raft = peers.raft
         self.is_done = peers.raft.may_vote
         self.should_persist = False
@@ -61,6 +66,14 @@ class VoterAdmission:
         self._nonce = nonce
         # Whether this node lost its voter status because it may be missing data.
         self._was_set_aside = identity.set_aside != ""
+        raft = self.raft
+        is_untouched = not (self.is_done or self._was_set_aside)
+        is_restored = is_untouched and is_restored_at(identity.origin, raft.index.last_seq, raft.term)
+        self._restored_term = raft.term if is_restored else None
+        self._gone = gone if is_restored else set()
+        self._gone_from_ms = turn.now_ms + raft.options.election_timeout_max_ms  # One that is running can still reply.
+        if gone and not is_restored:
+            turn.log_event("warning", "gone_members has no effect: this node is not newly restored", {})
         self._empty: dict[str, bool] = {}
         self._terms: dict[str, int] = {}
         self._target_seq: int | None = None
@@ -72,7 +85,13 @@ class VoterAdmission:
 
     def missing(self) -> list[str]:
         """Return the peers that have not replied yet."""
-        return [peer for peer in self.raft.peers if peer not in self._terms]
+        gone = self._gone if self._turn.now_ms >= self._gone_from_ms else set()
+        return [peer for peer in self.raft.peers if peer not in self._terms and peer not in gone]
+
+    def is_newly_restored(self) -> bool:
+        """Whether this is a restored non-voter, and no reply so far shows an election since the restore."""
+        terms = {term for peer, term in self._terms.items() if not self._empty[peer]}
+        return not self.is_done and terms | {self.raft.term} == {self._restored_term}
 
     def tick(self) -> None:
         """Poll the peers and check the admission conditions. Call this until `is_done` is set."""
@@ -128,6 +147,7 @@ class VoterAdmission:
         )
         if is_new_cluster:
             self.adopt_origin(EMPTY_ORIGIN)
+        is_new_cluster = is_new_cluster or self.is_newly_restored()
         if is_new_cluster or is_up_to_date:
             self._is_saving = True
             # The hard state that forbids votes in old terms must be durable before the voter status is.

@@ -155,7 +155,7 @@ def test_the_last_node_that_runs_gives_what_it_has(make_cluster: MakeCluster, tm
 @pytest.mark.long
 def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """The member is stale because it was restored from an earlier backup, so the others refuse it."""
-    cluster = started(make_cluster())
+    cluster = started(make_cluster("ABC", {"cluster_version_max": 2}))  # No identity tells the two backups apart.
     monday, tuesday, nightly = tmp_path / "monday", tmp_path / "tuesday", tmp_path / "nightly"
     for backup in (monday, tuesday):
         cluster.client("A").set("day", backup.name)
@@ -165,7 +165,7 @@ def test_a_stale_member_does_not_supply_the_backup(make_cluster: MakeCluster, tm
         cluster.wipe(id)
         restore(cluster, id, backup)
     cluster.options["cluster_name"] = NAME
-    cluster.start("A", "B")
+    cluster.start("A", "B", gone_members="C")
     cluster.client(cluster.wait_for_leader()).set("day", "wednesday")
     digest = cluster.wait_until_equal()
     cluster.start("C", request_timeout_ms=1000)  # The node must give up before the tool does.

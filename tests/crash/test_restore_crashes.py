@@ -21,7 +21,7 @@ from kvnode.log.recovery import Recovered, open_log
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 
-NEW = Identity(cluster_id(MEMBERS, "new"), "B", MEMBERS, may_vote=True)
+NEW = Identity(cluster_id(MEMBERS, "new"), "B", MEMBERS, may_vote=False)
 RECORDS = chain(10)
 SOURCE = read_copy(make_log(RECORDS), DIRECTORY).source
 

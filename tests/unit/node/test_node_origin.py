@@ -1,4 +1,4 @@
-"""Tests that members restored from different states never join the same cluster."""
+"""Tests that members restored from different states never join the same cluster, and when restored members vote."""
 
 from dataclasses import replace
 from functools import cache
@@ -8,6 +8,7 @@ import pytest
 from kvnode.backup.bootstrap import found_member
 from kvnode.backup.build import write_initial_checkpoint
 from kvnode.backup.data_dir import read_copy
+from kvnode.backup.source import identity_of
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by
@@ -38,7 +39,9 @@ def restored_a_and_b():
     cluster = Cluster(down="ABC", may_vote=False)
     restore(cluster, "A", MONDAY)
     restore(cluster, "B", MONDAY)
-    cluster.start("A", "B")
+    cluster.start(*"ABC")
+    cluster.run(250)
+    cluster.crash("C")
     cluster.elect("A")
     assert cluster.client("A").ask("SET acknowledged yes") == b"OK"
     return cluster
@@ -94,17 +97,18 @@ def test_an_adopted_origin_protects_the_data_after_a_restart():
     restore(cluster, "B", TUESDAY)
     cluster.start("B", "C")
     cluster.run(1_500)
+    assert not cluster["C"].peers.is_up("B")
     assert not cluster.leaders
 
 
 def test_adopting_an_origin_disconnects_members_with_another_one():
-    cluster = Cluster("ABCDE", down="ABCDE", may_vote=False)
+    cluster = Cluster("ABCDE", down="ABCDE", may_vote=False, gone_members="D")
     for member in "ABCD":
         restore(cluster, member, TUESDAY if member == "D" else MONDAY)
     cluster.start(*"ABCDE")
     assert cluster["E"].peers.is_up("D")
     cluster.hold("E>D")
-    cluster.elect("A")
+    cluster.run(3_000)
     assert not cluster["E"].peers.is_up("D")
 
 
@@ -127,3 +131,76 @@ def test_a_directory_without_a_recorded_origin_is_accepted():
     cluster.start("C")
     cluster.run(500)
     assert cluster.client("C").ask("GET acknowledged") == b"yes"
+
+
+def restored(members, **settings):
+    cluster = Cluster(down="ABC", may_vote=False, **settings)
+    for member in members:
+        restore(cluster, member, MONDAY)
+    return cluster
+
+
+def restored_again(**settings):
+    """Return a stopped cluster in which A and B have acknowledged a write, and B was then restored again."""
+    cluster = restored("ABC", **settings)
+    cluster.start(*"ABC")
+    cluster.run(250)
+    cluster.crash("C")
+    cluster.elect("A")
+    assert cluster.client("A").ask("SET acknowledged yes") == b"OK"
+    cluster.crash("A", "B")
+    restore(cluster, "B", MONDAY)
+    return cluster
+
+
+def test_a_member_that_is_restored_again_loses_no_write():
+    cluster = restored_again()
+    cluster.start("B", "C")
+    cluster.run(3_000)
+    assert not cluster.leaders
+    assert "--gone-members" in cluster["B"].status.why_no_leader()
+    cluster.start("A")
+    cluster.run(3_000)
+    assert cluster["B"].raft.may_vote
+    assert cluster.client("B").ask("GET acknowledged") == b"yes"
+
+
+@pytest.mark.parametrize("gone", ["", "A"])
+def test_a_reply_from_a_later_term_makes_a_restored_member_wait_for_a_leader(gone):
+    cluster = restored_again(gone_members=gone)
+    cluster.cut_off("A-C")
+    cluster.start("B", "C")
+    cluster.run(300)
+    cluster.start("A")
+    cluster.run(3_000)
+    assert not cluster["B"].raft.may_vote
+
+
+def test_a_member_that_was_declared_gone_is_refused_and_keeps_its_writes():
+    cluster = restored_again(gone_members="A")
+    cluster.start("B", "C")
+    cluster.run(3_000)
+    assert cluster.client("B").ask("INCR n") == 2
+    cluster.start("A")
+    cluster.run(2_000)
+    assert not cluster["B"].peers.is_up("A")
+    assert read_copy(cluster.hosts["A"].disk, DIRECTORY).source.end.seq == MONDAY + 2
+
+
+def test_a_forgotten_gone_members_does_not_admit_a_wiped_member():
+    cluster = led_by("A", "ABCDE", gone_members="E")
+    cluster.crash("D", "E")
+    cluster.wipe("D")
+    cluster.start("D")
+    cluster.run(2_000)
+    assert not cluster["D"].raft.may_vote
+
+
+def test_a_restored_cluster_has_a_new_identity():
+    cluster = restored("AB")
+    cluster.start(*"ABC")
+    cluster.run(250)
+    cluster.elect("B")
+    cluster.run(2_000)
+    (identity,) = {cluster[member].compatibility.identity for member in "ABC"}
+    assert identity not in ("", identity_of(old_history()))
