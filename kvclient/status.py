@@ -10,6 +10,7 @@ from kvclient.calls import NodeStatus
 from kvclient.client import KVClient
 from kvclient.errors import KVError
 from kvclient.output import Form, Output
+from kvclient.render import printable
 from kvclient.requests import Fields
 
 _COLUMNS = ("node", "role", "leader", "term", "last_seq", "durable_seq", "commit_seq", "applied_seq", "state")
@@ -220,7 +221,7 @@ def show(statuses: Sequence[NodeStatus], output: Output) -> None:
         return
     rows = [["address", *_COLUMNS], *map(_row, statuses)]
     if output.form is Form.RAW:
-        output.reply(["\t".join(row) for row in rows])
+        output.reply(["\t".join(map(printable, row)) for row in rows])
         return
     rows = [[*row[:-1], state_label(row[-1])] if len(row) > 2 else row for row in rows]
     widths = [max(map(len, column)) for column in zip(*(row for row in rows if len(row) > 2), strict=True)]

@@ -17,7 +17,6 @@ import click
 from click.decorators import FC
 
 from kvclient.terminal import echo
-from kvclient.terminal import styled as styled
 from kvnode.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
 
 INTERRUPTED = 130

@@ -11,6 +11,7 @@ import click
 
 from kvclient import KVError
 from kvclient.requests import command
+from kvclient.terminal import echo
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.node_addresses import node_option, parse_addresses, refuse_node_and_cluster
@@ -74,15 +75,15 @@ def replace_member(
             kind = Refusal if isinstance(error, Denied) else Failure
             raise kind(f"{error.message}. Nothing was changed.") from None
         if not changes:
-            click.echo("No address has changed.")
+            echo("No address has changed.")
         for member, wanted in changes.items():
             _set_members(connector, member, wanted)
-            click.echo(f"{member.id} has the new member list.")
+            echo(f"{member.id} has the new member list.")
         deadline_s = time.monotonic() + timeout
         for member in members:
             if member.id in ids:
                 _wait_until_voter(connector, member, deadline_s)
-                click.echo(f"{member.id} at {member.client_address} has caught up and votes.")
+                echo(f"{member.id} at {member.client_address} has caught up and votes.")
 
 
 def _members_of_replacement(

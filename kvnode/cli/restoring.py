@@ -7,8 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-import click
-
+from kvclient.terminal import echo
 from kvnode.backup.bootstrap import found_member, require_empty_directory
 from kvnode.backup.build import Summary, write_initial_checkpoint
 from kvnode.backup.data_dir import Copy, NoStateError, read_copy
@@ -77,7 +76,7 @@ def restore_member(
         raise Refusal(f"cannot read {error.filename or texts[0]}: {error.strerror or error}") from None
     copies = [each for each in found if isinstance(each, Copy)]
     for copy in copies:
-        click.echo(_describe_copy(copy))
+        echo(_describe_copy(copy))
     try:
         with _remove_on_failure(config.data), Bar("restoring", best.size) as report:
             summary = found_member(
@@ -93,14 +92,14 @@ def restore_member(
     except OSError as error:
         where = error.filename or config.data
         raise Failure(f"nothing was restored: {where}: {error.strerror or error}") from None
-    click.echo("\n".join(_summary_lines(config, best, summary)))
+    echo("\n".join(_summary_lines(config, best, summary)))
     if seq != SEQ_MAX:
         report_restore_point(best, time_ms, left_out)
         # The other members get the seq, because a time may be read differently on another machine.
         again = [*again, "--until-seq", str(seq)]
     if copies:
-        click.echo("\n".join(_possible_losses(copies, best, summary)))
-    click.echo("\n".join(_next_steps(config, again, has_config_file=has_config_file)))
+        echo("\n".join(_possible_losses(copies, best, summary)))
+    echo("\n".join(_next_steps(config, again, has_config_file=has_config_file)))
     warn_if_not_owner(config.data)
 
 
@@ -139,7 +138,7 @@ def _read_all(paths: Sequence[Path], until_seq: int, time_ms: int | None) -> lis
     if not found:
         raise errors[0]
     for each in errors:
-        click.echo(f"kvnode: {each} This source is ignored.", err=True)
+        echo(f"kvnode: {each} This source is ignored.", err=True)
     return found
 
 

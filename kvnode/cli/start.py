@@ -12,6 +12,7 @@ from typing import NoReturn
 
 import click
 
+from kvclient.terminal import echo
 from kvnode.cli.common import cluster_option, config_option, setting_options, warn
 from kvnode.config import Config, config_file, load
 
@@ -62,12 +63,12 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
         code = serve(config, Origin(os.environ, config_file(os.environ, file), lambda: load(options, os.environ, file)))
     except StartError as error:
         code = error.exit_code
-        click.echo(f"kvnode: {error}", err=True)
+        echo(f"kvnode: {error}", err=True)
     except (MemoryError, OSError, RuntimeError) as error:  # The server log is not set up yet.
         advice = resource_limit_advice(error)
         if not advice:
             raise
         code = 1
-        click.echo(f"kvnode: {advice}", err=True)
+        echo(f"kvnode: {advice}", err=True)
     close_log()
     os._exit(code)  # See `serve`.

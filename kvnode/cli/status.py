@@ -19,7 +19,8 @@ import click
 
 from kvclient.nodes import NODES_VARIABLE
 from kvclient.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
-from kvnode.cli.common import Refusal, cluster_option, config_option, styled, warn
+from kvclient.terminal import echo, joined, styled
+from kvnode.cli.common import Refusal, cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
 from kvnode.cli.security_status import compare_users, security_warnings, without_own_connection
@@ -87,9 +88,9 @@ def status(
     security = security_warnings(statuses, time.time()) + compare_users(connector, statuses, timeout)
     if as_json:
         about = {"leader": leader, "why_no_writes": why_no_writes, "members": statuses, "security_warnings": security}
-        click.echo(json.dumps(about, indent=2))
+        echo(json.dumps(about, indent=2))
     else:
-        click.echo("\n".join([table(statuses, leader), "", summary(statuses, leader), *security]))
+        echo(joined([table(statuses, leader), "", summary(statuses, leader), *security]))
     if _is_denied(statuses):
         sys.exit(Refusal.exit_code)
     is_mixed = any(member.get("state") == OTHER_CLUSTER for member in statuses)
@@ -228,7 +229,7 @@ def table(statuses: Sequence[Status], leader: str | None) -> str:
             lines[place], fg=None if is_well and member["id"] != leader else "green" if is_well else "red"
         )
     lines.insert(1, "─" * (sum(widths) + 2 * len(widths) - 2))
-    return "\n".join(lines)
+    return joined(lines)
 
 
 def summary(statuses: Sequence[Status], leader: str | None) -> str:
