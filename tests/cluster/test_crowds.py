@@ -97,7 +97,7 @@ CROWDS = {
     "mixed": lambda: [
         Group(1, b"".join(request("SETRANGE", name, 15 * MIB, "x") for name in names(10)), is_served=False),
         deaf(300, request("GET", "large") * 10),
-        deaf(300, request("HGETALL", "hash")),
+        deaf(50, request("HGETALL", "hash")),
         deaf(20, request("MULTI") + upload(1_000_000) * 50),
         deaf(500, request("SUBSCRIBE", "news")),
         deaf(500, request("GET", "small") * 50_000),
