@@ -185,7 +185,7 @@ def test_a_crowd_causes_no_crash_and_no_election(capped, name, role):
             try:
                 assert bystander.incr("bystander") == int(bystander.get("bystander"))
             except redis.RedisError as error:
-                errors.append(error)
+                errors.append(str(error))
             slowest_s = max(slowest_s, time.monotonic() - asked_s)
             time.sleep(0.1)
     print(
@@ -215,3 +215,19 @@ def test_a_pipeline_of_a_million_commands_completes(capped, role, writes):
             expected.append(b"x" * 100)
     is_right = pipeline.execute() == expected
     assert is_right
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_write_with_a_huge_reply_gets_it_without_an_election(make_cluster, role):
+    cluster = make_cluster("ABC", {"output_bytes_max": "1GiB", "script_memory_bytes_max": "2GiB", **PRODUCT_TIMEOUTS})
+    cluster.start()
+    node = member(cluster, role)
+    term = cluster.info(node)["term"]
+    script = """
+        local jobs, padding = {}, string.rep('x', 1100)
+        for i = 1, 500000 do jobs[i] = padding .. i end
+        redis.call('INCR', 'runs')
+        return jobs
+    """
+    assert len(cluster.client(node).eval(script, 0)) == 500_000
+    assert [cluster.info(id)["term"] for id in cluster.ids] == [term] * 3

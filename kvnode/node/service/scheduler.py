@@ -13,7 +13,7 @@ from kvnode.node.sessions.session import Attempt, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions
 
 FEW_COMMANDS: Final = 8
-NEWEST: Final = 32
+FEW_SESSIONS: Final = 32
 
 
 def _has_much_work(session: Session) -> bool:
@@ -21,13 +21,15 @@ def _has_much_work(session: Session) -> bool:
     return batch is not None and (len(batch.commands) > FEW_COMMANDS or batch.size > SHORT_BYTES)
 
 
-def _reorder(runnable: list[Session], turn_number: int) -> None:
+def _reordered(runnable: list[Session], turn_number: int) -> list[Session]:
     """Let different sessions go first in successive turns of an overloaded node. Each may take a whole turn.
 
     Pipelines alternate with the others. Short commands can be expensive too, so the newest sometimes overtake them."""
-    if turn_number % 4 == 1 and len(runnable) > NEWEST:
-        runnable[:] = runnable[: -NEWEST - 1 : -1] + runnable[:-NEWEST]
-    runnable.sort(key=_has_much_work, reverse=turn_number % 2 == 0)
+    much = [session for session in runnable if _has_much_work(session)]
+    little = [session for session in runnable if not _has_much_work(session)]
+    if len(little) > FEW_SESSIONS:
+        little.sort(key=lambda session: session.heard_ms, reverse=turn_number % 4 == 1)
+    return little + much if turn_number % 2 else much + little
 
 
 class Scheduler:
@@ -43,7 +45,7 @@ class Scheduler:
         while sessions.runnable:
             runnable, sessions.runnable = sessions.runnable, []
             if sessions.turn.follows_full_turn:
-                _reorder(runnable, sessions.turn.number)
+                runnable = _reordered(runnable, sessions.turn.number)
             serves = self._leading.can_serve()
             for session in runnable:
                 session.is_queued = False

@@ -94,6 +94,7 @@ class Sessions:
         self.waiting: dict[int, Session] = {}
         self._next_turn: list[Session] = []
         self._not_reached: list[Session] = []
+        self._deferred_ms = 0.0  # the time of the turn that left them over
         self._late_answers: list[tuple[PendingReply, Callable[[Command], str]]] = []
         self.memory = ClientMemory(config, turn, self.clients, self.all, self._evict)
         self.memory.shared += [lambda: self.monitors.backlog_bytes, lambda: applier.keyspace.watches.memory]
@@ -134,6 +135,11 @@ class Sessions:
             for pending, error_of in answers:
                 self._answer_all(pending, error_of)
         if self._next_turn or self._not_reached:
+            waited_ms = self.turn.now_ms - self._deferred_ms
+            for session in self._not_reached:  # A client does not time out because others were served first.
+                if session.id > 0 and session.batches and not self.is_draining:
+                    latest_ms = self.turn.now_ms + self.config.request_timeout_ms
+                    session.postpone(min(session.batches[0].deadline_ms + waited_ms, latest_ms))
             later = self._not_reached + self._next_turn
             self._not_reached, self._next_turn = [], []
             for session in later:
@@ -182,6 +188,7 @@ class Sessions:
 
     def run_next_turn(self, session: Session, *, is_reached: bool = True) -> None:
         (self._next_turn if is_reached else self._not_reached).append(session)
+        self._deferred_ms = self.turn.now_ms
         self.turn.outputs.wants_turn = True
 
     def take(self, session: Session, batch: RequestBatch, count: int) -> None:

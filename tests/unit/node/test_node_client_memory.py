@@ -3,6 +3,7 @@
 import pytest
 
 from kvnode.config import KIB, MIB
+from kvnode.node import turn
 from kvnode.node.forwarding import sender
 from kvnode.node.service.read_queues import PATIENCE_MS
 from kvnode.node.sessions.memory import EVICTED, LINK_BYTES_MAX, MEASURE_MS, Unsent
@@ -229,6 +230,20 @@ def test_a_pipeline_does_not_time_out_while_its_commands_succeed(cluster, at):
     assert len(client.replies) < 450
     cluster.run(10_000)
     assert client.take()[2::3] == [[n] for n in range(1, 151)]
+
+
+@pytest.mark.parametrize("commands", [1, 10])
+def test_a_crowd_neither_times_out_nor_holds_up_a_later_client(cluster, monkeypatch, commands):
+    cluster.client("A").ask("CONFIG SET request_timeout_ms 1000")
+    monkeypatch.setattr(turn, "COMMANDS_PER_TURN", commands)
+    crowd = [cluster.client("A").send(*["SET k v"] * commands) for _ in range(200)]
+    steps = step_slowly(cluster, 20, lambda: all(len(client.replies) == commands for client in crowd))
+    next(steps)
+    later = cluster.client("A").send("PING")
+    answered = [bool(later.replies) for _ in steps]
+    assert answered[4]
+    assert len(answered) * 20 > 1000
+    assert all(client.take() == [b"OK"] * commands for client in crowd)
 
 
 def test_the_leader_stops_building_replies_that_it_cannot_send(cluster):
