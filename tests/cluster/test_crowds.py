@@ -224,8 +224,8 @@ def test_a_write_with_a_huge_reply_gets_it_without_an_election(make_cluster, rol
     node = member(cluster, role)
     term = cluster.info(node)["term"]
     script = """
-        local jobs, padding = {}, string.rep('x', 1100)
-        for i = 1, 500000 do jobs[i] = padding .. i end
+        local jobs, job = {}, string.rep('x', 1100)
+        for i = 1, 500000 do jobs[i] = job end
         redis.call('INCR', 'runs')
         return jobs
     """

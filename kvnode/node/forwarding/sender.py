@@ -25,7 +25,7 @@ from kvnode.node.forwarding import outcomes
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.peers import Peers
-from kvnode.node.sessions.session import Command, PendingReply, RequestBatch
+from kvnode.node.sessions.session import Command, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.store.commands.scripts import LOAD
 from kvnode.store.commands.transactions import has_script
@@ -85,7 +85,7 @@ class ForwardSender:
         self._written_seq = self._awaited_seq = 0  # the newest acknowledged write, now and at `_awaited_ms`
         self._awaited_ms = 0.0
         self._opened_turn = -1  # the last turn in which the window ceased to be full
-        self.answered_ms = -inf  # when the leader last answered a request
+        self._answered_ms = -inf  # when the leader last answered a request
         self._is_lagging = False
         """Whether this node applies its own clients' writes more than LAG_MS_MAX after they were acknowledged. Clients
         that wrote on at full speed would push it out of the leader's log."""
@@ -192,14 +192,20 @@ class ForwardSender:
                 self._deliver(pending, done, whole, last_write_seq)
             elif pending.conditions:
                 pending.session.put_back(pending)
+                if pending.deadline_ms > self._turn.now_ms:
+                    self.keep_waiting(pending.session)
                 self._sessions.wait(pending.session)  # refused, so retry later rather than immediately
+
+    def keep_waiting(self, session: Session) -> None:
+        """A client that waits for the leader does not time out while the leader answers others."""
+        self._sessions.keep_waiting(session, self._answered_ms + self._sessions.config.request_timeout_ms)
 
     def _deliver(self, pending: PendingReply, done: int, data: bytes, last_write_seq: int) -> None:
         """Answer the first `done` commands with the replies in `data`, and requeue the rest."""
         if pending.conditions == 0:
             return
         session = pending.session
-        self._written_seq, self.answered_ms = max(self._written_seq, last_write_seq), self._turn.now_ms
+        self._written_seq, self._answered_ms = max(self._written_seq, last_write_seq), self._turn.now_ms
         session.last_write_seq = max(session.last_write_seq, last_write_seq)
         pending.replies = [b"" if session.drops_reply() else data]
         pending.is_joined = done > 1

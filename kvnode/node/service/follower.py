@@ -134,7 +134,7 @@ class FollowerService:
             pending.deadline_ms = max(pending.deadline_ms, self._end_of_wait_ms(command))
             self._sender.send(leader, pending, may_run_scripts=False)
         elif self._sender.is_window_full and batch.memory() > SHORT_BYTES:
-            session.postpone(self._sender.answered_ms + self._sessions.config.request_timeout_ms)
+            self._sender.keep_waiting(session)
             return False
         else:
             self._forward_writes(leader, session, batch)

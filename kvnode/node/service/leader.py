@@ -158,6 +158,9 @@ class LeaderService:
             if batch.deadline_ms <= self._turn.now_ms and sessions.refuse_expired(session, batch):
                 continue
             if not self._run_data_commands(session, batch):
+                if session.batches and sessions.memory.delays(session):
+                    committed_ms = self._turn.now_ms - sessions.disk.uncommitted_ms
+                    sessions.keep_waiting(session, committed_ms + sessions.config.request_timeout_ms)
                 sessions.wait(session)
                 return
             if session.batch is batch and not self._run_special(session, batch):

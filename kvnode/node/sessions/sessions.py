@@ -136,10 +136,9 @@ class Sessions:
                 self._answer_all(pending, error_of)
         if self._next_turn or self._not_reached:
             waited_ms = self.turn.now_ms - self._deferred_ms
-            for session in self._not_reached:  # A client does not time out because others were served first.
-                if session.id > 0 and session.batches and not self.is_draining:
-                    latest_ms = self.turn.now_ms + self.config.request_timeout_ms
-                    session.postpone(min(session.batches[0].deadline_ms + waited_ms, latest_ms))
+            for session in self._not_reached:
+                if session.batches:
+                    self.keep_waiting(session, session.batches[0].deadline_ms + waited_ms)
             later = self._not_reached + self._next_turn
             self._not_reached, self._next_turn = [], []
             for session in later:
@@ -179,6 +178,16 @@ class Sessions:
                 batch.deadline_ms = max(batch.deadline_ms, min(batch.deadline_ms + ms, latest_ms))
             for pending in session.pending_replies:
                 pending.deadline_ms = max(pending.deadline_ms, min(pending.deadline_ms + ms, latest_ms))
+
+    def keep_waiting(self, session: Session, deadline_ms: float) -> None:
+        """Keep a session's commands from timing out before `deadline_ms`, because others are being served first.
+
+        Only the client's node can move a deadline, so a forwarded request that runs short of time returns to it."""
+        now_ms, timeout_ms = self.turn.now_ms, self.config.request_timeout_ms
+        if session.id > 0 and not self.is_draining:
+            session.postpone(min(deadline_ms, now_ms + timeout_ms))
+        elif isinstance(session, RemoteSession) and session.batches[0].deadline_ms < now_ms + timeout_ms / 2:
+            self.cut_short(session)
 
     def should_yield(self, session: Session) -> bool:
         """Whether the session must pause because the turn's budget or its own reply limit is used up."""
@@ -263,9 +272,7 @@ class Sessions:
                     self.turn.outputs.client_idle_closes += (session.id,)
 
     def _note_progress(self, session: Session) -> None:
-        """Keep a pipeline from timing out while its commands succeed.
-
-        Only the client's node can move a deadline, so a forwarded request that runs short of time returns to it."""
+        """Keep a pipeline from timing out while its commands succeed. A forwarded one returns, as in `keep_waiting`."""
         now_ms, timeout_ms = self.turn.now_ms, self.config.request_timeout_ms
         if not 0 < session.batches[0].deadline_ms - now_ms < timeout_ms / 2 or self.is_draining:
             return

@@ -246,6 +246,15 @@ def test_a_crowd_neither_times_out_nor_holds_up_a_later_client(cluster, monkeypa
     assert all(client.take() == [b"OK"] * commands for client in crowd)
 
 
+def test_a_crowd_at_a_follower_does_not_time_out_behind_a_busy_leader(cluster):
+    for id in "AB":
+        cluster.client(id).ask("CONFIG SET request_timeout_ms 1000")
+    cluster.hosts["A"].work_ms = 15
+    crowd = [cluster.client("B").send("INCR n") for _ in range(400)]
+    assert len(list(step_slowly(cluster, 20, lambda: all(client.replies for client in crowd)))) * 20 > 1000
+    assert {client.take()[0] for client in crowd} == set(range(1, 401))
+
+
 def test_the_leader_stops_building_replies_that_it_cannot_send(cluster):
     cluster.hold("A")
     clients = []
