@@ -47,6 +47,7 @@ VALUES = {
 }
 """The commands that create a value of each type."""
 EXAMPLES = [
+    "ZREMRANGEBYLEX a - +",
     "SORT a BY * GET * ALPHA STORE b",
     "SORT a ALPHA STORE b STORE store",
     "XCLAIM a 5 5 0 5-1",
