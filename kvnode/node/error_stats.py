@@ -26,6 +26,8 @@ NO_SPACE: Final = (b"-MISCONF ", b"-OOM ", b"-EXECABORT Transaction discarded be
 """The errors for a full disk and for `maxmemory`."""
 ELEMENTS_MAX: Final = 100_000
 """Errors behind this many elements of one reply are not counted, because finding them would stall the node."""
+SEARCHED_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Going through the elements of longer replies is faster than searching them for the last error."""
 
 TEXT_BYTES_MAX: Final = 500
 """Only this much of an error is searched for the name of a limit, because a script's error can be huge."""
@@ -74,7 +76,7 @@ class ErrorStats:
 
     def scan(self, data: bytes) -> None:
         """Count the errors, at any depth, in a sequence of encoded replies. A string that looks like one is skipped."""
-        last = data.rfind(b"\n-") + 1
+        last = data.rfind(b"\n-") + 1 if len(data) <= SEARCHED_BYTES_MAX else len(data)
         if not data or (not last and data[0] != _ERROR):
             return
         at = 0

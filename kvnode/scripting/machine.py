@@ -207,7 +207,8 @@ class Machine:
         if kind == STATUS:
             return Status(values.to_line(result[1]))
         if kind == PACKED:
-            reply = values.unpack_reply(b"".join([*pieces, result[1]]) if pieces else result[1])
+            last = result[1]
+            reply = values.unpack_long_reply([*pieces, last], self._clock.now) if pieces else values.unpack_reply(last)
             if isinstance(reply, CommandError):
                 raise reply
             return reply

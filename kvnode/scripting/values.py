@@ -11,10 +11,11 @@ only key is a SET extension.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgpack
 
+from kvnode.invariant import InvariantError
 from kvnode.reply import CommandError, Members, NullArray, Pairs, Reply, Resp3Value, Rows, Status, Verbatim
 from kvnode.scripting.memory import STRING_OVERHEAD_BYTES, LuaMemory
 
@@ -44,6 +45,7 @@ KINDS: Final = {
 
 ESCAPED_BYTES_MAX: Final = 256  # Escaping invalid UTF-8 is too slow for longer messages.
 INT64_MIN: Final = -(2**63)
+UNPACKED_BYTES_AT_ONCE: Final = 1024 * 1024
 CHECK_BYTES: Final = 16 * 1024  # Bytes of a reply that are converted between two checks of the limits.
 ARRAY_SLOT_BYTES: Final = 32  # Lua doubles a full array, so an item can take two slots.
 HASH_SLOT_BYTES: Final = 120  # Lua keeps a hash table's old slots while it fills twice as many new ones.
@@ -185,6 +187,20 @@ def scalar_to_reply(result: Any) -> Reply:
 def unpack_reply(data: bytes) -> Reply:
     reply: Reply = msgpack.unpackb(data, raw=True, strict_map_key=False, ext_hook=_extension, object_pairs_hook=_map)
     return reply
+
+
+def unpack_long_reply(pieces: list[bytes], pulse: Callable[[], object]) -> Reply:
+    """msgpack holds the GIL, so it gets the reply a slice at a time, with a call of `pulse` before each."""
+    unpacker = msgpack.Unpacker(
+        raw=True, strict_map_key=False, ext_hook=_extension, object_pairs_hook=_map, max_buffer_size=0
+    )
+    for piece in pieces:
+        for start in range(0, len(piece), UNPACKED_BYTES_AT_ONCE):
+            pulse()
+            unpacker.feed(piece[start : start + UNPACKED_BYTES_AT_ONCE])
+            for reply in unpacker:
+                return cast("Reply", reply)
+    raise InvariantError("the reply of a script is incomplete")
 
 
 def _map(pairs: Iterable[tuple[Any, Any]]) -> Reply:
