@@ -444,7 +444,8 @@ def _contradictions(config: Config) -> Iterator[str]:
         value, bound = getattr(config, name), getattr(config, other)
         if value < {"at least twice": 2 * bound, "above": bound + 1, "at least": bound}[relation]:
             yield f"{name} ({value}) must be {relation} {other} ({bound}), {reason}"
-    for other in ("output_bytes_max", "request_bytes_max"):
+    for other, times in (("output_bytes_max", 2), ("request_bytes_max", 2), ("script_memory_bytes_max", 1)):
         value, bound = config.client_memory_limit, getattr(config, other)
-        if value < 2 * bound:
-            yield f"client_memory_bytes_max ({value}) must be at least twice {other} ({bound}), so that one client fits"
+        if value < times * bound:
+            relation = "at least twice" if times == 2 else "at least"
+            yield f"client_memory_bytes_max ({value}) must be {relation} {other} ({bound}), so that one client fits"

@@ -146,7 +146,7 @@ class Config:
     )
     client_memory_bytes_max: int = _setting(
         0,
-        "memory that all clients together can make a node hold; 0 means 512 MiB, or twice output_bytes_max if more",
+        "memory that all clients together can make a node hold; 0 means 512 MiB, or more if other limits need it",
         0,
         1024 * 1024 * MIB,
     )
@@ -184,7 +184,7 @@ class Config:
     @property
     def client_memory_limit(self) -> int:
         """Safety: The largest reply fits, so that no client is disconnected for the reply to its one applied write."""
-        return self.client_memory_bytes_max or max(512 * MIB, 2 * self.output_bytes_max)
+        return self.client_memory_bytes_max or max(512 * MIB, 2 * self.output_bytes_max, self.script_memory_bytes_max)
 
     @property
     def record_bytes_max(self) -> int:

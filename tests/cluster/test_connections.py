@@ -164,7 +164,8 @@ def test_a_value_over_a_lowered_limit_is_read(make_cluster: Callable[..., Cluste
 
 def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., Cluster]) -> None:
     """Each leaves less than one may, together they would take 400 MiB. Who reads gets its replies."""
-    cluster = started(make_cluster("A", {"client_memory_bytes_max": 64 * MIB, "output_bytes_max": 32 * MIB}))
+    limits = dict.fromkeys(("output_bytes_max", "script_memory_bytes_max"), 32 * MIB)
+    cluster = started(make_cluster("A", {"client_memory_bytes_max": 64 * MIB, **limits}))
     value = random.Random(10).randbytes(10 * MIB)
     reader = cluster.client("A")
     reader.set("large", value)
@@ -384,3 +385,13 @@ def test_long_reads_hold_up_nobody(shared: Cluster, follower: str) -> None:
         thread.join(HANG_S)
     long = {name: f"{wait_s * 1000:.0f} ms" for name, wait_s in waits.items() if wait_s > 0.2}
     assert not long
+
+
+def test_a_client_may_write_a_long_pipeline_before_it_reads(shared: Cluster, node: str) -> None:
+    client, key, value = shared.client(node), b"k" * 100, b"v" * 100
+    client.set(key, value)
+    pipeline = client.pipeline(transaction=False)
+    for _ in range(200_000):
+        pipeline.get(key)
+    assert pipeline.execute().count(value) == 200_000
+    client.delete(key)

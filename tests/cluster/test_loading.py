@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -83,3 +84,14 @@ def test_a_subscription_runs_when_the_node_has_loaded(loading: Cluster) -> None:
         assert connection.ask(b"CLIENT SETNAME me\r\nSUBSCRIBE news\r\nQUIT\r\n") == b"+OK\r\n"
         file(loading).touch()
         assert connection.rest() == b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n+OK\r\n"
+
+
+def test_incomplete_requests_count_against_the_memory_budget(loading: Cluster) -> None:
+    data = b"*2\r\n$4\r\nECHO\r\n$30000001\r\n" + bytes(30_000_000)
+    with ExitStack() as stack:
+        for _ in range(21):
+            with suppress(ConnectionError):
+                stack.enter_context(loading.connect("A")).send(data)
+        loading.wait_for_log("A", "limit=client_memory_bytes_max")
+        file(loading).touch()
+        assert loading.client(loading.wait_for_leader()).get("key") == b"value"

@@ -86,7 +86,8 @@ def test_command_line_tools(shared, follower, tool):
 
 def test_a_monitor_that_does_not_read_is_disconnected(make_cluster):
     limits = dict.fromkeys(("output_bytes_max", "request_bytes_max"), "1MiB") | {"value_bytes_max": "64KiB"}
-    cluster = started(make_cluster("A", options={"client_memory_bytes_max": "2MiB", **limits}))
+    limits |= dict.fromkeys(("client_memory_bytes_max", "script_memory_bytes_max"), "4MiB")
+    cluster = started(make_cluster("A", options=limits))
     client = cluster.client("A")
     with cluster.connect("A") as monitor:
         assert monitor.ask(b"MONITOR\r\n") == b"+OK\r\n"

@@ -90,7 +90,7 @@ class ReadQueues:
         queue.starved_ms = min(queue.starved_ms, now_ms)
         if now_ms - queue.starved_ms < PATIENCE_MS:
             return False
-        self._memory.make_room()
+        self._memory.make_room(self._reserved_bytes())
         return True
 
     def _postpone(self, queue: ReadQueue, pending: PendingReply) -> None:

@@ -25,8 +25,8 @@ PIECE_BYTES: Final = 64 * 1024
 """The input that a waiting client gets parsed before it is the next one's turn."""
 FAVOR_MS: Final = 2_000.0
 SILENCE_MS: Final = 200.0
-"""While memory is tight, one client at a time may finish a large request or transaction. It gives way to the next
-after FAVOR_MS, or once it has sent nothing for SILENCE_MS."""
+"""While memory is tight, one client at a time may finish a large request or transaction. Once the node has to wait for
+that client's input, the next one takes over after SILENCE_MS, or at once if the first has had FAVOR_MS."""
 
 
 class Intake:

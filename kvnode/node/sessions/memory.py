@@ -110,9 +110,11 @@ class ClientMemory:
         if self.used > limit:
             self._evict_down_to(limit, spares_waiting=False)
 
-    def make_room(self) -> None:
-        """Free memory for work that has waited in vain. Clients whose own input waits for memory are spared."""
-        self._evict_down_to(self.limit // 2, spares_waiting=True)
+    def make_room(self, reserved_bytes: int) -> None:
+        """Free memory for work that has waited in vain. Clients whose own input waits for memory are spared.
+
+        `reserved_bytes` belong to running reads, for which no client must give way."""
+        self._evict_down_to(self.limit // 2 + reserved_bytes, spares_waiting=True)
 
     def _evict_down_to(self, target: int, *, spares_waiting: bool) -> None:
         """Disconnect the largest holders, stalled ones first. A client far below an equal share is never the cause."""

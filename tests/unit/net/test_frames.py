@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode.net.frames import HELLO_BYTES_MAX, FrameError, Frames, frame, unpack
+from kvnode.net.frames import HELLO_BYTES_MAX, LARGE_FRAME_BYTES, FrameError, Frames, frame, frame_head, unpack
 from tests.support.forms import size
 
 MESSAGES: list[list[Any]] = [[1, "append", b"\x00\xff", None, True, [1, [2]]], [], ["x" * 1000]]
@@ -207,3 +207,12 @@ def test_any_body_is_an_array_or_an_error(body: bytes) -> None:
     except FrameError:
         return
     assert type(message) is list
+
+
+@pytest.mark.parametrize("step", [1000, LARGE_FRAME_BYTES + 10, LARGE_FRAME_BYTES + 11, LARGE_FRAME_BYTES + 13])
+def test_large_frames_arrive_whole_between_small_ones(step: int) -> None:
+    value, frames = b"ab" * (LARGE_FRAME_BYTES // 2), Frames(2 * LARGE_FRAME_BYTES)
+    assert frame_head([1], len(value)) + value == frame([1, value])
+    data = (frame([1, value]) + frame([2])) * 2
+    bodies = [body for at in range(0, len(data), step) for body in frames.feed(data[at : at + step])]
+    assert list(map(unpack, bodies)) == [[1, value], [2]] * 2

@@ -12,6 +12,7 @@ from tests.support.small_cluster import Client, _encode, led_by
 LIMIT = 8 * MIB
 MEASURED_MS = MEASURE_MS + 150
 VALUE = b"x" * 200_000
+COMMENT = b"x" * 100_000
 anywhere = pytest.mark.parametrize("at", "AB")
 
 
@@ -41,7 +42,9 @@ def unsent_at(host):
 
 @pytest.fixture
 def cluster():
-    cluster = led_by("A", client_memory_bytes_max=LIMIT, output_bytes_max=LIMIT // 2, request_bytes_max=LIMIT // 2)
+    halves = dict.fromkeys(("output_bytes_max", "request_bytes_max", "value_bytes_max"), LIMIT // 2)
+    halves["value_bytes_max"] -= 256 * KIB
+    cluster = led_by("A", client_memory_bytes_max=LIMIT, script_memory_bytes_max=LIMIT, **halves)
     for host in cluster.hosts.values():
         host.up.sessions.memory.get_unsent = lambda host=host: unsent_at(host)
     cluster.run(MEASURED_MS)
@@ -85,7 +88,7 @@ HOLDINGS = {
     "commands behind a blocking one": _encode("BLPOP none 0") + _encode("GET k") * 6000,
     "the keys of a blocking command": _encode([b"BLPOP", *names(2000), b"0"]),
     "subscriptions": _encode([b"SUBSCRIBE", *names(1000, 1000)]),
-    "scripts": b"".join(_encode([b"EVAL", b"return %d --%b" % (n, VALUE), b"0"]) for n in range(6)),
+    "scripts": b"".join(_encode([b"EVAL", b"return %d --%b" % (n, COMMENT), b"0"]) for n in range(12)),
     "unread replies": _encode([b"MGET", *[b"large"] * 6]),
 }
 
@@ -106,8 +109,8 @@ def test_what_a_client_holds_is_counted_until_it_leaves(cluster, at, what):
 @anywhere
 def test_a_script_that_many_connections_use_counts_once(cluster, at):
     for _ in range(50):
-        assert cluster.client(at).ask([b"EVAL", b"return 1 --" + VALUE, b"0"]) == 1
-    assert len(VALUE) < info(cluster, at, "client_memory_bytes") < 3 * len(VALUE)
+        assert cluster.client(at).ask([b"EVAL", b"return 1 --" + COMMENT, b"0"]) == 1
+    assert len(COMMENT) < info(cluster, at, "client_memory_bytes") < 3 * len(COMMENT)
 
 
 @anywhere
@@ -184,7 +187,7 @@ def test_idle_holders_give_way_to_a_read_that_has_waited(cluster, at):
 def test_long_reads_of_one_kind_run_one_at_a_time_and_do_not_time_out_meanwhile(cluster, at):
     members = names(2000)
     cluster.client("A").ask([b"SADD", b"set", *members])
-    cluster.client(at).ask("CONFIG SET request_timeout_ms 500")
+    assert cluster.client(at).ask("CONFIG SET request_timeout_ms 500") == b"OK"
     readers = [cluster.client(at).send("SMEMBERS set", "SCARD set") for _ in range(60)]
     other, began_ms = cluster.client(at).send("KEYS s*"), cluster.now_ms
     for _ in step_slowly(cluster, 20, lambda: all(len(reader.replies) == 2 for reader in readers)):
@@ -234,7 +237,7 @@ def test_a_pipeline_does_not_time_out_while_its_commands_succeed(cluster, at):
 
 @pytest.mark.parametrize("commands", [1, 10])
 def test_a_crowd_neither_times_out_nor_holds_up_a_later_client(cluster, monkeypatch, commands):
-    cluster.client("A").ask("CONFIG SET request_timeout_ms 1000")
+    assert cluster.client("A").ask("CONFIG SET request_timeout_ms 1000") == b"OK"
     monkeypatch.setattr(turn, "COMMANDS_PER_TURN", commands)
     crowd = [cluster.client("A").send(*["SET k v"] * commands) for _ in range(200)]
     steps = step_slowly(cluster, 20, lambda: all(len(client.replies) == commands for client in crowd))
@@ -248,7 +251,7 @@ def test_a_crowd_neither_times_out_nor_holds_up_a_later_client(cluster, monkeypa
 
 def test_a_crowd_at_a_follower_does_not_time_out_behind_a_busy_leader(cluster):
     for id in "AB":
-        cluster.client(id).ask("CONFIG SET request_timeout_ms 1000")
+        assert cluster.client(id).ask("CONFIG SET request_timeout_ms 1000") == b"OK"
     cluster.hosts["A"].work_ms = 15
     crowd = [cluster.client("B").send("INCR n") for _ in range(400)]
     assert len(list(step_slowly(cluster, 20, lambda: all(client.replies for client in crowd)))) * 20 > 1000
@@ -299,3 +302,5 @@ def test_the_budget_always_has_room_for_the_largest_reply():
     assert "at least twice output_bytes_max" in client.ask("CONFIG SET client_memory_bytes_max 100mb")
     assert client.ask("CONFIG SET output_bytes_max 1gb unread_replies_bytes_max 1mb") == b"OK"
     assert info(cluster, "A", "client_memory_bytes_max") == 2048 * MIB
+    assert client.ask("CONFIG SET script_memory_bytes_max 4gb") == b"OK"
+    assert info(cluster, "A", "client_memory_bytes_max") == 4096 * MIB

@@ -201,3 +201,13 @@ def test_a_full_disk_is_not_a_slow_one() -> None:
     cluster.free_disk("A", "B", "C")
     cluster.run(3000)
     assert cluster.leaders == ["A"]
+
+
+def test_a_large_record_may_take_longer_than_an_election_timeout() -> None:
+    cluster = led_by("A")
+    cluster.stop_disk("A")
+    assert cluster.client("A").ask([b"SET", b"k", bytes(8_000_000)]) == b"OK"
+    cluster.run(950)
+    assert cluster.leaders == ["A"]
+    cluster.run(200)
+    assert cluster.leaders == ["B"]
