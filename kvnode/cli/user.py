@@ -288,7 +288,7 @@ def _save(acl: UserFile, new: User, generated: bytes, save_password: str | None)
 
     if save_password is not None and not generated:
         raise Refusal("this command generates no password, so --save-password has nothing to save")
-    target = None if save_password is None else PasswordFile(save_password, acl, acl.users.get(new.name))
+    target = None if save_password is None else PasswordFile(save_password, acl, new)
     acl.write(new.name, describe(new))
     try:
         if target is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -24,31 +25,33 @@ ADMIN_REQUESTS = {
 
 
 class PasswordFile:
-    """The file of --save-password. Raises Refusal unless it is missing, is empty or has a password of `user`."""
+    """The file of --save-password. `new` is the user after the change.
 
-    def __init__(self, name: str, acl: UserFile, user: User | None) -> None:
+    Raises Refusal if the file has anything but a password of this user, or if saving would erase a valid password."""
+
+    def __init__(self, name: str, acl: UserFile, new: User) -> None:
         if name.strip() in ("", "-"):
             raise Refusal("--save-password needs the name of a file; without the option, the password is printed")
         self._path, self._previous = Path(name), Path(f"{name}.previous")
         if os.path.realpath(acl.path) in map(os.path.realpath, (self._path, self._previous)):
             raise Refusal(f"{acl.path} is the ACL file; save the password under another name")
-        self._old = self._read()
+        user = acl.users.get(new.name)
+        self._old = _read(self._path)
         if self._old and not _is_password_of(user, self._old):  # Safety: It may be the only copy of another password.
             raise Refusal(
                 f"{name} exists and does not hold a password of this user in {acl.path}, so nothing was changed. "
                 "Choose another name, or delete the file if you no longer need it"
             )
-
-    def _read(self) -> bytes | None:
-        try:
-            if not self._path.exists():
-                return None
-            if not self._path.is_file():
-                raise Refusal(f"cannot save the password in {self._path}: it is not a regular file")
-            with self._path.open("rb") as file:
-                return file.read(16 * PASSWORD_BYTES_MAX)
-        except OSError as error:
-            raise Refusal(f"cannot read {self._path}: {error.strerror}") from None
+        erased = _read(self._previous) if self._old else None
+        if erased and erased != self._old:
+            for owner in {**acl.users, new.name: new}.values():
+                if _is_password_of(owner, erased):
+                    who = shlex.quote(os.fsdecode(owner.name))
+                    raise Refusal(
+                        f"saving would erase {self._previous}, whose password is still valid for the user {who}, so "
+                        "nothing was changed. When all clients use the newest password, run "
+                        f"`kvnode user rotate {who} --finish` and try again, or save under another name"
+                    )
 
     def write(self, password: bytes) -> None:
         """The old password is kept, because a node accepts no other until it has the new ACL file. Raises Failure."""
@@ -61,6 +64,18 @@ class PasswordFile:
     def describe(self) -> str:
         kept = f", and the old one in {self._previous}" if self._old else ""
         return f"Saved the password in {self._path}{kept}."
+
+
+def _read(path: Path) -> bytes | None:
+    try:
+        if not path.exists():
+            return None
+        if not path.is_file():
+            raise Refusal(f"cannot save the password in {path}: it is not a regular file")
+        with path.open("rb") as file:
+            return file.read(16 * PASSWORD_BYTES_MAX)
+    except OSError as error:
+        raise Refusal(f"cannot read {path}: {error.strerror}") from None
 
 
 def _is_password_of(user: User | None, data: bytes) -> bool:
@@ -77,11 +92,13 @@ def confirm_if_last_admin(acl: UserFile, name: bytes, new: User | None) -> None:
     a protected node refuses it. A file without users is new, and has no admin to lose. Raises Failure."""
     old = acl.users.get(name, OPEN.by_name[DEFAULT] if name == DEFAULT and acl.users else None)
     remaining = {**acl.users, name: new}.values()
-    lost = [
-        command
-        for command, request in ADMIN_REQUESTS.items()
-        if _may_run(old, request) and not any(_may_run(each, request) for each in remaining)
-    ]
+
+    def is_lost(*requests: list[bytes]) -> bool:
+        return _may_run(old, *requests) and not any(_may_run(each, *requests) for each in remaining)
+
+    lost = [command for command, request in ADMIN_REQUESTS.items() if is_lost(request)]
+    if not lost and any(is_lost(request, [b"INFO"]) for request in ADMIN_REQUESTS.values()):
+        lost = ["INFO together with the admin commands"]  # A tool sends both as one user.
     if not lost:
         return
     problem = (
@@ -96,7 +113,7 @@ def confirm_if_last_admin(acl: UserFile, name: bytes, new: User | None) -> None:
         raise Failure("nothing was changed")
 
 
-def _may_run(user: User | None, request: list[bytes]) -> bool:
+def _may_run(user: User | None, *requests: list[bytes]) -> bool:
     if user is None or not user.is_on or (user.needs_password and not user.hashes):
         return False
-    return user.permissions.check(resolve(request), request) is None
+    return all(user.permissions.check(resolve(request), request) is None for request in requests)

@@ -192,6 +192,17 @@ def test_a_replaced_password_is_kept_for_the_nodes_that_still_need_it(command) -
         run(*command.split(), "--save-password", saved.name)
         assert accepts(saved.read_text())
         assert Path("app.password.previous").read_text() == old != saved.read_text()
+        run("rotate", "app", "--finish")
+
+
+def test_a_second_rotation_does_not_erase_a_valid_password() -> None:
+    for command in ("add", "rotate"):
+        run(command, "app", "--save-password", "app.pw")
+    before = files()
+    result = run("rotate", "app", "--save-password", "app.pw", code=2)
+    assert re.search("app.pw.previous.*still valid.*rotate app --finish", result.stderr)
+    assert files() == before
+    run("add", "app", "--replace", "--save-password", "app.pw")  # This revokes the password that it erases.
 
 
 @pytest.mark.parametrize(
@@ -229,6 +240,7 @@ NO_ADMINS = "user app on >a ~* +@all -@admin\nuser disabled off >b ~* +@all\nuse
         (ADMIN, "add admin off --keep-passwords"),
         (ADMIN, "add admin reset --replace"),
         (ADMIN, "add admin -@dangerous --keep-passwords"),
+        (ADMIN, "add admin -info --keep-passwords"),
         (ADMIN, "add admin +@read --replace"),
         ("user admin on >secret (+@admin -failover)\n", "remove admin"),
         ("", "add default off"),
