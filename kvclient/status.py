@@ -15,6 +15,7 @@ from kvclient.requests import Fields
 
 _COLUMNS = ("node", "role", "leader", "term", "last_seq", "durable_seq", "commit_seq", "applied_seq", "state")
 OTHER_CLUSTER = "other cluster"
+_NOT_A_NODE = "is a Sentinel port or is not a kvnode; use a node's client port"
 _STATE_LABELS = {
     "cut off": "no quorum",
     "damage": "corrupt",
@@ -81,7 +82,11 @@ def checked_state(fields: Fields, leader: Fields | None) -> Fields:
 
 
 def _cross_checked(statuses: Sequence[NodeStatus]) -> list[NodeStatus]:
-    """Add the states that no node can see by itself."""
+    """Add the states that no node can see by itself, and an error for each server that is not a node."""
+    statuses = [
+        status if status.fields is None or "node" in status.fields else NodeStatus(status.node, None, _NOT_A_NODE)
+        for status in statuses
+    ]
     nodes = {status.node: status.fields for status in statuses if status.fields is not None}
     foreign = strangers(nodes)
     leaders = [fields for address, fields in nodes.items() if address not in foreign and fields.get("role") == "leader"]
@@ -124,17 +129,29 @@ def why_no_leader(members: Sequence[Fields], *, has_leader: bool) -> list[str]:
     has_data = any(fields.get("last_seq") for fields in members)  # All members of a new cluster start as non-voters.
     lacks_voters = non_voters and 2 * len(non_voters) >= len(str(non_voters[0]["members"]).split(","))
     if lacks_voters and has_data and not has_leader:
-        names = ", ".join(str(fields["node"]) for fields in non_voters)
-        return [
-            f"Quorum is lost permanently: too few voters remain without {names}. Stop all members and create a new "
-            "cluster with `kvnode restore`. If you have just restored, check that you restored a quorum of the members."
-        ]
+        return [_lost_quorum(members, non_voters)]
     reasons = [str(why) for fields in members if (why := fields.get("why_no_leader"))]
     followed = {str(fields["leader"]) for fields in members if fields.get("leader")}
     if not has_leader:
         silent = sorted(followed - {str(fields.get("node")) for fields in members})
         reasons += [f"{name} still has followers but did not answer. It may be running a script." for name in silent]
     return list(dict.fromkeys(reasons))
+
+
+def _lost_quorum(members: Sequence[Fields], non_voters: Sequence[Fields]) -> str:
+    names = ", ".join(str(fields["node"]) for fields in non_voters)
+    their_seq = max(int(fields.get("last_seq", 0)) for fields in non_voters)
+    newer = ", ".join(
+        f"{fields['node']} (last seq {fields['last_seq']})"
+        for fields in members
+        if int(fields.get("last_seq", 0)) > their_seq
+    )
+    where = f" Newer data is on {newer}." if newer else ""
+    return (
+        f"Quorum is lost permanently: too few voters remain without {names}.{where} Stop all members and create a new "
+        "cluster with `kvnode restore` from all their data directories, not from a backup, which lacks later writes. "
+        "Restore at least a quorum of the members."
+    )
 
 
 def details(members: Sequence[Fields], main: Fields) -> list[str]:

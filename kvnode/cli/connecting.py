@@ -88,15 +88,23 @@ class Connector:
     def info(self, address: str, sections: str, timeout: float) -> dict[str, str | int]:
         """Return the fields of the given INFO sections, with node ids as strings.
 
-        Raises Denied, or NoAnswer, also if the server is not a kvnode.
+        Raises Denied, or NoAnswer, also if the address is not the client port of a kvnode.
         """
         try:
             fields = self.execute(address, requests.info(*sections.split()), timeout)
         except KVError as error:
             raise NoAnswer(_reason(address, error)) from None
+        if fields.get("redis_mode") == "sentinel" or ("node" not in fields and self._is_sentinel(address, timeout)):
+            raise NoAnswer("is a Sentinel port; use the node's client port")
         if "node" not in fields:
             raise NoAnswer("is not a kvnode")
         return fields | {name: str(fields[name]) for name in ("node", "leader") if name in fields}
+
+    def _is_sentinel(self, address: str, timeout: float) -> bool:
+        try:
+            return self.execute(address, requests.info("server"), timeout).get("redis_mode") == "sentinel"
+        except KVError:
+            return False
 
     def peer_context(self) -> ssl.SSLContext | None:
         """Return the TLS context for peer ports, or None for plain connections. Raises Refusal.

@@ -261,7 +261,7 @@ def _why_unknown(statuses: Sequence[Status]) -> str:
     """Return why nothing is known about a cluster whose nodes are running, or ""."""
     if _is_denied(statuses):
         return "no member granted access"
-    # The peer port and the HTTP port both answer a Redis client with an error that points to the client port.
+    # The errors for the peer port, the HTTP port and the Sentinel port all point to the client port.
     if all(member.get("problem", "").endswith("client port") for member in statuses):
         return "no address is a client port"
     return ""
