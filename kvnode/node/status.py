@@ -113,7 +113,8 @@ class NodeStatus:
 
     def _client_fields(self) -> Fields:
         sessions = self._sessions
-        yield from info.clients(self.config, len(sessions.clients), len(sessions.waiting), sessions.blocked)
+        waiting = len(sessions.waiting) + self._clients.intake.waiting_for_memory
+        yield from info.clients(self.config, len(sessions.clients), waiting, sessions.blocked)
         yield "client_memory_bytes", sessions.memory.used
         yield "client_memory_bytes_max", self.config.client_memory_limit
 

@@ -273,20 +273,16 @@ def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[...
 
 
 def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: str, is_timed: bool) -> None:
-    """It sends pings for as long as anybody takes them, and reads none of the answers."""
-    before = shared.resident_bytes(follower)
+    """It keeps sending pings and reads no reply. The node takes them up to the memory budget, and disconnects it."""
+    before, chunk = shared.resident_bytes(follower), PING * (MIB // len(PING))
     with slow_wire(shared, follower) as connection:
-        connection.socket.settimeout(1.0)
-        sent = 0
-        chunk = PING * 5000
-        try:
-            while sent < 64 * MIB:
-                sent += connection.socket.send(chunk)
-        except (TimeoutError, ConnectionResetError, BrokenPipeError):
-            pass
-        assert sent < 64 * MIB, "somebody has taken it all"
+        for _ in range(64):
+            connection.send(chunk)
         assert slowest_s(shared, follower) < (1 if is_timed else HANG_S)
         assert shared.resident_bytes(follower) - before < 96 * MIB
+        with pytest.raises(ConnectionError):
+            connection.socket.sendall(chunk * 600)
+    shared.wait_for_log(follower, "limit=client_memory_bytes_max")
 
 
 def test_a_client_that_reads_slowly_gets_everything(shared: Cluster, node: str) -> None:

@@ -13,11 +13,19 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from kvnode.node.sessions.session import PendingReply
+from kvnode.node.sessions.session import Attempt, PendingReply
 from kvnode.node.sessions.sessions import Sessions
 
 PATIENCE_MS: Final = 3_000.0
-"""If a queue gets no memory for this long, the largest holders are disconnected."""
+PATIENCE_MS_MIN: Final = 200.0
+"""If a queue gets no memory for this long, the largest holders are disconnected. That halves its patience, because the
+reads that take their place may belong to the same crowd."""
+
+
+def _may_have_left(pending: PendingReply) -> bool:
+    """A close looks like a half-close. Such a client's read goes last and gets no more time, but is not dropped."""
+    session = pending.session
+    return (session.client if isinstance(session, Attempt) else session).is_ending
 
 
 class ReadQueue:
@@ -29,6 +37,7 @@ class ReadQueue:
         self.running: PendingReply | None = None
         self.advanced_ms = -inf
         self.starved_ms = inf  # since when it has been waiting for memory
+        self.patience_ms = PATIENCE_MS
 
     @property
     def is_busy(self) -> bool:
@@ -88,13 +97,14 @@ class ReadQueues:
             return True
         queue.advanced_ms = now_ms = self._turn.now_ms
         queue.starved_ms = min(queue.starved_ms, now_ms)
-        if now_ms - queue.starved_ms < PATIENCE_MS:
+        if now_ms - queue.starved_ms < queue.patience_ms:
             return False
+        queue.patience_ms = max(queue.patience_ms / 2, PATIENCE_MS_MIN)
         self._memory.make_room(self._reserved_bytes())
         return True
 
     def _postpone(self, queue: ReadQueue, pending: PendingReply) -> None:
-        if pending.conditions and not self._sessions.is_draining:
+        if pending.conditions and not _may_have_left(pending) and not self._sessions.is_draining:
             deadline_ms = queue.advanced_ms + self._sessions.config.request_timeout_ms
             pending.session.postpone(deadline_ms, pending)
 
@@ -103,7 +113,7 @@ class ReadQueues:
         overdue: list[PendingReply] = []
         for queue in self.queues.values():
             waiting, queue.waiting = queue.waiting, deque()
-            for pending in waiting:
+            for pending in sorted(waiting, key=_may_have_left):
                 if pending.deadline_ms <= self._turn.now_ms:
                     self._postpone(queue, pending)
                 if pending.deadline_ms > self._turn.now_ms and pending.conditions and not pending.session.is_gone:

@@ -174,7 +174,7 @@ class Clients:
         """Record whether the client has too many unread replies. Meanwhile, its commands neither run nor time out."""
         session = self._sessions.clients.get(session_id)
         if session is not None:
-            session.is_backed_up = is_backed_up
+            session.is_backed_up, session.backed_up_ms = is_backed_up, self._turn.now_ms
             self.intake.wake(session)
             if not is_backed_up:
                 session.postpone(self._turn.now_ms + self.config.request_timeout_ms)

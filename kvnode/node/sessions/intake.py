@@ -26,7 +26,14 @@ PIECE_BYTES: Final = 64 * 1024
 FAVOR_MS: Final = 2_000.0
 SILENCE_MS: Final = 200.0
 """While memory is tight, one client at a time may finish a large request or transaction. Once the node has to wait for
-that client's input, the next one takes over after SILENCE_MS, or at once if the first has had FAVOR_MS."""
+that client's input, the next one takes over after SILENCE_MS, or at once if the first has had FAVOR_MS. Each
+time that happens, twice as many take over, so that a crowd of stalled clients delays the others only briefly."""
+UNREAD_MS: Final = 1_000.0
+"""A client that stays backed up for this long is taken to be still writing. This is well below clients' timeouts."""
+
+
+def _waits_for_node(session: Session) -> bool:
+    return session.unparsed is not None and not session.is_backed_up and not session.is_blocked
 
 
 class Intake:
@@ -45,8 +52,9 @@ class Intake:
         self._turn = sessions.turn
         self._parse = parse
         self._refilled_turn = 0
-        self._favored: Session | None = None
-        self._favored_ms = self._fed_ms = 0.0  # when it was chosen, and when its input was last parsed
+        self._favored: set[Session] = set()
+        self._favored_max = 1
+        self._favored_ms = self._fed_ms = 0.0  # when they were chosen, and when their input was last parsed
         sessions.on_unparsed_ready = self.wake
 
     def add(self, session: Session, data: bytes) -> None:
@@ -73,11 +81,11 @@ class Intake:
             self._sessions.pause(session)
 
     def _reads_ahead(self, session: Session) -> bool:
-        """Beyond a share of the budget, only a stalled client is read. One that reads slowly needs back pressure."""
+        """Beyond a share of the budget, a client that reads its replies gets back pressure."""
         if not session.is_backed_up or session.permissions is None:
             return False
         memory, unparsed = self._memory, session.unparsed
-        if unparsed is None or session.id in memory.unsent.stalled:
+        if unparsed is None or self._turn.now_ms - session.backed_up_ms >= UNREAD_MS:
             return True
         return not memory.is_tight and unparsed.size < memory.limit // 4
 
@@ -113,16 +121,17 @@ class Intake:
             session = self._ready.popitem(last=False)[0]
             if session.unparsed is None or not self._can_use(session):
                 continue
-            if session is self._favored:
+            if session in self._favored:
                 self._fed_ms = self._turn.now_ms
             elif self._memory.is_tight and session.unfinished_memory() > SMALL_BYTES:
                 self._large[session] = None
-                self._choose_favored()
+                if not self._favored:
+                    self._choose_favored()
                 continue
             self._parse_piece(session, session.unparsed)
 
     def _parse_piece(self, session: Session, unparsed: Unparsed) -> None:
-        is_careful = self._memory.is_tight and session is not self._favored
+        is_careful = self._memory.is_tight and session not in self._favored
         data = unparsed.take(PIECE_BYTES // 4 if is_careful else PIECE_BYTES)
         if not unparsed.size:
             session.unparsed = None
@@ -131,25 +140,32 @@ class Intake:
         self._sessions.maybe_resume(session)
         if session.is_ending and session.is_idle:
             self._sessions.close_when_answered(session)
-        if session is self._favored:
+        if session in self._favored and session.unfinished_memory() <= SMALL_BYTES:
+            self._favored.remove(session)
             self._choose_favored()
 
     def _choose_favored(self) -> None:
-        favored, now_ms = self._favored, self._turn.now_ms
+        now_ms = self._turn.now_ms
         if not self._memory.is_tight:
-            self._favored = None
+            self._favored.clear()
             while self._large:
                 self._ready[self._large.popitem(last=False)[0]] = None
             return
-        if favored is not None and favored.unfinished_memory() > SMALL_BYTES:
+        if self._favored:
             is_sending = now_ms < min(self._favored_ms + FAVOR_MS, self._fed_ms + SILENCE_MS)
-            if is_sending or (favored.unparsed is not None and not favored.is_backed_up and not favored.is_blocked):
+            if is_sending or any(map(_waits_for_node, self._favored)):
                 return
-        self._favored = None
-        if self._large:
-            self._favored = favored = self._large.popitem(last=False)[0]
-            self._favored_ms = self._fed_ms = now_ms
-            self._ready[favored] = None
+        self._favored_max = 2 * self._favored_max if self._favored else 1
+        self._favored.clear()
+        self._favored_ms = self._fed_ms = now_ms
+        while self._large and len(self._favored) < self._favored_max:
+            session = self._large.popitem(last=False)[0]
+            self._favored.add(session)
+            self._ready[session] = None
+
+    @property
+    def waiting_for_memory(self) -> int:
+        return len(self._large)
 
     @property
     def wants_turn(self) -> bool:

@@ -225,6 +225,7 @@ class Session:
         self.done = 0  # number of commands answered
         self.is_queued = self.is_paused = False
         self.is_backed_up = False  # the client is not reading its replies
+        self.backed_up_ms = 0.0  # when that last changed
         self.is_ending = False  # no more input: close when everything is answered
         self.is_gone = False
         self.closes_when_unavailable = False

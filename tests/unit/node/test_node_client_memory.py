@@ -258,6 +258,43 @@ def test_a_crowd_at_a_follower_does_not_time_out_behind_a_busy_leader(cluster):
     assert {client.take()[0] for client in crowd} == set(range(1, 401))
 
 
+def test_a_pipeline_beyond_a_quarter_of_the_budget_is_paused_only_briefly(cluster):
+    client, paused_ms = DeafClient(cluster.hosts["A"]), 0
+    for _ in range(60):
+        client.send(*[[b"GET", b"k" * 1000]] * 100)
+        cluster.settle()
+        while client.id in client.host._held and paused_ms < 2000:
+            cluster.run(100)
+            paused_ms += 100
+    assert 0 < paused_ms <= 1100
+    assert not client.is_closed
+
+
+def test_stalled_uploads_delay_another_one_only_briefly(cluster):
+    for _ in range(2):
+        hold(cluster, "A", 2_200_000)
+    data = _encode([b"SET", b"k", bytes(90_000)])
+    for _ in range(40):
+        cluster.client("A").send_bytes(data[:-10])
+    cluster.settle()
+    assert cluster["A"].clients.intake.waiting_for_memory == 39
+    client = cluster.client("A")
+    client.send_bytes(data)
+    cluster.run(1500)
+    assert client.take() == [b"OK"]
+
+
+def test_the_long_reads_of_clients_that_have_left_go_last(cluster):
+    cluster.client("A").ask([b"SADD", b"set", *names(2000)])
+    crowd = [cluster.client("A").send("SMEMBERS set") for _ in range(100)]
+    for each in crowd:
+        each.host.hear("on_client_eof", each.id)
+    client = cluster.client("A").send("SMEMBERS set")
+    list(step_slowly(cluster, 20, lambda: client.replies))
+    assert len(client.take()[0]) == 2000
+    assert sum(each.is_closed for each in crowd) < 20
+
+
 def test_the_leader_stops_building_replies_that_it_cannot_send(cluster):
     cluster.hold("A")
     clients = []
