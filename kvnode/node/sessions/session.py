@@ -327,7 +327,8 @@ class Session:
         for batch in self.batches:
             earliest_ms = min(earliest_ms, batch.deadline_ms)
             batch.deadline_ms = max(batch.deadline_ms, deadline_ms)
-        self.postponed_ms += deadline_ms - earliest_ms
+        if earliest_ms < deadline_ms:  # Both may be infinite.
+            self.postponed_ms += deadline_ms - earliest_ms
 
     def free(self) -> None:
         """Drop what a closed connection holds. The queues that still refer to it no longer count toward the budget."""
