@@ -23,11 +23,9 @@ of the shortest arguments."""
 SHORT_BYTES: Final = 4 * 1024
 PIECE_BYTES: Final = 64 * 1024
 """The input that a waiting client gets parsed before it is the next one's turn."""
-FAVOR_MS: Final = 2_000.0
-SILENCE_MS: Final = 200.0
-"""While memory is tight, one client at a time may finish a large request or transaction. Once the node has to wait for
-that client's input, the next one takes over after SILENCE_MS, or at once if the first has had FAVOR_MS. Each
-time that happens, twice as many take over, so that a crowd of stalled clients delays the others only briefly."""
+FAVOR_MS: Final = 200.0
+"""While memory is tight, one client at a time may finish a large request or transaction. If it has not been a piece
+ahead of the node for this long, twice as many take over, so that slow or stalled clients delay others only briefly."""
 UNREAD_MS: Final = 1_000.0
 """A client that stays backed up for this long is taken to be still writing. This is well below clients' timeouts."""
 
@@ -54,7 +52,7 @@ class Intake:
         self._refilled_turn = 0
         self._favored: set[Session] = set()
         self._favored_max = 1
-        self._favored_ms = self._fed_ms = 0.0  # when they were chosen, and when their input was last parsed
+        self._favored_until_ms = 0.0
         sessions.on_unparsed_ready = self.wake
 
     def add(self, session: Session, data: bytes) -> None:
@@ -122,7 +120,8 @@ class Intake:
             if session.unparsed is None or not self._can_use(session):
                 continue
             if session in self._favored:
-                self._fed_ms = self._turn.now_ms
+                if session.unparsed.memory >= PIECE_BYTES:
+                    self._favored_until_ms = self._turn.now_ms + FAVOR_MS
             elif self._memory.is_tight and session.unfinished_memory() > SMALL_BYTES:
                 self._large[session] = None
                 if not self._favored:
@@ -151,13 +150,11 @@ class Intake:
             while self._large:
                 self._ready[self._large.popitem(last=False)[0]] = None
             return
-        if self._favored:
-            is_sending = now_ms < min(self._favored_ms + FAVOR_MS, self._fed_ms + SILENCE_MS)
-            if is_sending or any(map(_waits_for_node, self._favored)):
-                return
+        if self._favored and (now_ms < self._favored_until_ms or any(map(_waits_for_node, self._favored))):
+            return
         self._favored_max = 2 * self._favored_max if self._favored else 1
         self._favored.clear()
-        self._favored_ms = self._fed_ms = now_ms
+        self._favored_until_ms = now_ms + FAVOR_MS
         while self._large and len(self._favored) < self._favored_max:
             session = self._large.popitem(last=False)[0]
             self._favored.add(session)
