@@ -96,7 +96,14 @@ class Simulation:
         world.count(f"runs from version {self.options.first_version} to {version}")
         if world.were_clocks_ahead or self.options.clock_drift:
             world.run_until(world.now_ms + SETTLE_MS)
+            if not self._are_all_linked():  # After a power loss, peers may take seconds to notice their dead links.
+                world.run_until(world.now_ms + CONVERGE_MS, self._are_all_linked)
+                world.run_until(world.now_ms + SETTLE_MS)
             check_settled_time(world, self.hosts)
+
+    def _are_all_linked(self) -> bool:
+        peers = [host.node.peers for host in self.hosts if host.node]
+        return all(each.can_forward_to(member) for each in peers for member in each.raft.peers)
 
     def _heal(self) -> None:
         """No more faults; what is broken is mended."""
