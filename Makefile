@@ -189,7 +189,7 @@ torture: $(BUILT) $(READY)  ## real clusters under faults: make torture MINUTES=
 costs: $(BUILT) $(READY)  ## count CPU instructions per command with callgrind
 	$(BIN)/python -m tests.costs.instructions
 
-bench: $(BUILT) $(READY) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/BENCHMARKS.md (over an hour)
+bench: $(BUILT) $(READY) $(PROGRAMS)-queues/.python $(NODE_LIBRARIES)  ## benchmark against Valkey, Redis, etcd and PySyncObj for docs/reference/BENCHMARKS.md (over an hour)
 	$(BIN)/python -m benchmarks $(BENCH)
 
 lock: $(READY)   ## regenerate the lock files from pyproject.toml for all supported Python versions

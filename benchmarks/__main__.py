@@ -1,4 +1,4 @@
-"""Compare kvnode with Valkey, Redis, etcd and PySyncObj, and update docs/BENCHMARKS.md.
+"""Compare kvnode with Valkey, Redis, etcd and PySyncObj, and update docs/reference/BENCHMARKS.md.
 
     python -m benchmarks                   run everything (over an hour)
     python -m benchmarks --only start      run one benchmark and keep the other results

@@ -1,4 +1,4 @@
-"""Generates the figures in docs/BENCHMARKS.md, and the charts in docs/benchmarks/, from the stored results.
+"""Generates the figures in docs/reference/BENCHMARKS.md, and the charts in docs/benchmarks/, from the stored results.
 
 Only the text between `<!-- NAME -->` and `<!-- end -->` is replaced. The rest of the page is maintained by editing it.
 """
@@ -14,7 +14,7 @@ from benchmarks.plots import PLOTS
 from benchmarks.results import Part, percentile
 from benchmarks.tables import MIB, cell_text, mebibytes, span, table
 
-DOCS = Path(__file__).parents[1] / "docs"
+DOCS = Path(__file__).parents[1] / "docs/reference"
 PAGE = "BENCHMARKS.md"
 PLOTS_DIRECTORY = "benchmarks"
 RESULTS = DOCS / PLOTS_DIRECTORY / "results.json"

@@ -1,4 +1,4 @@
-# Three secured nodes on one machine. docs/DEPLOYMENT.md has the commands that write kvnode-cluster/ and .env.
+# Three secured nodes on one machine. docs/operate/DEPLOYMENT.md has the commands that write kvnode-cluster/ and .env.
 name: kvnode
 
 x-node: &node
@@ -6,7 +6,7 @@ x-node: &node
     context: ../..
     dockerfile: deploy/docker/Dockerfile
   # Only its owner can read a node's folder. The image's group 10001 can write to the volume.
-  user: "${OWNER_UID:?write .env as docs/DEPLOYMENT.md describes}:10001"
+  user: "${OWNER_UID:?write .env as docs/operate/DEPLOYMENT.md describes}:10001"
   environment:
     KVNODE_MAXMEMORY: 256MiB
     KVNODE_REPORT_AS_MASTER: "true" # Some clients with one address refuse a follower.

@@ -1,4 +1,4 @@
-# docs/DEPLOYMENT.md has the commands that write kvnode-cluster/ and apply these files.
+# docs/operate/DEPLOYMENT.md has the commands that write kvnode-cluster/ and apply these files.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: kvnode # The members' hostnames contain it.

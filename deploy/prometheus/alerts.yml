@@ -1,4 +1,4 @@
-# Prometheus alert rules for kvnode. See docs/METRICS.md.
+# Prometheus alert rules for kvnode. See docs/reference/METRICS.md.
 # Targets with the same job, namespace and cluster labels are one cluster. The last two labels are optional.
 # Test changes with: promtool test rules alerts_test.yml
 groups:
@@ -188,7 +188,7 @@ groups:
         annotations:
           summary: >-
             {{ $labels.instance }} found that members hold different data. Copy all data directories, including
-            discarded/, and follow "Logs have diverged" in docs/TROUBLESHOOTING.md.
+            discarded/, and follow "Logs have diverged" in docs/operate/TROUBLESHOOTING.md.
 
       - alert: KvnodeCheckpointsFailing
         expr: max without (state) (kvnode_checkpoint_failing == 1 or kvnode_state{state="no_checkpoints"} == 1)
@@ -216,7 +216,7 @@ groups:
         annotations:
           summary: >-
             The cluster's CA expires in {{ $value | humanizeDuration }}. Replace it as "Rotate passwords and
-            certificates" in docs/SECURITY.md describes.
+            certificates" in docs/operate/SECURITY.md describes.
 
       - alert: KvnodeReloadFailed
         expr: kvnode_reload_failed == 1

@@ -5,5 +5,5 @@ Start with record.py (the format), recovery.py (opening the log) and wal.py (wri
     repair/    detects corruption, distinguishes it from torn writes, and repairs it
     viewing/   reads a log without locking it, for tools such as `kvnode inspect-log`
 
-docs/LOG_FORMAT.md describes every file in a data directory.
+docs/reference/LOG_FORMAT.md describes every file in a data directory.
 """

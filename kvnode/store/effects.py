@@ -1,4 +1,4 @@
-"""Log entries. Each is a tuple of a text verb and binary or integer fields; docs/LOG_FORMAT.md lists them.
+"""Log entries. Each is a tuple of a text verb and binary or integer fields; docs/reference/LOG_FORMAT.md lists them.
 
 An entry records what a command did, not what was asked. `INCR n` is logged as `("SET", "n", "42")`, and a failed
 command is not logged. Replay therefore executes no commands, and does not depend on what a command means today.

@@ -1,4 +1,4 @@
-"""Follows docs/DEPLOYMENT.md, and runs the nodes that the files in deploy/ define as plain processes.
+"""Follows docs/operate/DEPLOYMENT.md, and runs the nodes that the files in deploy/ define as plain processes.
 
 These classes stand in for systemd, Docker and the kubelet. They take each node's command, variables, files and probes
 from the shipped files. Paths are mapped to a temporary directory, and hostnames and ports to loopback.
@@ -49,7 +49,7 @@ CONFIG, DATA = "/etc/kvnode", "/var/lib/kvnode"
 
 
 def manual_commands(heading: str) -> list[str]:
-    section = (ROOT / "docs/DEPLOYMENT.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = (ROOT / "docs/operate/DEPLOYMENT.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     return "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).replace("\\\n", "").splitlines()
 
 

@@ -1,4 +1,4 @@
-"""Measure how much a node's resident memory grows per key, for the table in docs/DEPLOYMENT.md."""
+"""Measure how much a node's resident memory grows per key, for the table in docs/operate/DEPLOYMENT.md."""
 
 import tempfile
 from pathlib import Path

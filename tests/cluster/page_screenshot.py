@@ -1,4 +1,4 @@
-"""Regenerates docs/live-page.png from a real cluster: `python -m tests.cluster.page_screenshot`.
+"""Regenerates docs/operate/live-page.png from a real cluster: `python -m tests.cluster.page_screenshot`.
 
 It takes two minutes, which is the time that the charts cover. While a client writes, B is killed and restarted, and
 then C is killed. It needs chromium, chromedriver and pngquant, and looks best with the Inter font.
@@ -19,7 +19,7 @@ from tests.cluster.conftest import started
 from tests.cluster.harness import ROOT, eventually
 from tests.cluster.load import load
 
-TARGET = ROOT / "docs" / "live-page.png"
+TARGET = ROOT / "docs/operate/live-page.png"
 EVENTS_SHOWN = 7
 
 

@@ -85,16 +85,18 @@ def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
 
 
 def test_the_tour_repairs_a_corrupt_log(tmp_path):
-    output = run_transcripts(tmp_path, "docs/GETTING_STARTED.md", "docs/INSPECT_LOG.md", "docs/CLIENTS.md")
+    output = run_transcripts(
+        tmp_path, "docs/start/GETTING_STARTED.md", "docs/operate/INSPECT_LOG.md", "docs/use/CLIENTS.md"
+    )
     for text in ("checksum mismatch", "healed: the log is whole again", "both logs end there and are identical"):
         assert text in output
-        assert text in "".join(blocks("docs/GETTING_STARTED.md", "console"))
+        assert text in "".join(blocks("docs/start/GETTING_STARTED.md", "console"))
 
 
 def test_the_python_examples_work(make_cluster):
     cluster = started(make_cluster())
     names = {}  # Later examples continue the earlier ones.
-    for example in blocks("docs/CLIENTS.md", "python"):
+    for example in blocks("docs/use/CLIENTS.md", "python"):
         exec(with_ports_of(cluster, example), names)
     names["client"].close()
     assert (names["job"], names["message"].data) == (b"resize:17", b"4711")
@@ -103,7 +105,7 @@ def test_the_python_examples_work(make_cluster):
 
 @pytest.mark.skipif(shutil.which("awk") is None, reason="awk is not installed")
 def test_the_backup_examples_work(tmp_path):
-    script = "".join(blocks("docs/BACKUP.md", "sh"))
+    script = "".join(blocks("docs/operate/BACKUP.md", "sh"))
     output = run_script(tmp_path, script)
     lines = output.splitlines()
     for value in re.findall(r"# prints (.*)", script):
@@ -115,6 +117,6 @@ def test_the_backup_examples_work(tmp_path):
 
 
 def test_the_time_examples_are_the_same_time():
-    page = (ROOT / "docs/BACKUP.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operate/BACKUP.md").read_text(encoding="utf-8")
     table = page.partition("Examples of the same time")[2].partition("\n\n")[0]
     assert {parse_moment(text) for text in re.findall(r"`(.*?)`", table)} == {1798192680000}

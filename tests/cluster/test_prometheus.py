@@ -1,4 +1,4 @@
-"""Tests deploy/prometheus and docs/METRICS.md against real nodes, promtool and Prometheus."""
+"""Tests deploy/prometheus and docs/reference/METRICS.md against real nodes, promtool and Prometheus."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.cluster.harness import HANG_S, HOST, ROOT, Cluster, eventually, free_
 from tests.cluster.web import ask, basic, fetch
 
 SHIPPED = ROOT / "deploy" / "prometheus"
-MANUAL = (ROOT / "docs" / "METRICS.md").read_text()
+MANUAL = (ROOT / "docs/reference/METRICS.md").read_text()
 RULES = [rule for group in yaml.safe_load((SHIPPED / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
 METRIC = re.compile(r"\b(?:kvnode|process)_[a-z_]+")
 PASSWORD = "correct-horse"

@@ -1,4 +1,4 @@
-"""Follows "Replace a machine" in docs/TROUBLESHOOTING.md under load, with the mistakes that the page lists."""
+"""Follows "Replace a machine" in docs/operate/TROUBLESHOOTING.md under load, with the mistakes that the page lists."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from tests.cluster.harness import ROOT, Cluster, eventually, node_environment, p
 from tests.cluster.load import load
 from tests.cluster.names import Names
 
-PROCEDURE = (ROOT / "docs/TROUBLESHOOTING.md").read_text().partition("## Replace a machine\n")[2].partition("\n## ")[0]
+PROCEDURE = (
+    (ROOT / "docs/operate/TROUBLESHOOTING.md").read_text().partition("## Replace a machine\n")[2].partition("\n## ")[0]
+)
 CONFIG_FILE = "/etc/kvnode/kvnode.toml"
 SYSTEMD_UNIT = (ROOT / "deploy/systemd/kvnode.service").read_text()
 

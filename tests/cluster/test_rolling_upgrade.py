@@ -1,4 +1,4 @@
-"""The procedures of docs/UPGRADES.md with real released nodes, while clients write to every member."""
+"""The procedures of docs/operate/UPGRADES.md with real released nodes, while clients write to every member."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""Follows docs/SECURITY.md to secure a running cluster and rotate its credentials while clients write."""
+"""Follows docs/operate/SECURITY.md to secure a running cluster and rotate its credentials while clients write."""
 
 import os
 import re
@@ -16,7 +16,7 @@ from redis.retry import Retry
 from tests.cluster.conftest import started
 from tests.cluster.harness import ROOT, Cluster, eventually, node_environment, program
 
-PAGE = (ROOT / "docs/SECURITY.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/operate/SECURITY.md").read_text(encoding="utf-8")
 PROCEDURES = PAGE[PAGE.index("## Secure a running cluster") : PAGE.index("## Your own CA")]
 
 

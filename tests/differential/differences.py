@@ -1,4 +1,4 @@
-"""The intended differences from Redis 7.0. The differential tests and docs/COMMANDS.md both use this table.
+"""The intended differences from Redis 7.0. The differential tests and docs/use/COMMANDS.md both use this table.
 
 Any other difference is a bug.
 """

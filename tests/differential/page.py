@@ -1,4 +1,4 @@
-"""Generates docs/COMMANDS.md from the command table: `python -m tests.differential.page`."""
+"""Generates docs/use/COMMANDS.md from the command table: `python -m tests.differential.page`."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.syntax import Arg
 from tests.differential.differences import ALL, DIFFERENCES, redis_commands
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "COMMANDS.md"
-COMMAND_LINE = "python -m tests.differential.page > docs/COMMANDS.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/use/COMMANDS.md"
+COMMAND_LINE = "python -m tests.differential.page > docs/use/COMMANDS.md"
 HEAD = """# Commands
 This page lists every kvnode command and how it differs from Redis 7.0. An empty cell means that the command behaves as in Redis. [Differential tests](TESTING.md) check this by sending random sequences of data commands to both servers. For a command's summary and the release that added it, use `help COMMAND` in `kvclient shell`.
 

@@ -7,7 +7,7 @@ from tests.fault_matrix.rows import ROWS
 HEADER = """# Fault matrix
 Each row describes a network (N), process (P), disk (D) or clock (C) fault and the expected result. Test paths are
 relative to `tests/`. `make test-fault-matrix` runs the tests in `tests/fault_matrix` at full length, and
-`pytest tests/fault_matrix` runs shortened versions. See docs/TESTING.md for the other suites.
+`pytest tests/fault_matrix` runs shortened versions. See docs/internals/TESTING.md for the other suites.
 
 | Row | Fault | Expected result | Tests |
 | --- | --- | --- | --- |

@@ -18,7 +18,7 @@ from tests.programs.secured import SecuredCluster
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
-(CHANGES,) = blocks(ROOT / "docs/SECURITY.md", "haproxy")
+(CHANGES,) = blocks(ROOT / "docs/operate/SECURITY.md", "haproxy")
 DEFAULT_SERVER, HEALTH_LOGIN = map(str.strip, CHANGES.split("…"))
 
 

@@ -170,7 +170,7 @@ def test_client_survives_a_kill_when_every_node_reports_master(program: str, tmp
 
 
 def test_documented_settings_are_those_of_the_programs() -> None:
-    section = (ROOT / "docs" / "FAILOVER.md").read_text().partition("## Sentinel clients")[2].partition("\n## ")[0]
+    section = (ROOT / "docs/use/FAILOVER.md").read_text().partition("## Sentinel clients")[2].partition("\n## ")[0]
     examples = re.findall(r"```(?:python|js|php)\n(.*?)```", section, re.DOTALL)
     sources = [(HERE / program.split()[0]).read_text() for program in (*LONG, PREDIS)]
     assert len(examples) == len(sources)

@@ -277,14 +277,14 @@ def test_relative_links_lead_somewhere(path: Path) -> None:
             assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings], file
 
 
-@pytest.mark.parametrize("page", ["ARCHITECTURE", *(path.stem for path in (ROOT / "docs" / "design").glob("*.md"))])
+@pytest.mark.parametrize("page", ["ARCHITECTURE", *(path.stem for path in ROOT.glob("docs/internals/design/*.md"))])
 def test_what_the_architecture_pages_name_is_there(page: str) -> None:
     (path,) = (ROOT / "docs").rglob(f"{page}.md")
     text = path.read_text(encoding="utf-8")
     places = re.findall(r"`([a-z_/]+\.py)`(?: `(\w+)`)?", text)
     assert places
     for name, function in places:
-        patterns = (name, f"kvnode/{name}", f"kvnode/*/{name}", f"kvclient/{name}")
+        patterns = (name, f"kvnode/{name}", f"kvnode/**/{name}", f"kvclient/{name}")
         paths = [path for pattern in patterns for path in ROOT.glob(pattern)]
         assert paths, name
         assert not function or any(f"def {function}" in path.read_text(encoding="utf-8") for path in paths), (

@@ -6,5 +6,5 @@
     outcomes.py   the record field from which a follower learns what its requests did
     scripts.py    delivers the sources of scripts
 
-docs/design/forwarding.md explains the protocol.
+docs/internals/design/forwarding.md explains the protocol.
 """

@@ -1,7 +1,7 @@
 """Redelivery of blocking pops: a node confirms the pops that it has delivered, and the leader returns the others.
 
 A pop on a key that matches `redeliver_keys` leaves a receipt (store/commands/receipts.py). The client's node *confirms*
-the pop by deleting the receipt. docs/design/queues.md has the details.
+the pop by deleting the receipt. docs/internals/design/queues.md has the details.
 
 Safety: A receipt is deleted only if its reply was written to an open connection. A departed client, an unknown outcome
 and a dead node therefore need no handling: the element returns.

@@ -2,7 +2,7 @@
 
 A waiter runs its command as an *attempt*, which never blocks and takes the path of any other read or write. If the
 attempt finds nothing, the waiter stays queued under its keys. When an applied record changes one of them, the oldest
-waiters that its value can serve make another attempt. docs/design/queues.md has the details.
+waiters that its value can serve make another attempt. docs/internals/design/queues.md has the details.
 
 Safety: A waiter is queued before its first attempt, and a wake-up during an attempt causes another one. Otherwise an
 element that arrives while the attempt's reply is in flight would wake nobody.

@@ -5,7 +5,7 @@
     above all    The largest holders are disconnected.
 
 The total is measured by visiting the sessions, so no counter can drift. Between two measurements, the node only adds up
-what it allocates, to know when the next one is due. docs/design/memory.md lists what is counted.
+what it allocates, to know when the next one is due. docs/internals/design/memory.md lists what is counted.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from kvnode.cli.common import describe_default
 from kvnode.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
 
 DOCS = Path(__file__).parents[3] / "docs"
-DOCUMENT = "".join(path.read_text("utf-8") for path in sorted(DOCS.glob("*.md")))
+DOCUMENT = "".join(path.read_text("utf-8") for path in sorted(DOCS.glob("*/*.md")))
 
 
 def commands(command: click.Command, path: str = "kvnode") -> Iterator[tuple[str, click.Command]]:
@@ -53,7 +53,7 @@ def test_keys_of_earlier_versions_are_accepted_and_not_shown() -> None:
 @pytest.mark.parametrize("name", USED)
 def test_every_setting_is_an_option_and_is_documented_with_its_default(name: str) -> None:
     assert f"--{name.replace('_', '-')}" in CliRunner().invoke(main, ["start", "--help"]).output
-    lines = (DOCS / "CONFIGURATION.md").read_text("utf-8").splitlines()
+    lines = (DOCS / "reference/CONFIGURATION.md").read_text("utf-8").splitlines()
     row = next(line for line in lines if line.startswith(f"| `{name}`"))
     summary = SETTINGS[name].metadata["summary"]
     assert summary[0].upper() + summary[1:] in row

@@ -682,7 +682,7 @@ def test_what_can_not_be_read_at_all(tmp_path: Path, directory: Path) -> None:
 
 @pytest.mark.system
 def test_the_ten_lines_of_the_documentation_read_a_log(directory: Path) -> None:
-    text = (Path(__file__).parents[3] / "docs" / "LOG_FORMAT.md").read_text()
+    text = (Path(__file__).parents[3] / "docs/reference/LOG_FORMAT.md").read_text()
     program = text.split("```python\n")[1].split("```")[0]
     command = [sys.executable, "-c", program, *map(str, sorted(directory.glob("*.log")))]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()

@@ -126,7 +126,7 @@ def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
     assert error["seq"] == 7
     assert error["verdict"] == (
         "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
-        " (see docs/TROUBLESHOOTING.md)"
+        " (see docs/operate/TROUBLESHOOTING.md)"
     )
     cluster.run(60_000)
     assert len(errors(cluster.hosts["A"])) == 2  # repeated, and rarely
@@ -183,7 +183,7 @@ def test_one_of_two_can_not_be_judged() -> None:
     cluster.run(5000)
     assert [error["verdict"] for error in errors(cluster.hosts["A"])] == [
         "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: none"
-        " (see docs/TROUBLESHOOTING.md)"
+        " (see docs/operate/TROUBLESHOOTING.md)"
     ]
     assert cluster.hosts["B"].log.last_seq == 5
 

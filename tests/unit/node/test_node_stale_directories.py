@@ -198,7 +198,7 @@ def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_
     verdicts = [each["verdict"] for host in cluster.hosts.values() for each in notes(host, "histories differ")]
     assert set(verdicts) == {
         "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
-        " (see docs/TROUBLESHOOTING.md)"
+        " (see docs/operate/TROUBLESHOOTING.md)"
     }
     cluster.start("B")
     cluster.run(5000)

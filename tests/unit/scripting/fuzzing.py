@@ -2,7 +2,7 @@
 
     python -m tests.unit.scripting.fuzzing {patterns,libraries} SECONDS [FIRST_SEED]
 
-The generators leave out the deliberate differences that docs/LIMITS.md lists.
+The generators leave out the deliberate differences that docs/reference/LIMITS.md lists.
 """
 
 from __future__ import annotations
