@@ -10,7 +10,7 @@ from typing import NamedTuple
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from kvnode.certificates import create_ca, issue
+from kvnode.access.certificates import create_ca, issue
 
 
 class Files(NamedTuple):

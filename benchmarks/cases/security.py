@@ -17,7 +17,7 @@ from benchmarks.load import RUN_SECONDS_MAX, LoadError
 from benchmarks.results import Sample
 from benchmarks.systems.kvnode import WHOLE_LOG, Kvnode
 from benchmarks.systems.processes import HOST
-from kvnode.certificates import create_ca, issue
+from kvnode.access.certificates import create_ca, issue
 
 KEYS = 100_000
 REQUESTS_PER_SECOND = 40_000

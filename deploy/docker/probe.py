@@ -8,7 +8,7 @@ import ssl
 import sys
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
-from kvnode.config import ConfigError, load
+from kvnode.config.config import ConfigError, load
 
 TIMEOUT_S = 8
 LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}

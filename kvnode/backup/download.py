@@ -18,9 +18,9 @@ from typing import Final, TypeVar
 
 from kvnode.backup.file import BackupWriter
 from kvnode.backup.source import Source
+from kvnode.config.members import Address
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
-from kvnode.members import Address
 from kvnode.node.checkpoints.transfer import PIECE_PAUSE_MS
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX

@@ -29,7 +29,7 @@ from kvnode.cli.status import status
 from kvnode.cli.transfer_leader import transfer_leader
 from kvnode.cli.user import user
 from kvnode.cli.verify import repair, verify
-from kvnode.config import ConfigError
+from kvnode.config.config import ConfigError
 from kvnode.runtime.installation import build_name
 
 

@@ -22,13 +22,13 @@ from kvnode.cli.common import Failure, Refusal, warn
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import require_data_directory
-from kvnode.config import parse_address, parse_members
+from kvnode.config.config import parse_address, parse_members
+from kvnode.config.members import Address, Member
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
-from kvnode.members import Address, Member
 from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, RecordsError, Refused
 
 REQUEST_TIMEOUT_S = 5.0

@@ -13,8 +13,8 @@ from kvclient.nodes import NODES_VARIABLE
 from kvnode.cli.common import Refusal, cluster_option, config_option, interruptible, warn
 from kvnode.cli.connecting import Connect, Connector, connection_options, is_url
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
-from kvnode.config import load_members
-from kvnode.members import Address
+from kvnode.config.config import load_members
+from kvnode.config.members import Address
 
 _HAS_PORT = re.compile(r":[0-9]+$")
 _NUMERIC_ADDRESS = re.compile(r"(\[.*\]|[0-9]+(\.[0-9]+){3}|localhost)?:[0-9]+")

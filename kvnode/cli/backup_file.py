@@ -16,13 +16,13 @@ from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar
 from kvnode.cli.views import count
+from kvnode.config.parsing import clean
 from kvnode.log.backup_format import is_backup
 from kvnode.log.directory import LOCK, lock
 from kvnode.log.errors import LockedError, LogError
 from kvnode.log.files import REAL, read_piece
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.record import BadRecord
-from kvnode.parsing import clean
 
 ARCHIVES = {0: (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"), 257: (b"ustar",)}
 """The magic numbers of tar, zip and compressed files, by offset."""

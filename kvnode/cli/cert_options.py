@@ -12,8 +12,8 @@ import click
 from click.decorators import FC
 
 from kvnode.cli.common import Refusal
-from kvnode.members import is_ipv6, parse_host
-from kvnode.parsing import clean
+from kvnode.config.members import is_ipv6, parse_host
+from kvnode.config.parsing import clean
 
 CA_CERT: Final = "ca.crt"
 CA_KEY: Final = "ca.key"
@@ -34,7 +34,7 @@ def _days_option(name: str, default: int, text: str) -> Callable[[FC], FC]:
     )
 
 
-# The defaults repeat those in kvnode.certificates, which is too slow to import here.
+# The defaults repeat those in kvnode.access.certificates, which is too slow to import here.
 def days_option(command: FC) -> FC:
     return _days_option("--days", 825, "Days for which a certificate is valid, but never longer than its CA.")(command)
 

@@ -42,7 +42,7 @@ from kvnode.cli.common import (
     warn,
 )
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
-from kvnode.config import LOG_LEVELS, Member, load, load_members, parse_http, without_ignored
+from kvnode.config.config import LOG_LEVELS, Member, load, load_members, parse_http, without_ignored
 
 POLL_SECONDS = 0.05
 REPORT_INTERVAL_SECONDS = 5.0

@@ -6,7 +6,7 @@ import errno
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvnode.members import Address, Member, parse_address
+from kvnode.config.members import Address, Member, parse_address
 from kvnode.runtime.listening import listen
 
 PORTS_TRIED_MAX: Final = 100

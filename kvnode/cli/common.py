@@ -17,7 +17,7 @@ import click
 from click.decorators import FC
 
 from kvclient.terminal import echo
-from kvnode.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
+from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
 
 INTERRUPTED = 130
 """The exit code after Ctrl-C."""

@@ -26,7 +26,7 @@ from kvclient.request_base import Request
 from kvclient.security_options import SecurityOptions, security_options
 from kvclient.tls import OMIT_TLS, TLS_VARIABLE, choose_tls
 from kvnode.cli.common import Refusal, warn
-from kvnode.config import ConfigError, load_access_files, load_members
+from kvnode.config.config import ConfigError, load_access_files, load_members
 
 T = TypeVar("T")
 

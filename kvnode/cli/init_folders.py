@@ -11,17 +11,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from kvnode.access.certificates import create_ca, issue
 from kvnode.access.users import hash_password
-from kvnode.certificates import create_ca, issue
 from kvnode.cli.cert_files import refuse_existing, write_files
 from kvnode.cli.cert_options import CA_CERT, CA_KEY, member_hosts
 from kvnode.cli.common import Refusal
-from kvnode.config import Config, load, load_members
+from kvnode.config.config import Config, load, load_members
+from kvnode.config.members import PEER_PORT_OFFSET, Address, Member, is_loopback, parse_address
+from kvnode.config.parsing import clean
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity
 from kvnode.log.record import BadRecord
-from kvnode.members import PEER_PORT_OFFSET, Address, Member, is_loopback, parse_address
-from kvnode.parsing import clean
 
 _OPERATOR: Final = "operator"
 _METRICS_PASSWORD: Final = "metrics.password"

@@ -11,8 +11,8 @@ from click.decorators import FC
 
 from kvclient.nodes import CLUSTER_VARIABLE, NODES_VARIABLE, clean, parse_nodes
 from kvnode.cli.common import Refusal
-from kvnode.config import config_file, parse_address
-from kvnode.members import Address
+from kvnode.config.config import config_file, parse_address
+from kvnode.config.members import Address
 
 FORMS = "ADDRESS is HOST:PORT, HOST (port 3000), :PORT (localhost), or a redis:// or rediss:// URL."
 

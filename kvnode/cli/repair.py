@@ -12,14 +12,14 @@ from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
 from kvnode.cli.surroundings import find_holder, require_data_directory
 from kvnode.cli.views import count
-from kvnode.config import PEER_PORT_OFFSET
+from kvnode.config.config import PEER_PORT_OFFSET
+from kvnode.config.members import Address
 from kvnode.log.directory import LOCK, check_file_types, owners, read_identity, segment_paths
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL
 from kvnode.log.identity import Identity
 from kvnode.log.record import BadRecord
 from kvnode.log.repair.damaged import DamagedLog
-from kvnode.members import Address
 from kvnode.runtime.offline_repair import RecordsUnavailableError, Repair, Source
 from kvnode.runtime.records_client import ClientPort, RecordsError
 

@@ -15,7 +15,7 @@ from kvclient.terminal import echo
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.node_addresses import node_option, parse_addresses, refuse_node_and_cluster
-from kvnode.config import Member, load_members, parse_members
+from kvnode.config.config import Member, load_members, parse_members
 
 REQUEST_TIMEOUT_S = 5.0
 START_TIMEOUT_S = 10.0

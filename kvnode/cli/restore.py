@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from kvnode.cli.common import Refusal, cluster_option, config_option, interruptible, warn
-from kvnode.config import config_file, load
+from kvnode.config.config import config_file, load
 
 
 @click.command(short_help="Restore a node from a backup or copied data directories.")

@@ -20,7 +20,7 @@ from kvnode.cli.progress import Bar
 from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_at
 from kvnode.cli.surroundings import require_data_directory
 from kvnode.cli.views import count
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.backup_format import refuse_imports
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.directory import LOCK

@@ -13,8 +13,8 @@ from typing import Any
 from kvclient import KVError
 from kvclient.requests import command
 from kvnode.cli.connecting import Connector, Denied
-from kvnode.config import ConfigError, parse_members
-from kvnode.members import is_loopback
+from kvnode.config.config import ConfigError, parse_members
+from kvnode.config.members import is_loopback
 
 DAY_S = 86_400
 EXPIRY_WARNING_DAYS = 30

@@ -14,7 +14,7 @@ import click
 
 from kvclient.terminal import echo
 from kvnode.cli.common import cluster_option, config_option, setting_options, warn
-from kvnode.config import Config, config_file, load
+from kvnode.config.config import Config, config_file, load
 
 
 @click.command(short_help="Run one node.")

@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
-from kvnode.parsing import clean
+from kvnode.config.parsing import clean
 
 EXAMPLES = "like 2026-11-23T14:05 (UTC), 2026-11-23 15:05:00+01:00, the output of `date`, or @1795442700"
 

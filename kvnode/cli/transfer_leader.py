@@ -15,7 +15,7 @@ from kvclient.terminal import echo
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.status import Status, ask_members, find_leader, members_option, refuse_if_denied
-from kvnode.config import parse_members
+from kvnode.config.config import parse_members
 
 INFO_TIMEOUT_S = 1.0
 POLL_S = 0.02

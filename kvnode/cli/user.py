@@ -16,8 +16,8 @@ from click.decorators import FC
 
 from kvclient.terminal import echo, escaped
 from kvnode.cli.common import Failure, Refusal, config_option, warn
-from kvnode.config import PASSWORD_VARIABLE, load_access_files
-from kvnode.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
+from kvnode.config.config import PASSWORD_VARIABLE, load_access_files
+from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 
 if TYPE_CHECKING:
     from kvnode.access.users import User

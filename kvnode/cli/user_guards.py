@@ -13,7 +13,7 @@ from kvnode.access.users import DEFAULT, OPEN, User, hash_password
 from kvnode.cli.cert_files import write_files
 from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.user_file import UserFile
-from kvnode.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
+from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 from kvnode.store.commands.table import resolve
 
 ADMIN_REQUESTS = {

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import versions
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.node.applying import Applier
 from kvnode.node.peers import Peers
 from kvnode.node.turn import Turn

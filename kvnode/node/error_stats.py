@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.settings import WORK_LIMITS
+from kvnode.config.settings import WORK_LIMITS
 
 CODES_MAX: Final = 128
 """The limit on distinct codes, because a script can invent any number. Further ones are counted as OTHER."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvnode import __version__
-from kvnode.config import SETTINGS, Config, Member
+from kvnode.config.config import SETTINGS, Config, Member
 from kvnode.reply import Reply
 from kvnode.store.database import DATABASES
 

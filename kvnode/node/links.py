@@ -42,8 +42,8 @@ from math import inf
 from typing import Any, Final
 
 from kvnode import versions
-from kvnode.config import Config
-from kvnode.members import BACKUP_URI, MEMBER_URI
+from kvnode.config.config import Config
+from kvnode.config.members import BACKUP_URI, MEMBER_URI
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks

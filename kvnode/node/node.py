@@ -13,7 +13,7 @@ from random import Random
 from typing import Final, get_args
 
 from kvnode.access.state import Access
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.recovery import Recovered
 from kvnode.node import applying, wire
 from kvnode.node.applying import Applier, DeferredApplier

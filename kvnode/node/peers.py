@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode import versions
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node import wire
 from kvnode.node.clocks import Clocks

@@ -11,7 +11,7 @@ from math import inf
 from typing import Final
 
 from kvnode import __version__, versions
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
 from kvnode.node import info

@@ -20,12 +20,12 @@ from kvnode.access.permissions import UNRESTRICTED
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, parse_users
 from kvnode.access.state import Access
 from kvnode.access.users import DEFAULT, OPEN, User, Users, hash_password
-from kvnode.config import PASSWORD_VARIABLE, SETTINGS, Config
-from kvnode.parsing import decode_file, parse_password
+from kvnode.config.config import PASSWORD_VARIABLE, SETTINGS, Config
+from kvnode.config.parsing import decode_file, parse_password
+from kvnode.config.settings import ACCESS_SETTINGS
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.opening import StartError
 from kvnode.runtime.tls import Tls, TlsError, load_tls
-from kvnode.settings import ACCESS_SETTINGS
 
 POLL_S: Final = 0.4
 """A change takes effect after two polls."""

@@ -7,7 +7,7 @@ import os
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.log.directory import ADDRESSES
 from kvnode.log.files import REAL, read_file, replace_durably
 from kvnode.log.metadata import METADATA_BYTES_MAX

@@ -14,9 +14,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+from kvnode.config.members import ConfigError, Member, parse_members
 from kvnode.log.metadata import decode_metadata, encode_metadata
 from kvnode.log.record import BadRecord
-from kvnode.members import ConfigError, Member, parse_members
 
 KIND: Final = "kvnode addresses"
 FORMER_MAX: Final = 16

@@ -15,7 +15,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.node.sessions.memory import Unsent
 from kvnode.runtime.tls_connection import Connection
 

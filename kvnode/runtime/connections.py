@@ -19,8 +19,8 @@ from itertools import count, islice
 from typing import Any, Final
 
 from kvnode.access.state import Access
-from kvnode.config import Config, Member
-from kvnode.members import MEMBER_URI
+from kvnode.config.config import Config, Member
+from kvnode.config.members import MEMBER_URI
 from kvnode.net.frames import frame
 from kvnode.node.disk_ops import Event
 from kvnode.node.links import TLS_REQUIRED, WRONG_PORT

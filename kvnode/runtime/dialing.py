@@ -15,7 +15,7 @@ from contextlib import suppress
 from threading import Thread
 from typing import cast
 
-from kvnode.config import Member
+from kvnode.config.config import Member
 from kvnode.runtime.connections import Hub, LinkConnection
 
 DIAL_TIMEOUT_S = 2.0

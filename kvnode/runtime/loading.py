@@ -14,7 +14,7 @@ from math import inf
 from typing import Final
 
 from kvnode.access.state import Access
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
 from kvnode.node import info

@@ -13,7 +13,7 @@ import time
 from collections import deque
 from typing import Any, Final
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import WriteAheadLog
 from kvnode.node.disk_ops import Event, Outputs

@@ -18,12 +18,12 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 
+from kvnode.config.members import Address
 from kvnode.log.damage import Hole, entries
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.identity import Identity
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import select_missing_records
-from kvnode.members import Address
 from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.wire import Fetched

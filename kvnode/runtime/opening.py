@@ -16,7 +16,7 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from kvnode.access.state import Access
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.identity import NAME as IDENTITY
 from kvnode.log.identity import cluster_id, decode_identity

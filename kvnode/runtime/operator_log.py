@@ -24,8 +24,8 @@ if sys.modules["rich"] is None:
     del sys.modules["rich"]
 
 from kvnode import __version__  # noqa: E402
+from kvnode.config.settings import LOG_LEVELS  # noqa: E402
 from kvnode.runtime.installation import build_name  # noqa: E402
-from kvnode.settings import LOG_LEVELS  # noqa: E402
 
 LINES_MAX = 10_000
 FLUSH_S_MAX = 1.0

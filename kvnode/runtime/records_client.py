@@ -20,8 +20,8 @@ import ssl
 from collections.abc import Callable
 from typing import TypeVar
 
-from kvnode.config import RECORD_BYTES_MAX
-from kvnode.members import MEMBER_URI, Address
+from kvnode.config.config import RECORD_BYTES_MAX
+from kvnode.config.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
 from kvnode.node import wire
 from kvnode.node.links import TLS_REQUIRED

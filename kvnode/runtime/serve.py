@@ -20,9 +20,9 @@ from typing import Any, Final, cast
 import google_crc32c
 import uvloop
 
-from kvnode.config import Config, parse_address
+from kvnode.config.config import Config, parse_address
+from kvnode.config.members import Address, is_loopback
 from kvnode.log.errors import DiskError
-from kvnode.members import Address, is_loopback
 from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
 from kvnode.runtime.address_book import AddressBook
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection

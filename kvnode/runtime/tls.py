@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode.config import Config
-from kvnode.members import MEMBER_URI
+from kvnode.config.config import Config
+from kvnode.config.members import MEMBER_URI
 from kvnode.runtime.tls_files import KeyPair, TlsError, read_certificates
 from kvnode.runtime.tls_renewals import Holder, Periods, holder_of, periods_of, renewed_until
 

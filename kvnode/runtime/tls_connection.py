@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final, cast
 
-from kvnode.members import Address
+from kvnode.config.members import Address
 from kvnode.runtime.tls import PeerCertificate, Tls
 from kvnode.runtime.tls_errors import explain
 from kvnode.runtime.tls_guard import CLIENT, DIALED, HANDSHAKE_TIMEOUT_S, TlsGuard

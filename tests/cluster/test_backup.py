@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from kvnode.backup import download
 from kvnode.cli import backing_up, main
 from kvnode.cli.connecting import Connector
-from kvnode.members import Address
+from kvnode.config.members import Address
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.restoring import NAME, done, kvnode, restore

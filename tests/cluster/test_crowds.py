@@ -16,7 +16,7 @@ import pytest
 import redis
 import uvloop
 
-from kvnode.config import MIB
+from kvnode.config.config import MIB
 from tests.cluster.harness import PRODUCT_TIMEOUTS, eventually
 
 pytestmark = pytest.mark.timing

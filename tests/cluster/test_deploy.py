@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from kvnode.config import load
+from kvnode.config.config import load
 from tests.cluster import deployments as files
 from tests.cluster.deployments import Compose, Deployment, Kubernetes, Systemd, unit_values
 from tests.cluster.harness import HANG_S, ROOT, Cluster, eventually

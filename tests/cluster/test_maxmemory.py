@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 import redis
 
-from kvnode.config import MIB
+from kvnode.config.config import MIB
 from tests.cluster.conftest import MakeCluster
 from tests.cluster.harness import eventually
 

@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvnode import certificates
+from kvnode.access import certificates
+from kvnode.config.members import Address
 from kvnode.log.identity import cluster_id
-from kvnode.members import Address
 from kvnode.net.frames import frame, unpack
 from kvnode.node import wire
 from kvnode.node.links import TLS_REQUIRED

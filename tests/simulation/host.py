@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.wal import LogOptions
 from kvnode.node.disk_ops import AppendRecords, Event, Outputs

@@ -15,7 +15,7 @@ from random import Random
 from typing import Any
 
 from kvnode.access.state import Access
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.log.checkpoint import checkpoint_seqs
 from kvnode.log.errors import DamageError
 from kvnode.log.files import Files

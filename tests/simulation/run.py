@@ -9,7 +9,7 @@ from __future__ import annotations
 import traceback
 from dataclasses import dataclass
 
-from kvnode.config import Member
+from kvnode.config.config import Member
 from kvnode.log.record import Record, split
 from kvnode.node.wire import CHANNELS
 from tests.simulation.checks import Checks

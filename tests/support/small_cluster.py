@@ -33,7 +33,7 @@ from typing import Any
 
 import hiredis
 
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.config import (
+from kvnode.config.config import (
     DEFAULT_CLUSTER,
     MIB,
     RECORD_BYTES_MAX,
@@ -20,7 +20,7 @@ from kvnode.config import (
     load_members,
     parse_members,
 )
-from kvnode.settings import ACCESS_FILES
+from kvnode.config.settings import ACCESS_FILES
 
 
 def write(path: Path, text: str) -> Path:

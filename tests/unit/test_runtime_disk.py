@@ -13,7 +13,7 @@ from typing import Any, cast
 import pytest
 import structlog.testing
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.checkpoint import Checkpoint, checkpoint_seqs, write_checkpoint
 from kvnode.log.errors import DiskError
 from kvnode.log.identity import cluster_id

@@ -24,7 +24,7 @@ from math import inf
 from typing import Final
 
 from kvnode import versions
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.checkpoint import Checkpoint
 from kvnode.log.mark import RecordEnd
 from kvnode.log.recovery import Recovered

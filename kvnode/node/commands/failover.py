@@ -6,7 +6,7 @@ session's earlier replies. Otherwise the old leader could retry them along with 
 
 from __future__ import annotations
 
-from kvnode.members import Address
+from kvnode.config.members import Address
 from kvnode.node.commands.connection import LATER
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.commands.sentinel import announced_address, check_service_name

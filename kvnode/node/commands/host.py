@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from kvnode.access.users import DEFAULT
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.node import info
 from kvnode.node.leader_transfer import LeaderTransfer
 from kvnode.node.pubsub.subscriptions import Subscriptions

@@ -14,8 +14,8 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
-from kvnode.config import Config, Member
-from kvnode.members import Address
+from kvnode.config.config import Config, Member
+from kvnode.config.members import Address
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.info import Fields, Topology
 from kvnode.node.sessions.session import Command, Session

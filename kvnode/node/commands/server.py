@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from kvnode.config import CHANGEABLE, ConfigError, change
-from kvnode.members import parse_new_addresses
+from kvnode.config.config import CHANGEABLE, ConfigError, change
+from kvnode.config.members import parse_new_addresses
+from kvnode.config.settings import ACCESS_SETTINGS
 from kvnode.node import info
 from kvnode.node.commands import log_settings, sentinel, thresholds
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
-from kvnode.settings import ACCESS_SETTINGS
 from kvnode.store.commands.arguments import keyword, printable, syntax_error
 from kvnode.store.commands.spec import SESSION, command
 from kvnode.store.glob import matcher

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.reply import CommandError
 from kvnode.store.commands.arguments import INT64_MAX
 

@@ -26,7 +26,7 @@ from collections.abc import Iterable
 from math import inf
 from random import Random
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.damage import Hole
 from kvnode.log.errors import DoesNotFit
 from kvnode.log.mark import RecordEnd

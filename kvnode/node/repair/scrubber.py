@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, split
 from kvnode.log.repair.scrub import BadRange

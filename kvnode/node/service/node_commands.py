@@ -6,7 +6,7 @@ from collections.abc import Generator
 from typing import Final
 
 from kvnode.access.state import Throttled
-from kvnode.config import Member
+from kvnode.config.config import Member
 from kvnode.net.refused import Refused
 from kvnode.net.replies import RESP2
 from kvnode.node.commands.connection import LATER, NOTHING

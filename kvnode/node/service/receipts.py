@@ -15,10 +15,10 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.access.patterns import PatternSet
+from kvnode.config.parsing import key_patterns
 from kvnode.net.requests import Requests
 from kvnode.node.sessions.session import Attempt, Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.parsing import key_patterns
 from kvnode.reply import CommandError
 from kvnode.store.commands.blocking import AnyElement, Wait
 from kvnode.store.commands.receipts import RECEIPTS, RETURN, protected

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.access.denials import AUTH
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.replies import encode_error
 from kvnode.net.requests import Requests

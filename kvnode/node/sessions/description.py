@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.node.sessions.session import Session, Subscriber
 from kvnode.reply import CommandError
 from kvnode.store.commands.table import resolve

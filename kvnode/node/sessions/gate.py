@@ -13,7 +13,7 @@ from typing import Final
 from kvnode.access.denials import AUTH, COMMAND, Denial
 from kvnode.access.state import Access
 from kvnode.access.users import DEFAULT, User, hash_password
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.node.sessions.description import describe
 from kvnode.node.sessions.sentinel_access import SENTINEL_PORT_COMMANDS, denial_of

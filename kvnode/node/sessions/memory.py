@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.node.sessions.session import RemoteSession, Session
 from kvnode.node.turn import Turn
 

@@ -11,7 +11,7 @@ from math import inf
 from typing import Any, Final
 
 from kvnode.access.state import Access
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.invariant import InvariantError
 from kvnode.node.applying import Applier
 from kvnode.node.command_stats import CommandStats

@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 import h11
 
-from kvnode.members import Address
+from kvnode.config.members import Address
 from kvnode.runtime.http.messages import Deferred, Request, Response, error_response
 from kvnode.runtime.http.stream import Stream
 from kvnode.runtime.tls_guard import TlsGuard

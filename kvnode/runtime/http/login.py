@@ -14,7 +14,7 @@ from typing import Final
 from kvnode.access.denials import AUTH, Denial
 from kvnode.access.state import TOO_MANY_GUESSES, Access, Throttled
 from kvnode.access.users import DEFAULT, User, hash_password
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.runtime.http.messages import Request, Response, error_response
 from kvnode.store.commands.table import resolve
 

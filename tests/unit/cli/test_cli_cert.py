@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kvnode.certificates import create_ca, summarize
+from kvnode.access.certificates import create_ca, summarize
 from kvnode.cli import main
 from tests.certificates import Authority
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.cli.cluster import Node
-from kvnode.config import parse_members
+from kvnode.config.config import parse_members
 
 pytestmark = pytest.mark.system
 

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from kvnode import __version__
 from kvnode.cli import main
 from kvnode.cli.common import describe_default
-from kvnode.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
+from kvnode.config.config import CHANGEABLE, SETTINGS, WITHOUT_EFFECT
 
 DOCS = Path(__file__).parents[3] / "docs"
 DOCUMENT = "".join(path.read_text("utf-8") for path in sorted(DOCS.glob("*/*.md")))

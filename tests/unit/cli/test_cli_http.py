@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from kvnode.cli import main
 from kvnode.cli.cluster_http import choose_addresses
-from kvnode.config import DEFAULT_CLUSTER, ConfigError, load, parse_members
+from kvnode.config.config import DEFAULT_CLUSTER, ConfigError, load, parse_members
 
 
 @pytest.mark.parametrize(

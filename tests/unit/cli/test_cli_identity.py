@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from kvclient.status import checked_state, strangers, why_no_leader
 from kvnode.cli import main
-from kvnode.config import ConfigError, load
+from kvnode.config.config import ConfigError, load
 from kvnode.log.errors import ForeignLogError
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log

@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kvnode.certificates import summarize
+from kvnode.access.certificates import summarize
 from kvnode.cli import main
-from kvnode.config import load
-from kvnode.members import parse_members
+from kvnode.config.config import load
+from kvnode.config.members import parse_members
 from tests.cluster.harness import Cluster, eventually, node_environment
 
 MEMBERS = "A=10.0.0.1:3000,B=[fd00::2]:3000/[fd01::2]:4000,C=Kv_3.example.com:3000"

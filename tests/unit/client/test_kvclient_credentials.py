@@ -14,7 +14,7 @@ from kvclient.credentials import Credentials, choose_credentials, parse_password
 from kvclient.nodes import Node, parse_node, parse_nodes
 from kvclient.options import Options
 from kvclient.tls import choose_tls
-from kvnode import parsing
+from kvnode.config import parsing
 from tests.certificates import Authority
 
 SECRET = "hunter2"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.config import KIB, MIB
+from kvnode.config.config import KIB, MIB
 from kvnode.node import turn
 from kvnode.node.forwarding import sender
 from kvnode.node.service.read_queues import PATIENCE_MS

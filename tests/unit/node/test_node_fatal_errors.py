@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.log.damage import Hole
 from kvnode.log.errors import DiskError
 from kvnode.log.mark import RecordEnd

@@ -4,7 +4,7 @@ import pytest
 
 from kvclient.errors import NotApplied, from_reply
 from kvclient.status import details
-from kvnode.config import MIB, ConfigError, load
+from kvnode.config.config import MIB, ConfigError, load
 from tests.support.small_cluster import led_by
 
 OOM = "-OOM command not allowed when used memory > 'maxmemory'."

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from kvnode.config.members import parse_members
 from kvnode.log.identity import cluster_id
 from kvnode.log.metadata import encode_metadata
 from kvnode.log.record import BadRecord
-from kvnode.members import parse_members
 from kvnode.net.frames import frame
 from kvnode.node import wire
 from kvnode.node.info import members

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from kvnode import versions
+from kvnode.config.settings import SETTINGS
 from kvnode.log.record import encode
 from kvnode.node.record_validation import ENTRIES_MAX
 from kvnode.reply import CommandAborted
-from kvnode.settings import SETTINGS
 from kvnode.store.commands.running import EFFECTS_MAX, check_collection_changes
 from kvnode.store.commands.table import resolve
 from kvnode.store.evaluation import EFFECT_BYTES

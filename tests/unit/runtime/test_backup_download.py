@@ -10,11 +10,11 @@ import pytest
 from kvnode.backup import download
 from kvnode.backup.download import Members, fetch_backup
 from kvnode.backup.file import BackupWriter, read_backup
+from kvnode.config.members import Address
 from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record, encode
-from kvnode.members import Address
 from kvnode.node.checkpoints.transfer import piece_of
 from kvnode.node.disk_ops import BEHIND, DIFFERS, ENDS
 from kvnode.node.wire import CheckpointPiece, Fetched

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 import structlog.testing
 
-from kvnode.config import load
+from kvnode.config.config import load
 from kvnode.runtime.access_files import POLLS_PER_RETRY, AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.opening import StartError

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.config import MIB, Config
+from kvnode.config.config import MIB, Config
 from kvnode.runtime.client_output import SLICE_BYTES, STALLED_S, STEP_BYTES, ClientOutput
 
 

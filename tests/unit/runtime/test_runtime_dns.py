@@ -15,7 +15,7 @@ from typing import Any, cast
 import pytest
 import uvloop
 
-from kvnode.config import Member
+from kvnode.config.config import Member
 from kvnode.runtime import dialing as names_module
 from kvnode.runtime.dialing import Name, keep_dialing, look_up
 from kvnode.runtime.tls_guard import TlsGuard

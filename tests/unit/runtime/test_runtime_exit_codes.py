@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.log.errors import DiskError
 from kvnode.runtime import exit_codes
 from kvnode.runtime.exit_codes import log_fatal_error

@@ -14,7 +14,7 @@ import pytest
 import structlog.testing
 import uvloop
 
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.runtime.garbage import collect_garbage
 from kvnode.runtime.loop import Runtime
 from kvnode.runtime.opening import open_machine

@@ -6,7 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.runtime.connections import HANDSHAKE_WARNING_INTERVAL_S, Hub
 
 

@@ -11,7 +11,7 @@ import hiredis
 import pytest
 
 from kvnode.access.state import Access
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.node.commands.table import COMMANDS
 from kvnode.runtime.loading import ANSWER_BYTES_MAX, PROGRESS, LoadingClient
 from kvnode.store.commands.spec import Kind

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.node.disk_ops import Event, Outputs
 from kvnode.runtime.connections import LinkConnection
 from kvnode.runtime.loop import Runtime

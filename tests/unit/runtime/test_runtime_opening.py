@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import structlog.testing
 
-from kvnode.config import load
+from kvnode.config.config import load
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
 from kvnode.runtime.opening import NICENESS, _with_stored_cluster_name, run_at_low_priority

@@ -15,7 +15,7 @@ import pytest
 import uvloop
 from structlog.testing import CapturingLogger
 
-from kvnode.config import Config, Member
+from kvnode.config.config import Config, Member
 from kvnode.runtime import tls_connection, tls_guard
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
 from kvnode.runtime.tls import load_tls, peer_client_context

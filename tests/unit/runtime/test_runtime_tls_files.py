@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from kvclient import TLS
-from kvnode.certificates import Credential, is_trusted, issue, summarize
-from kvnode.config import Config
+from kvnode.access.certificates import Credential, is_trusted, issue, summarize
+from kvnode.config.config import Config
 from kvnode.runtime.tls import TlsError, load_tls
 from tests.certificates import Authority
 from tests.cluster.harness import ROOT

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from kvnode.config import Config
+from kvnode.config.config import Config
 from kvnode.net.replies import RESP2, RESP3, encode
 from kvnode.reply import CommandError
 from kvnode.scripting.scripts import Scripts

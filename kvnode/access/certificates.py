@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from kvnode.members import BACKUP_URI, MEMBER_URI
+from kvnode.config.members import BACKUP_URI, MEMBER_URI
 
 CA_DAYS: Final = 3650
 DAYS: Final = 825

@@ -26,8 +26,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode import parsing
-from kvnode.members import (
+from kvnode.config import parsing
+from kvnode.config.members import (
     DEFAULT_CLUSTER,
     PEER_PORT_OFFSET,
     ConfigError,
@@ -39,8 +39,8 @@ from kvnode.members import (
     parse_members,
     split_members,
 )
-from kvnode.parsing import KIB, MIB, REDIS_SETTING_HINTS, clean, decode_file, parse_number, paste_hints, units_of
-from kvnode.settings import (
+from kvnode.config.parsing import KIB, MIB, REDIS_SETTING_HINTS, clean, decode_file, parse_number, paste_hints, units_of
+from kvnode.config.settings import (
     ACCESS_FILES,
     LOG_FORMATS,
     LOG_LEVELS,

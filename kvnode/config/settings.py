@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from kvnode import versions
-from kvnode.members import Member
-from kvnode.parsing import KIB, MIB
+from kvnode.config.members import Member
+from kvnode.config.parsing import KIB, MIB
 
 LOG_FORMATS = ("auto", "text", "logfmt")
 LOG_LEVELS = ("debug", "info", "warning", "error")
