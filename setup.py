@@ -46,10 +46,16 @@ COMPILED = {
     "kvnode/runtime": "client_output connections disk log_writer loop tls_connection tls_transport",
     "kvnode/runtime/http": "stream",
     "kvnode/scripting": "clock machine memory scripts source values",
-    "kvnode/store": "contents database effects evaluation expiries journal keyspace limits memory_limit nested_calls "
-    "scan_order script_sources sequence slices table view watches",
-    "kvnode/store/commands": "arguments expiry hashes list_pops lists receipts running scored scores scripts sets "
-    "sorted_set_pops sorted_set_ranges sorted_sets spec stream_arguments streams strings table transactions",
+    "kvnode/store": "command_table contents database effects evaluation expiries journal keyspace limits memory_limit "
+    "nested_calls running scan_order script_sources sequence slices table view watches",
+    "kvnode/store/commands": "hashes receipts scripts transactions",
+    "kvnode/store/commands/keys": "expiry",
+    "kvnode/store/commands/lists": "list_pops lists",
+    "kvnode/store/commands/sets": "sets",
+    "kvnode/store/commands/sorted_sets": "pops ranges scored scores sorted_sets",
+    "kvnode/store/commands/streams": "arguments streams",
+    "kvnode/store/commands/strings": "strings",
+    "kvnode/store/execution": "arguments spec",
     "kvnode/store/types": "hashes interface lists registry sets sorted_sets sorted_table stream_dumps stream_value "
     "streams strings tables",
 }

@@ -19,8 +19,8 @@ from benchmarks.results import Sample
 from benchmarks.store.leader import NOW_MS, Leader, Request, cpu_seconds, fold
 from benchmarks.store.requests import DATA_COMMANDS, NEEDS_NUMBER, Shape, Workload, repeats_argument, types_for
 from kvnode.reply import CommandError
-from kvnode.store.commands.spec import CommandSpec
 from kvnode.store.commands.transactions import size_of
+from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.limits import MIB
 
 FACTOR = 10

@@ -13,10 +13,11 @@ from kvnode.log.files import RealFiles
 from kvnode.node.checkpoints.fold import Folding
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts
-from kvnode.store.commands import running, transactions
-from kvnode.store.commands.spec import finish
+from kvnode.store import running
+from kvnode.store.commands import transactions
 from kvnode.store.effects import Entry
 from kvnode.store.evaluation import UNDO_SLICE
+from kvnode.store.execution.spec import finish
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import MIB
 

@@ -13,9 +13,9 @@ from typing import Final
 
 from benchmarks.store.leader import NOW_MS, Leader, Request
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.syntax import Arg
 from kvnode.store.effects import Entry
+from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.syntax import Arg
 from kvnode.store.script_sources import sha_of
 from kvnode.store.types.registry import TYPES, effects_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.store.commands.spec import READ, SESSION, CommandSpec
+from kvnode.store.execution.spec import READ, SESSION, CommandSpec
 
 CATEGORIES: Final = (
     *("keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap", "hyperloglog", "geo"),

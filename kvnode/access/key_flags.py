@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.store.commands.arguments import OPTIONS_MAX, keyword
-from kvnode.store.commands.bitfield import only_reads
-from kvnode.store.commands.spec import READ, CommandSpec, counted_keys
+from kvnode.store.commands.strings.bitfield import only_reads
+from kvnode.store.execution.arguments import OPTIONS_MAX, keyword
+from kvnode.store.execution.spec import READ, CommandSpec, counted_keys
 
 _READ: Final = "RO access"
 _READ_AND_WRITE: Final = "RW access update"

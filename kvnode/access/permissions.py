@@ -16,9 +16,9 @@ from kvnode.access.targets import (
     keys_by_access,
     sole_key_access,
 )
+from kvnode.store.command_table import find
 from kvnode.store.commands.receipts import RECEIPTS
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.table import find
+from kvnode.store.execution.spec import CommandSpec
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

@@ -9,7 +9,7 @@ from typing import Final
 from kvnode.access.categories import CATEGORIES, OTHER_REDIS_COMMANDS
 from kvnode.access.permissions import READS_AND_WRITES, WORD_BYTES_MAX, Selector
 from kvnode.access.targets import READS, WRITES
-from kvnode.store.commands.table import find, find_full
+from kvnode.store.command_table import find, find_full
 
 _ALIASES: Final = {b"allkeys": b"~*", b"allchannels": b"&*", b"allcommands": b"+@all", b"nocommands": b"-@all"}
 _CATEGORIES: Final = frozenset(f"@{category}".encode() for category in CATEGORIES)

@@ -6,8 +6,8 @@ from functools import cache
 from typing import Final
 
 from kvnode.access.key_flags import flagged_keys, widest_flags
-from kvnode.store.commands.sort import reads_other_keys
-from kvnode.store.commands.spec import READ, SESSION, CommandSpec
+from kvnode.store.commands.keys.sort import reads_other_keys
+from kvnode.store.execution.spec import READ, SESSION, CommandSpec
 
 EITHER: Final = 0
 """The request uses only metadata, as EXISTS does. Any pattern that matches the key allows it."""

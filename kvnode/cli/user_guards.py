@@ -14,7 +14,7 @@ from kvnode.cli.cert_files import write_files
 from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.user_file import UserFile
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 
 ADMIN_REQUESTS = {
     "BGSAVE": [b"BGSAVE"],

@@ -12,9 +12,9 @@ from kvnode.invariant import InvariantError, invariant
 from kvnode.log.record import Record
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
-from kvnode.store.commands.running import evaluation_of
 from kvnode.store.effects import Entry
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.running import evaluation_of
 
 ENTRIES_PER_TURN = 20_000
 """The budget of a turn. Effects that take longer than ENTRY_S are charged by their time, so this is at most 20 ms."""

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from kvnode.node.error_stats import ErrorStats
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.table import find, resolve
+from kvnode.store.command_table import find, resolve
 from kvnode.store.nested_calls import NestedCalls
 
 RUNS_PER_SAMPLE: Final = 256

@@ -10,11 +10,11 @@ from typing import Final
 
 from kvnode.access.categories import OTHER_REDIS_COMMANDS
 from kvnode.reply import CommandError
+from kvnode.store.command_table import find, resolve
 from kvnode.store.commands import receipts, scripts
-from kvnode.store.commands.arguments import keyword
-from kvnode.store.commands.spec import SESSION
-from kvnode.store.commands.table import find, resolve
 from kvnode.store.commands.transactions import ANSWERED, EXEC, WATCH, first_commands_in
+from kvnode.store.execution.arguments import keyword
+from kvnode.store.execution.spec import SESSION
 
 REDACTED: Final = b"(redacted)"
 UNKNOWN_NAME: Final = b"(unknown command)"

@@ -19,7 +19,7 @@ from kvnode.node.redaction import shown
 from kvnode.node.sessions.session import Command, Session
 from kvnode.node.turn import Turn
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 
 T = TypeVar("T")
 

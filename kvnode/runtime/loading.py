@@ -29,10 +29,10 @@ from kvnode.node.sessions.sentinel_access import denial_of
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.unavailable import must_wait
 from kvnode.reply import OK, CommandError, Reply
-from kvnode.store.commands.arguments import keyword
+from kvnode.store.command_table import resolve
 from kvnode.store.commands.scripts import is_eval
-from kvnode.store.commands.spec import finish
-from kvnode.store.commands.table import resolve
+from kvnode.store.execution.arguments import keyword
+from kvnode.store.execution.spec import finish
 from kvnode.store.script_sources import sha_of
 
 READING: Final = "this node is reading its log"

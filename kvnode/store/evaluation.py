@@ -67,9 +67,9 @@ class Evaluation(View):
         """Keeps heartbeats going during work that cannot yield."""
         self.count_subscribers: Callable[[bytes, bool], int] = lambda channel, is_shard: 0
         self.run: Any = None
-        """Runs a command inside a transaction or script (commands/running.py)."""
+        """Runs a command inside a transaction or script (running.py)."""
         self.grows: Callable[[list[bytes]], bool] = bool
-        """Tells whether such a command may add data (commands/running.py)."""
+        """Tells whether such a command may add data (running.py)."""
         self.scripts: Any = None
         """Compiles and runs scripts (scripting/scripts.py)."""
         self.check_script_call: Callable[[Any, list[bytes]], None] = lambda spec, command: None

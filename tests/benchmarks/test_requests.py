@@ -10,7 +10,7 @@ from benchmarks.cases.collection_growth import measure_type
 from benchmarks.store.leader import Leader, fold
 from benchmarks.store.requests import DATA_COMMANDS, USES_UP_ELEMENTS, Shape, Workload, types_for
 from kvnode.reply import CommandError
-from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.types.registry import effects_of
 
 SHAPES = (Shape(), Shape(width=3), Shape(repeats=3))

@@ -8,7 +8,7 @@ import kvnode.node.commands.table  # noqa: F401 - This adds the session commands
 from kvnode.net.refused import Refused
 from kvnode.node.service.transactions import QUEUED
 from kvnode.reply import OK, CommandError
-from kvnode.store.commands.table import find, resolve
+from kvnode.store.command_table import find, resolve
 
 AN_ERROR: Final[Any] = object()
 """No matter which."""

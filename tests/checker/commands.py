@@ -18,8 +18,8 @@ from random import Random
 from hiredis import pack_command
 
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.syntax import Arg
+from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.syntax import Arg
 
 ROWS = tuple(row for command in COMMANDS for row in (command.subcommands or (command,))) + tuple(
     command for command in COMMANDS if command.subcommands and command.arity == -1

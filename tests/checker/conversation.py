@@ -40,12 +40,12 @@ from kvnode.net.requests import Requests
 from kvnode.node.service.transactions import ABORTED, QUEUED
 from kvnode.reply import OK, CommandError
 from kvnode.scripting.scripts import Scripts
-from kvnode.store.commands.running import evaluation_of
-from kvnode.store.commands.spec import CommandSpec, Kind, finish
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.effects import Entry
+from kvnode.store.execution.spec import CommandSpec, Kind, finish
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
+from kvnode.store.running import evaluation_of
 from tests.checker.collecting import AN_ERROR, Collecting
 from tests.checker.commands import Speech
 

@@ -14,8 +14,8 @@ import pytest
 
 import kvnode.node.commands.table  # noqa: F401 - This adds XGROUP to the table.
 from kvnode.net.replies import RESP2, RESP3, encode
-from kvnode.store.commands.running import evaluation_of
 from kvnode.store.keyspace import KeySpace
+from kvnode.store.running import evaluation_of
 from tests.checker import brute_force, collection_log, collection_models, history, witness
 from tests.checker.collection_models import KINDS, Collections, may_write, normalize, words
 from tests.checker.collection_workloads import MEMBERS, Queues, Sets, SortedSets, Streams, collection_workloads

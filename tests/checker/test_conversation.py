@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.syntax import Arg
+from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.syntax import Arg
 from kvnode.store.limits import Limits
 from tests.checker.commands import FAULTS, ROWS, Speech
 from tests.checker.conversation import Conversation, Unexpected

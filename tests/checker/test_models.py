@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode.reply import CommandError, Status
-from kvnode.store.commands.spec import Kind as CommandKind
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.spec import Kind as CommandKind
 from kvnode.store.keyspace import KeySpace
 from tests.checker import linearizable, witness
 from tests.checker.history import OK, Error, Operation

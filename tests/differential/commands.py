@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from random import Random
 
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.syntax import Arg
+from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.syntax import Arg
 from tests.differential.words import BY_NAME, INTEGERS, KEYS, MEMBERS, NOT_TIMES, NUMBERS, ODD_NUMBERS, PATTERNS, VALUES
 
 Command = list[bytes]

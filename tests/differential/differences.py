@@ -12,8 +12,8 @@ from math import isclose
 from pathlib import Path
 
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.syntax import Arg
+from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.syntax import Arg
 from tests.differential.replies import Typed
 
 Explains = Callable[[list[bytes], Typed, Typed], bool]

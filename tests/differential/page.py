@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.syntax import Arg
+from kvnode.store.execution.spec import CommandSpec
+from kvnode.store.execution.syntax import Arg
 from tests.differential.differences import ALL, DIFFERENCES, redis_commands
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/use/COMMANDS.md"

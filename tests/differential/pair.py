@@ -9,7 +9,7 @@ from random import Random
 from hiredis import pack_command
 
 from kvnode.store.commands.scripts import is_eval
-from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.script_sources import sha_of
 from tests.cluster.wire import Wire
 from tests.differential.commands import Command, Speaker

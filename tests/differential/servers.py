@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from kvnode.store.commands.spec import CommandSpec, Kind
-from kvnode.store.commands.syntax import Arg
+from kvnode.store.execution.spec import CommandSpec, Kind
+from kvnode.store.execution.syntax import Arg
 from tests.cluster.harness import HOST, LOG_CHARACTERS_SHOWN, Cluster, eventually, free_ports
 from tests.cluster.wire import Wire
 

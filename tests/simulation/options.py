@@ -18,7 +18,7 @@ from kvnode.node.pubsub import subscriptions
 from kvnode.node.service import batches, executor, follower, leader, reads
 from kvnode.node.sessions import intake, memory, session, sessions
 from kvnode.raft import Options as RaftOptions
-from kvnode.store.commands import keys
+from kvnode.store.commands.keys import keys
 
 DAMAGE_NONE = 1e18
 """A mean time between faults that never comes."""

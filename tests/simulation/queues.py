@@ -17,8 +17,8 @@ from kvnode import versions
 from kvnode.node.disk_ops import Event
 from kvnode.node.node import Node
 from kvnode.node.service.waiters import Waiters
-from kvnode.store.commands.spec import finish
 from kvnode.store.digest import digest
+from kvnode.store.execution.spec import finish
 from kvnode.store.view import View
 from tests.key_space import content
 from tests.simulation.checks import Checks

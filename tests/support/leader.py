@@ -6,11 +6,11 @@ import msgpack
 
 import kvnode.node.commands.table  # noqa: F401 - This adds the session commands to the table.
 from kvnode.reply import CommandError, Status
-from kvnode.store.commands.running import evaluation_of, run_in_slices
-from kvnode.store.commands.spec import WRITE
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
+from kvnode.store.execution.spec import WRITE
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS
+from kvnode.store.running import evaluation_of, run_in_slices
 from kvnode.store.types.registry import effects_of
 from tests.key_space import committed_content, content
 

@@ -22,7 +22,7 @@ from kvclient.requests import READS
 from kvnode.cli import main as kvnode_main
 from kvnode.node.commands.table import COMMANDS
 from kvnode.reply import CommandError
-from kvnode.store.commands.spec import CommandSpec, Kind
+from kvnode.store.execution.spec import CommandSpec, Kind
 
 ROOT = Path(__file__).parents[2]
 MANUAL = [ROOT / "README.md", ROOT / "tests" / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]

@@ -19,10 +19,10 @@ from kvnode.access.users import User
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Members, Reply
-from kvnode.store.commands.arguments import keyword, parse_int64, printable
-from kvnode.store.commands.scores import score_reply
-from kvnode.store.commands.spec import SESSION, Reading, command
-from kvnode.store.commands.table import all_commands, find, find_full, resolve
+from kvnode.store.command_table import all_commands, find, find_full, resolve
+from kvnode.store.commands.sorted_sets.scores import score_reply
+from kvnode.store.execution.arguments import keyword, parse_int64, printable
+from kvnode.store.execution.spec import SESSION, Reading, command
 
 ENTRIES_SHOWN: Final = 10
 PASSWORD_BITS: Final = 256

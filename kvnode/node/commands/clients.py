@@ -8,8 +8,8 @@ from kvnode.node.commands.host import CommandContext, Host, NodeHost
 from kvnode.node.sessions.description import describe
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
-from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.commands.spec import SESSION, Reading, command
+from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
+from kvnode.store.execution.spec import SESSION, Reading, command
 
 SESSIONS_PER_SLICE: Final = 500
 """Connections to process in one slice, which takes 1 to 2 ms."""

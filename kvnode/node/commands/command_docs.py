@@ -13,10 +13,10 @@ from kvnode.access.key_flags import flagged_keys
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Members, Reply, Status
-from kvnode.store.commands.arguments import keyword, syntax_error
-from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, command, declare
-from kvnode.store.commands.syntax import Arg
-from kvnode.store.commands.table import all_commands, find_full, resolve
+from kvnode.store.command_table import all_commands, find_full, resolve
+from kvnode.store.execution.arguments import keyword, syntax_error
+from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, command, declare
+from kvnode.store.execution.syntax import Arg
 from kvnode.store.glob import matcher
 from kvnode.store.limits import DEFAULT_LIMITS
 

@@ -10,9 +10,9 @@ from kvnode.node import info
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status
-from kvnode.store.commands.arguments import keyword, printable, syntax_error
-from kvnode.store.commands.databases import parse_database
-from kvnode.store.commands.spec import SESSION, command
+from kvnode.store.execution.arguments import keyword, printable, syntax_error
+from kvnode.store.execution.databases import parse_database
+from kvnode.store.execution.spec import SESSION, command
 
 PONG: Final = Status("PONG")
 NOTHING: Final = Status("reply suppressed by CLIENT REPLY")

@@ -9,9 +9,9 @@ from kvnode.node import info
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
-from kvnode.store.commands.arguments import parse_int64
-from kvnode.store.commands.spec import SESSION, Reading, command
 from kvnode.store.digest import digest
+from kvnode.store.execution.arguments import parse_int64
+from kvnode.store.execution.spec import SESSION, Reading, command
 from kvnode.store.view import View
 
 ENTRIES_SHOWN: Final = 10

@@ -13,8 +13,8 @@ from kvnode.node.commands.sentinel import announced_address, check_service_name
 from kvnode.node.leader_transfer import ErrorCodes
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.commands.spec import SESSION, command
+from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
+from kvnode.store.execution.spec import SESSION, command
 
 
 @command(

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvnode.config.config import Config
 from kvnode.reply import CommandError
-from kvnode.store.commands.arguments import INT64_MAX, parse_int64, printable
+from kvnode.store.execution.arguments import INT64_MAX, parse_int64, printable
 
 LEVELS: Final = {"debug": "debug", "verbose": "debug", "notice": "info", "warning": "warning", "nothing": "error"}
 """Maps Redis's levels to kvnode's. Errors are always logged, because they say why a node has stopped."""

@@ -10,7 +10,7 @@ from kvnode.node.pubsub.messages import CHANNEL, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.subscriptions import push
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.reply import CommandError, Encoded, Reply
-from kvnode.store.commands.spec import SESSION, CommandSpec, Reading, command
+from kvnode.store.execution.spec import SESSION, CommandSpec, Reading, command
 from kvnode.store.glob import Pattern
 
 NAMES_AT_ONCE: Final = 1_000

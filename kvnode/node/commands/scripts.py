@@ -11,8 +11,8 @@ from kvnode.node.commands.host import NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.commands import scripts
-from kvnode.store.commands.spec import SESSION, command
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.spec import SESSION, command
 
 
 @command("SCRIPT|LOAD script", SESSION, "Store a script on every node and return its SHA1")

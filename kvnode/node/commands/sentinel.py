@@ -20,7 +20,7 @@ from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.info import Fields, Topology
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, NullArray, Reply, Status
-from kvnode.store.commands.spec import SESSION, CommandSpec, command
+from kvnode.store.execution.spec import SESSION, CommandSpec, command
 
 REPLICA_PRIORITY: Final = 100
 """Redis's default. All members are equally eligible to become the leader."""

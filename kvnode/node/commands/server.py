@@ -10,8 +10,8 @@ from kvnode.node.commands import log_settings, sentinel, thresholds
 from kvnode.node.commands.host import Host, NodeHost
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
-from kvnode.store.commands.arguments import keyword, printable, syntax_error
-from kvnode.store.commands.spec import SESSION, command
+from kvnode.store.execution.arguments import keyword, printable, syntax_error
+from kvnode.store.execution.spec import SESSION, command
 from kvnode.store.glob import matcher
 
 

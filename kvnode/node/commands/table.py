@@ -19,8 +19,8 @@ from kvnode.node.commands import (
 from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.spec import SESSION, CommandSpec, Reading, declare, declared_in
-from kvnode.store.commands.table import all_commands, register
+from kvnode.store.command_table import all_commands, register
+from kvnode.store.execution.spec import SESSION, CommandSpec, Reading, declare, declared_in
 
 WORDS_MAX: Final = 256
 """Maximum arguments of a session command. It exceeds the number of commands or settings that a client could ask for."""

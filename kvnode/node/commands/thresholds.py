@@ -7,7 +7,7 @@ from typing import Final
 
 from kvnode.config.config import Config
 from kvnode.reply import CommandError
-from kvnode.store.commands.arguments import INT64_MAX
+from kvnode.store.execution.arguments import INT64_MAX
 
 DEFAULTS: Final = {
     "hash-max-listpack-entries": 512,

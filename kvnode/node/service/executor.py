@@ -22,13 +22,13 @@ from kvnode.node.sessions.session import (
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Encoded, Reply
-from kvnode.store.commands.running import check_collection_changes
-from kvnode.store.commands.spec import READ, SESSION, WRITE, CommandSpec, finish, is_scalar
-from kvnode.store.commands.strings import set_
-from kvnode.store.commands.table import GET, SET, resolve
+from kvnode.store.command_table import GET, SET, resolve
+from kvnode.store.commands.strings.strings import set_
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
+from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, finish, is_scalar
 from kvnode.store.journal import OPEN
+from kvnode.store.running import check_collection_changes
 
 NEVER: Final = 1 << 60
 SLOW_SCRIPT_S: Final = 0.02

@@ -28,10 +28,10 @@ from kvnode.node.sessions.intake import SHORT_BYTES
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
+from kvnode.store.command_table import resolve
 from kvnode.store.commands import scripts
-from kvnode.store.commands.spec import CommandSpec, Kind
-from kvnode.store.commands.table import resolve
 from kvnode.store.commands.transactions import has_script
+from kvnode.store.execution.spec import CommandSpec, Kind
 
 NOT_APPLIED: Final = "The command was not applied"
 

@@ -34,12 +34,12 @@ from kvnode.node.sessions.session import (
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Encoded, Reply
-from kvnode.store.commands.databases import in_database
-from kvnode.store.commands.running import run_in_slices
-from kvnode.store.commands.spec import READ, WRITE, CommandSpec, Reading
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.commands.transactions import remember_scripts
+from kvnode.store.execution.databases import in_database
+from kvnode.store.execution.spec import READ, WRITE, CommandSpec, Reading
 from kvnode.store.journal import OPEN
+from kvnode.store.running import run_in_slices
 
 EXPIRED_KEYS_MAX: Final = 100
 """Maximum keys to expire in one turn, small enough not to delay clients."""

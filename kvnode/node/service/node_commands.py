@@ -19,8 +19,8 @@ from kvnode.node.service.reads import Reads
 from kvnode.node.sessions.session import RequestBatch, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts
-from kvnode.store.commands.spec import CommandSpec, Reading
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
+from kvnode.store.execution.spec import CommandSpec, Reading
 
 COSTS: Final = {
     "CLIENT|KILL": 250,

@@ -34,10 +34,10 @@ from kvnode.node.sessions.session import (
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
 from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Reply, over_limit
-from kvnode.store.commands.databases import in_database
-from kvnode.store.commands.spec import CommandSpec, Reading, is_scalar
-from kvnode.store.commands.table import GET, resolve
+from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of
+from kvnode.store.execution.databases import in_database
+from kvnode.store.execution.spec import CommandSpec, Reading, is_scalar
 from kvnode.store.journal import OPEN
 from kvnode.store.table import memory_of
 from kvnode.store.view import DETACHED, Snapshot, View

@@ -20,9 +20,9 @@ from kvnode.net.requests import Requests
 from kvnode.node.sessions.session import Attempt, Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
-from kvnode.store.commands.blocking import AnyElement, Wait
 from kvnode.store.commands.receipts import RECEIPTS, RETURN, protected
-from kvnode.store.commands.spec import WORDS_AT_ONCE
+from kvnode.store.execution.blocking import AnyElement, Wait
+from kvnode.store.execution.spec import WORDS_AT_ONCE
 from kvnode.store.types.hashes import HASH
 
 HOLD_MS: Final = 1_000

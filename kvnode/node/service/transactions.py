@@ -21,11 +21,11 @@ from kvnode.node.commands.table import answer
 from kvnode.node.sessions.session import COMMAND_BYTES, WORD_BYTES, Command, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import OK, CommandError, Encoded, Reply
-from kvnode.store.commands.databases import parse_database
+from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
-from kvnode.store.commands.spec import CommandSpec, Kind, finish
-from kvnode.store.commands.table import find, resolve
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
+from kvnode.store.execution.databases import parse_database
+from kvnode.store.execution.spec import CommandSpec, Kind, finish
 
 QUEUED: Final = Encoded(b"+QUEUED\r\n")
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."

@@ -25,8 +25,8 @@ from kvnode.node.service.receipts import Receipts
 from kvnode.node.sessions.session import Attempt, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions, may_write
 from kvnode.reply import CommandError, NullArray
-from kvnode.store.commands.blocking import Demand, Wait
 from kvnode.store.effects import Entry
+from kvnode.store.execution.blocking import Demand, Wait
 
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 REFUSALS: Final = (b"-CLUSTERDOWN ", b"-MISCONF ")

@@ -7,7 +7,7 @@ from math import inf
 from kvnode.node.sessions.session import PendingReply
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
-from kvnode.store.commands.arguments import parse_int64
+from kvnode.store.execution.arguments import parse_int64
 
 
 class Waits:

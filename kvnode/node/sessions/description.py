@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.config.config import Config
 from kvnode.node.sessions.session import Session, Subscriber
 from kvnode.reply import CommandError
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 
 
 def describe(session: Session, config: Config, now_ms: float, is_blocked: bool = False, unsent_bytes: int = 0) -> str:

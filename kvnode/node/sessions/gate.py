@@ -20,10 +20,10 @@ from kvnode.node.sessions.sentinel_access import SENTINEL_PORT_COMMANDS, denial_
 from kvnode.node.sessions.session import Command, Session
 from kvnode.node.sessions.unavailable import INTRODUCTION
 from kvnode.reply import CommandError
-from kvnode.store.commands.arguments import keyword, printable
-from kvnode.store.commands.spec import CommandSpec
-from kvnode.store.commands.table import resolve, unknown_command
+from kvnode.store.command_table import resolve, unknown_command
 from kvnode.store.commands.transactions import commands_in
+from kvnode.store.execution.arguments import keyword, printable
+from kvnode.store.execution.spec import CommandSpec
 
 UNAUTHENTICATED_BYTES_MAX: Final = 16 * 1024
 UNAUTHENTICATED_MS_MAX: Final = 60_000

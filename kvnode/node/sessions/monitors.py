@@ -17,7 +17,7 @@ from kvnode.node.redaction import shown
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.turn import TURN_S, Turn
 from kvnode.reply import CommandError
-from kvnode.store.commands.databases import parse_database
+from kvnode.store.execution.databases import parse_database
 
 WORDS_MAX: Final = 128
 WORD_BYTES_MAX: Final = 1024

@@ -33,9 +33,9 @@ from kvnode.node.sessions.session import (
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.spec import CommandSpec, Kind
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.commands.transactions import remember_scripts
+from kvnode.store.execution.spec import CommandSpec, Kind
 
 SESSION_QUEUE_BYTES_MAX = 1024 * 1024
 """The node stops reading from a client that has more than this many bytes of commands queued."""

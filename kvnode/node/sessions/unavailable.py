@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from kvnode.reply import CommandError
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 
 OWN_LIBRARY: Final = b"kvclient"
 INTRODUCTION: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", OWN_LIBRARY]

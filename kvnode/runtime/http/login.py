@@ -16,7 +16,7 @@ from kvnode.access.state import TOO_MANY_GUESSES, Access, Throttled
 from kvnode.access.users import DEFAULT, User, hash_password
 from kvnode.config.config import Config
 from kvnode.runtime.http.messages import Request, Response, error_response
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 
 _CHALLENGE: Final = ("WWW-Authenticate", 'Basic realm="kvnode", charset="UTF-8"')
 NO_LOGIN: Final = error_response(

@@ -1,1 +1,1 @@
-"""The commands. Each is declared above its handler with `spec.command`, and table.py collects them."""
+"""The handlers of the data commands, by Redis group. store/command_table.py collects their declarations."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from kvnode.reply import OK, CommandError, Pairs, Reply
-from kvnode.store.commands.arguments import INT64_MAX, INT64_MIN, parse_int64
-from kvnode.store.commands.elements import PICKS_MAX, collect, parse_random_count, random_slices, scan_elements
-from kvnode.store.commands.floats import add_floats, format_float, parse_float
-from kvnode.store.commands.spec import READ, WRITE, Reading, command, finish
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, parse_int64
+from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices, scan_elements
+from kvnode.store.execution.floats import add_floats, format_float, parse_float
+from kvnode.store.execution.spec import READ, WRITE, Reading, command, finish
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.hashes import HASH
 from kvnode.store.view import View

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.spec import WRITE, command
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.spec import WRITE, command
 
 SENTINEL_CHANNELS: Final = frozenset(
     b"""+switch-master switch-master +slave +replica +sentinel +sdown -sdown +odown -odown +tilt -tilt +reboot +set

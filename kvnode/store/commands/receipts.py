@@ -21,12 +21,13 @@ import msgpack
 
 from kvnode import versions
 from kvnode.reply import CommandError, NullArray, Reply
-from kvnode.store.commands import list_pops, sorted_set_pops
-from kvnode.store.commands.arguments import keyword, printable
-from kvnode.store.commands.scores import parse_score
-from kvnode.store.commands.spec import WRITE, CommandSpec, Reading, command, declared_in
+from kvnode.store.commands.lists import list_pops
+from kvnode.store.commands.sorted_sets import pops
+from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import keyword, printable
+from kvnode.store.execution.spec import WRITE, CommandSpec, Reading, command, declared_in
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score
@@ -45,7 +46,7 @@ def protected(pop: list[bytes], receipt_id: bytes, previous: bytes) -> list[byte
 
 def protected_pops() -> list[CommandSpec]:
     """Return the internal forms. Each keeps its command's name and flags, so statistics and limits treat it alike."""
-    specs = [*declared_in("list", list_pops), *declared_in("sorted-set", sorted_set_pops)]
+    specs = [*declared_in("list", list_pops), *declared_in("sorted-set", pops)]
     added = FIRST_OWN_ARGUMENT - 1
     return [
         replace(

@@ -27,8 +27,8 @@ from kvnode.reply import (
     over_limit,
 )
 from kvnode.store.commands import scripts
-from kvnode.store.commands.spec import WRITE, Reading, Slices, command, is_scalar
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
+from kvnode.store.execution.spec import WRITE, Reading, Slices, command, is_scalar
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from kvnode.access.categories import CATEGORIES
-from kvnode.store.commands.spec import CommandSpec
+from kvnode.store.execution.spec import CommandSpec
 
 NAMES = [b"a", b"ab", b"b", b"b1", b"A", b"a*", b"0"]
 PATTERNS = [b"a*", b"a*", b"b*", b"a", b"?", b"*b", b"[ab]?", b"a\\*", b"0"]

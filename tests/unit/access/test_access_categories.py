@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.access.categories import CATEGORIES, OTHER_REDIS_COMMANDS, categories_of
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.commands.spec import SESSION, declare
+from kvnode.store.execution.spec import SESSION, declare
 
 SPECS = {spec.name.lower(): spec for command in COMMANDS for spec in (command, *command.subcommands)}
 DISCOVERY = ("ckquorum", "get-master-addr-by-name", "master", "masters", "myid", "replicas", "sentinels", "slaves")

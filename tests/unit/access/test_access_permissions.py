@@ -11,7 +11,7 @@ from kvnode.access.permissions import UNRESTRICTED
 from kvnode.access.rules import parse_permissions
 from kvnode.node.commands.table import COMMANDS
 from kvnode.reply import CommandError
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.glob import matcher
 from tests.support.forms import size
 from tests.unit.access.random_rules import random_request, random_rules

@@ -14,7 +14,7 @@ import pytest
 from kvnode.access.rules import AclError, describe, parse_user, parse_users
 from kvnode.access.targets import NO_ACCESS, all_keys_access
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from tests.unit.access.random_rules import random_request, random_rules
 
 DIFFERENT = {

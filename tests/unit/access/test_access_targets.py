@@ -11,8 +11,8 @@ from kvnode.access.targets import EITHER, NO_ACCESS, READS, WRITES, all_keys_acc
 from kvnode.net.replies import encode
 from kvnode.node.commands import command_docs
 from kvnode.reply import CommandError
-from kvnode.store.commands.spec import READ, WRITE, declare
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
+from kvnode.store.execution.spec import READ, WRITE, declare
 from tests.checker.commands import ROWS, Speech
 from tests.every_command import keys_used
 

@@ -13,9 +13,9 @@ import pytest
 from kvnode.access.targets import NO_ACCESS, READS, WRITES, all_keys_access, sole_key_access
 from kvnode.net.replies import encode
 from kvnode.reply import CommandError
-from kvnode.store.commands.spec import WRITE
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.database import Database
+from kvnode.store.execution.spec import WRITE
 from kvnode.store.expiries import Expiries
 from tests.checker.commands import ROWS, Speech
 from tests.every_command import keys_used

@@ -9,7 +9,7 @@ import pytest
 from kvnode.node import applying
 from kvnode.node.sessions import intake
 from kvnode.node.sessions.session import OUTCOMES_BYTES_MAX
-from kvnode.store.commands.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import WORDS_AT_ONCE
 from tests.key_space import content
 from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by

@@ -9,7 +9,7 @@ from kvnode.node import wire
 from kvnode.node.forwarding.messages import Forward, LoggedForward
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands import transactions
-from kvnode.store.commands.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import WORDS_AT_ONCE
 from tests.key_space import content
 from tests.support.small_cluster import Cluster, led_by
 

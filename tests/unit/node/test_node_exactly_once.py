@@ -9,7 +9,7 @@ from kvnode.log.record import encode
 from kvnode.node.forwarding import outcomes
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies
 from kvnode.node.sessions.session import UNLOGGED_BYTES_MAX
-from kvnode.store.commands.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import WORDS_AT_ONCE
 from kvnode.store.script_sources import sha_of
 from tests.support.small_cluster import led_by
 from tests.unit.node.failovers import any_fault, break_replies, break_requests, crash

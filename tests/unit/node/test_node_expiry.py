@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.node import wire
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
-from kvnode.store.commands.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import WORDS_AT_ONCE
 from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by
 

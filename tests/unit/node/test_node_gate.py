@@ -5,9 +5,9 @@ tests/cluster/test_access.py does the same at real nodes that are loading or rep
 import pytest
 
 from kvnode.node.forwarding.messages import Forward
-from kvnode.store.commands.running import SIMPLE
-from kvnode.store.commands.spec import SESSION
 from kvnode.store.commands.transactions import EXEC, WATCH, pack
+from kvnode.store.execution.spec import SESSION
+from kvnode.store.running import SIMPLE
 from kvnode.store.script_sources import sha_of
 from tests.every_command import ALL_KEYS, GUARDED, USING_KEYS, as_array, as_inline, denials, request_for
 from tests.unit.node.secured import log_in, pipeline, secured

@@ -10,8 +10,8 @@ import pytest
 from kvnode.node.disk_health import FREE_SPACE_STABLE_MS
 from kvnode.node.sessions.session import SLICE_COST
 from kvnode.raft import messages as m
-from kvnode.store.commands.keys import RENAME_COPIES_BYTES_MAX
-from kvnode.store.commands.spec import WORDS_AT_ONCE
+from kvnode.store.commands.keys.keys import RENAME_COPIES_BYTES_MAX
+from kvnode.store.execution.spec import WORDS_AT_ONCE
 from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.strings import IN_PLACE_BYTES
 from tests.support.small_cluster import Client, Cluster, led_by

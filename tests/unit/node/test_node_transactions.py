@@ -8,8 +8,8 @@ import pytest
 
 from kvnode.node import applying
 from kvnode.store import evaluation
-from kvnode.store.commands.spec import WORDS_AT_ONCE
 from kvnode.store.commands.transactions import ANSWERED, pack
+from kvnode.store.execution.spec import WORDS_AT_ONCE
 from tests.support.small_cluster import Client, led_by
 
 

@@ -11,9 +11,9 @@ from kvnode.config.settings import SETTINGS
 from kvnode.log.record import encode
 from kvnode.node.record_validation import ENTRIES_MAX
 from kvnode.reply import CommandAborted
-from kvnode.store.commands.running import EFFECTS_MAX, check_collection_changes
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.evaluation import EFFECT_BYTES
+from kvnode.store.running import EFFECTS_MAX, check_collection_changes
 from tests.support.leader import Leader
 from tests.support.small_cluster import Client, Cluster, led_by
 

@@ -14,7 +14,7 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.node.commands.table import COMMANDS
 from kvnode.runtime.loading import ANSWER_BYTES_MAX, PROGRESS, LoadingClient
-from kvnode.store.commands.spec import Kind
+from kvnode.store.execution.spec import Kind
 
 MEMBERS = tuple(Member(id, "host", 3000 + k, "host", 13000 + k) for k, id in enumerate("ABC"))
 LOADING = "-LOADING this node is reading its log; the command was not applied"

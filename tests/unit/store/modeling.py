@@ -10,7 +10,7 @@ import msgpack
 from hypothesis import strategies as st
 
 from kvnode.reply import CommandError, Reply, Status
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits

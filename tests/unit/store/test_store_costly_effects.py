@@ -6,8 +6,8 @@ import pytest
 
 from kvnode import versions
 from kvnode.reply import CommandAborted
-from kvnode.store.commands.running import run
 from kvnode.store.limits import Limits
+from kvnode.store.running import run
 from tests.support.leader import Leader, drain, words
 
 

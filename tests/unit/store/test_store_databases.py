@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.store.commands import dumps
+from kvnode.store.commands.keys import dumps
 from kvnode.store.database import MERGE_SLICE
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KeySpace

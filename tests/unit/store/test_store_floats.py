@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.reply import CommandError
-from kvnode.store.commands.floats import NOT_A_FLOAT, add_floats, format_float, parse_float
+from kvnode.store.execution.floats import NOT_A_FLOAT, add_floats, format_float, parse_float
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode.reply import CommandError, Pairs, Reply
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.digest import digest
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.journal import OPEN

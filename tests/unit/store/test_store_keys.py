@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.node.commands import command_docs
-from kvnode.store.commands.dumps import ELEMENTS_MAX
-from kvnode.store.commands.scans import randomkey
+from kvnode.store.commands.keys.dumps import ELEMENTS_MAX
+from kvnode.store.commands.keys.scans import randomkey
 from kvnode.store.effects import ENTRY_BYTES
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS, Limits

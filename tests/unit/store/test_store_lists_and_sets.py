@@ -9,9 +9,9 @@ from random import Random
 import pytest
 
 from kvnode.reply import CommandError
-from kvnode.store.commands.lists import SEARCH_SLICE
-from kvnode.store.commands.table import resolve
-from kvnode.store.commands.work import WORK_SLICE
+from kvnode.store.command_table import resolve
+from kvnode.store.commands.lists.lists import SEARCH_SLICE
+from kvnode.store.execution.slicing import WORK_SLICE
 from kvnode.store.limits import Limits
 from kvnode.store.sequence import Deque
 from kvnode.store.table import SPREAD_MIN, Table, free_some

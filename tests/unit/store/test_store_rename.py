@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from kvnode import versions
-from kvnode.store.commands.keys import RENAME_COPIES_BYTES_MAX
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
+from kvnode.store.commands.keys.keys import RENAME_COPIES_BYTES_MAX
 from kvnode.store.digest import digest
 from kvnode.store.journal import OPEN
 from kvnode.store.table import FREE_SLICE, SPREAD_MIN

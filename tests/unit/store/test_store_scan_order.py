@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kvnode.store import scan_order
-from kvnode.store.commands import scans
+from kvnode.store.commands.keys import scans
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.scan_order import PLACES, UPDATE_SLICE, place_of

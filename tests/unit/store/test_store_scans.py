@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.reply import Reply
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits

@@ -10,10 +10,10 @@ import pytest
 
 from kvnode.invariant import InvariantError
 from kvnode.net.replies import encode
-from kvnode.store.commands.running import run
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
+from kvnode.store.running import run
 from kvnode.store.table import free_some
 from kvnode.store.types.registry import effects_of
 from kvnode.store.types.sorted_sets import SORTED_SET, SortedSet

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from kvnode.store.commands import stream_slices
+from kvnode.store.commands.streams import stream_slices
 from kvnode.store.limits import Limits
 from kvnode.store.types import sorted_table
 from tests.support.leader import Leader

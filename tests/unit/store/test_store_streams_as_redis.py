@@ -8,7 +8,7 @@ import hiredis
 import pytest
 
 from kvnode.net.replies import encode
-from kvnode.store.commands import stream_slices
+from kvnode.store.commands.streams import stream_slices
 from kvnode.store.types import sorted_table, streams
 from kvnode.versions import SUPPORTED
 from tests.support.comparison import NOW_MS, Comparison

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.store.commands.spec import WRITE, declare
-from kvnode.store.commands.syntax import Arg, parse
+from kvnode.store.execution.spec import WRITE, declare
+from kvnode.store.execution.syntax import Arg, parse
 
 KEY, VALUE = Arg("key", "key"), Arg("value")
 NX, XX = Arg("nx", "pure-token", "NX"), Arg("xx", "pure-token", "XX")

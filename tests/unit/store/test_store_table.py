@@ -11,9 +11,9 @@ from kvnode.node import commands as session_commands
 from kvnode.node.commands.table import COMMANDS
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store import commands
-from kvnode.store.commands.spec import _DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
-from kvnode.store.commands.syntax import Arg
-from kvnode.store.commands.table import find, find_full, resolve
+from kvnode.store.command_table import find, find_full, resolve
+from kvnode.store.execution.spec import _DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
+from kvnode.store.execution.syntax import Arg
 from tests.support.small_cluster import led_by
 
 ROWS = [row for command in COMMANDS for row in (command, *command.subcommands)]

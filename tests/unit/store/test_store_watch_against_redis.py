@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from kvnode.node.commands.table import COMMANDS
-from kvnode.store.commands.spec import Kind
+from kvnode.store.execution.spec import Kind
 from tests.support.comparison import NOW_MS
 from tests.support.leader import Leader
 from tests.support.recorded_redis import label_of

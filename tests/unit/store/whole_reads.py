@@ -7,7 +7,7 @@ from collections.abc import Generator
 import pytest
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.table import resolve
+from kvnode.store.command_table import resolve
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.view import View

@@ -1,0 +1,134 @@
+"""DUMP and RESTORE. A payload holds the type's name and its dump:
+
+"KVN" | version (1 byte) | msgpack array [type, item, ...] | CRC-32C of the preceding bytes (4 bytes, big-endian)
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Any, Final
+
+import google_crc32c
+import msgpack
+
+from kvnode import versions
+from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.commands.keys.expiry import parse_expiry
+from kvnode.store.effects import Entry
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import each_option, parse_int64, syntax_error
+from kvnode.store.execution.spec import READ, WRITE, command
+from kvnode.store.keyspace import EFFECTS
+from kvnode.store.limits import Limits
+from kvnode.store.types.registry import TYPES, type_of
+from kvnode.store.view import View
+
+HEAD: Final = b"KVN\x01"
+CRC_BYTES: Final = 4
+ELEMENTS_MAX: Final = 100_000
+"""The limit for commands that copy a whole value. They block the node for 1 to 5 microseconds per element."""
+
+
+def check_size(limits: Limits, value: Any) -> None:
+    """Raise CommandError if the value is too large to copy in one command."""
+    count, size = type_of(value).extent(value)
+    if count > ELEMENTS_MAX:
+        raise CommandError(f"ERR value has too many elements ({count}, the limit for this command is {ELEMENTS_MAX})")
+    limits.check_value_bytes(size)
+
+
+def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int) -> None:
+    """Replace whatever `key` holds with the value that `effects` create."""
+    is_string = effects[0][0] == "SET"
+    if expires_ms or not is_string:
+        store.require_version(max(versions.HASHES_AND_EXPIRY, EFFECTS[effects[0][0]].level))
+    if not is_string and store.lookup(key) is not None:
+        store.do("DEL", key)
+    for effect in effects:
+        store.take(effect)
+        store.pulse()
+    if expires_ms:
+        store.do("EXPIREAT", key, expires_ms)
+
+
+@command(
+    "DUMP key",
+    READ,
+    "Serialize a value for RESTORE, or return null if the key is missing",
+    complexity="O(N) for N bytes in the value",
+)
+def dump(view: View, args: list[bytes]) -> Reply:
+    value = view.lookup(args[1])
+    if value is None:
+        return None
+    check_size(view.limits, value)
+    type_ = type_of(value)
+    data: bytes = HEAD + msgpack.packb([type_.name, *chain.from_iterable(type_.dump(value))])
+    return data + _crc(data)
+
+
+def _crc(data: bytes) -> bytes:
+    crc: int = google_crc32c.value(data)
+    return crc.to_bytes(CRC_BYTES, "big")
+
+
+@command(
+    "RESTORE key ttl:int serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ frequency:int]",
+    WRITE,
+    "Create a key from the output of DUMP, with a TTL in milliseconds or 0 for none",
+    grows=True,
+    complexity="O(N) for N bytes in the value",
+)
+def restore(store: Evaluation, args: list[bytes]) -> Reply:
+    _, key, ttl, data, *options = args
+    is_replaced, is_absolute = _parse(options)
+    exists = store.lookup(key) is not None
+    if exists and not is_replaced:
+        raise CommandError("BUSYKEY Target key name already exists.")
+    left_ms = parse_int64(ttl)
+    if left_ms < 0:
+        raise CommandError("ERR Invalid TTL value, must be >= 0")
+    expires_ms = parse_expiry(store.now_ms, b"PXAT" if is_absolute else b"PX", ttl, "restore") if left_ms else 0
+    effects = _load(store.limits, key, data)
+    store.limits.check(key, b"")
+    if 0 < expires_ms <= store.now_ms:
+        if exists:
+            store.do("DEL", key)
+    else:
+        replace(store, key, effects, expires_ms)
+    return OK
+
+
+def _parse(options: list[bytes]) -> tuple[bool, bool]:
+    """Return whether REPLACE and ABSTTL are given. IDLETIME and FREQ are checked and ignored."""
+    found = set()
+    for option, number in each_option(options, [b"REPLACE", b"ABSTTL"], [b"IDLETIME", b"FREQ"]):
+        found.add(option)
+        if found >= {b"IDLETIME", b"FREQ"}:
+            raise syntax_error()
+        if option == b"IDLETIME" and parse_int64(number) < 0:
+            raise CommandError("ERR Invalid IDLETIME value, must be >= 0")
+        if option == b"FREQ" and not 0 <= parse_int64(number) <= 255:
+            raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
+    return b"REPLACE" in found, b"ABSTTL" in found
+
+
+def _load(limits: Limits, key: bytes, data: bytes) -> list[Entry]:
+    """Return the effects that create the value. A valid checksum does not make `data` trustworthy."""
+    try:
+        if data[: len(HEAD)] != HEAD or data[-CRC_BYTES:] != _crc(data[:-CRC_BYTES]):
+            raise ValueError
+        # Nested containers are refused, because `unpackb` would allocate them before they could be checked.
+        unpacker = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0, max_ext_len=0)
+        unpacker.feed(data[len(HEAD) : -CRC_BYTES])
+        count: int = unpacker.read_array_header()
+        if not 2 <= count <= 1 + 2 * ELEMENTS_MAX:
+            raise ValueError
+        type_, *items = [unpacker.unpack() for _ in range(count)]
+        is_whole = unpacker.tell() == len(data) - len(HEAD) - CRC_BYTES
+        if is_whole and set(map(type, items)) == {bytes} and type(type_) is str and type_ in TYPES:
+            limits.check_value_bytes(sum(map(len, items)))
+            return list(TYPES[type_].load(key, items))
+    except (ValueError, msgpack.exceptions.UnpackException):
+        pass
+    raise CommandError("ERR DUMP payload version or checksum are wrong")

@@ -1,0 +1,358 @@
+"""List commands, except pops (list_pops.py). https://redis.io/docs/latest/commands/?group=list"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from itertools import islice
+from operator import indexOf
+from typing import Any, Final
+
+from kvnode import versions
+from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.effects import split
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import INT64_MAX, each_option, keyword, parse_int64, syntax_error
+from kvnode.store.execution.elements import collect, parse_at_least
+from kvnode.store.execution.slicing import at_once_or
+from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.sequence import Deque
+from kvnode.store.types.lists import LIST_SLICE, list_of
+from kvnode.store.view import DETACHED, View
+
+SEARCH_SLICE: Final = 50_000  # elements, at about 25 nanoseconds each
+SEARCH_BYTES_SHIFT: Final = 8
+"""Comparing 256 equal bytes costs about as much as visiting one element."""
+MATCH_COST: Final = SEARCH_SLICE // 1_000
+"""The cost of handling a match, as a number of visited elements."""
+ZERO_RANK: Final = (
+    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
+    "or use negative to start from the end of the list"
+)
+
+
+# Pushes
+
+
+def _push(store: Evaluation, args: list[bytes], verb: str, creates: bool) -> int:
+    """Push the elements of a request, and return the new length."""
+    key, limits = args[1], store.limits
+    if list_of(store.lookup(key)) is None and not creates:
+        return 0
+    for i in range(2, len(args)):
+        if len(key) > limits.key_bytes_max or len(args[i]) > limits.value_bytes_max:
+            limits.check(key, args[i])  # raises
+    length = 0
+    if len(args) == 3:
+        length = store.take((verb, key, args[2]))
+    else:
+        for effect in split(verb, key, args[2:]):
+            length = store.take(effect)
+    return length
+
+
+def _push_in_slices(verb: str, creates: bool, store: Evaluation, args: list[bytes]) -> Reading:
+    length = 0
+    for start in range(2, len(args), WORDS_AT_ONCE):
+        length = _push(store, args[:2] + args[start : start + WORDS_AT_ONCE], verb, creates)
+        yield
+    return length
+
+
+@command(
+    "LPUSH key element [element ...]",
+    WRITE,
+    "Add elements to the head of a list and return its length",
+    grows=True,
+    splits=partial(_push_in_slices, "LPUSH", True),
+)
+def lpush(store: Evaluation, args: list[bytes]) -> Reply:
+    return _push(store, args, "LPUSH", True)
+
+
+@command(
+    "RPUSH key element [element ...]",
+    WRITE,
+    "Add elements to the tail of a list and return its length",
+    grows=True,
+    splits=partial(_push_in_slices, "RPUSH", True),
+)
+def rpush(store: Evaluation, args: list[bytes]) -> Reply:
+    return _push(store, args, "RPUSH", True)
+
+
+@command(
+    "LPUSHX key element [element ...]",
+    WRITE,
+    "Add elements to the head of a list, only if it exists, and return its length",
+    grows=True,
+    splits=partial(_push_in_slices, "LPUSH", False),
+)
+def lpushx(store: Evaluation, args: list[bytes]) -> Reply:
+    return _push(store, args, "LPUSH", False)
+
+
+@command(
+    "RPUSHX key element [element ...]",
+    WRITE,
+    "Add elements to the tail of a list, only if it exists, and return its length",
+    grows=True,
+    splits=partial(_push_in_slices, "RPUSH", False),
+)
+def rpushx(store: Evaluation, args: list[bytes]) -> Reply:
+    return _push(store, args, "RPUSH", False)
+
+
+# Access by index
+
+
+@command("LLEN key", READ, "Count the elements of a list")
+def llen(view: View, args: list[bytes]) -> Reply:
+    list_ = list_of(view.lookup(args[1]))
+    return 0 if list_ is None else list_.count
+
+
+def _position(list_: Deque, index: bytes) -> int | None:
+    """Return the position of an index, which counts from the end if it is negative, or None if it is out of range."""
+    number = parse_int64(index)
+    return number % list_.count if -list_.count <= number < list_.count else None
+
+
+def _range(view: View, args: list[bytes]) -> tuple[Deque | None, int, int]:
+    """Return the list and the positions [start, stop) of a request of the form `LRANGE key start stop`."""
+    first, last = parse_int64(args[2]), parse_int64(args[3])
+    list_ = list_of(view.lookup(args[1]))
+    count = 0 if list_ is None else list_.count
+    start = max(0, first + count) if first < 0 else first
+    stop = last + count + 1 if last < 0 else min(last + 1, count)
+    return (list_, start, stop) if start < stop else (list_, 0, 0)
+
+
+@command(
+    "LINDEX key index:int",
+    READ,
+    "Return a list's element at an index, or null; a negative index counts from the tail",
+    complexity="O(N) for N elements between the index and the nearer end",
+)
+def lindex(view: View, args: list[bytes]) -> Reply:
+    list_ = list_of(view.lookup(args[1]))
+    if list_ is None:
+        return None
+    position = _position(list_, args[2])
+    return None if position is None else list_.item(position)
+
+
+@command(
+    "LSET key index:int element",
+    WRITE,
+    "Replace a list's element at an index",
+    grows=True,
+    complexity="O(N) for N elements between the index and the nearer end",
+)
+def lset(store: Evaluation, args: list[bytes]) -> Reply:
+    list_ = list_of(store.lookup(args[1]))
+    if list_ is None:
+        raise CommandError("ERR no such key")
+    position = _position(list_, args[2])
+    if position is None:
+        raise CommandError("ERR index out of range")
+    store.limits.check_value_bytes(len(args[3]))
+    store.take(("LSPLICE", args[1], position, 1, args[3]))
+    return OK
+
+
+@command(
+    "LRANGE key start:int stop:int",
+    READ,
+    "Return a list's elements from one index through another; a negative index counts from the tail",
+    complexity="O(S+N) for S elements between the range and the nearer end, and N in the range",
+)
+def lrange(view: View, args: list[bytes]) -> Reply | Reading:
+    list_, start, stop = _range(view, args)
+    if stop - start > WORDS_AT_ONCE:
+        return _read_in_slices(view, args)
+    found: list[Any] = [] if list_ is None else list_.read(start, stop)
+    view.limits.check_reply_bytes(sum(map(len, found)))
+    return found
+
+
+def _read_in_slices(view: View, args: list[bytes]) -> Reading:
+    list_, start, stop = _range(view, args)
+    if list_ is None:
+        return []
+    return (yield from collect(view, list_.slices(start, stop, LIST_SLICE), slice(None)))
+
+
+@command(
+    "LTRIM key start:int stop:int",
+    WRITE,
+    "Remove a list's elements outside a range of indexes; an empty list is deleted",
+    frees=True,
+    complexity="O(N) for N removed elements",
+)
+def ltrim(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    list_, start, stop = _range(store, args)
+    if list_ is None:
+        return OK
+    after = list_.count - stop
+    if start == stop:
+        store.do("DEL", args[1])
+    elif start + after > LIST_SLICE:
+        return _trim_in_slices(store, args[1], start, after)
+    else:
+        if start:
+            store.take(("LPOP", args[1], start))
+        if after:
+            store.take(("RPOP", args[1], after))
+    return OK
+
+
+def _trim_in_slices(store: Evaluation, key: bytes, before: int, after: int) -> Reading:
+    for verb, count in (("LPOP", before), ("RPOP", after)):
+        for left in range(count, 0, -LIST_SLICE):
+            store.take((verb, key, min(left, LIST_SLICE)))
+            yield
+    return OK
+
+
+# Access by value
+
+
+def _per_slice(count: int, element: bytes) -> int:
+    """Return how many comparisons with `element` cost as much as `count` with a short one."""
+    return 1 + count // (1 + (len(element) >> SEARCH_BYTES_SHIFT))
+
+
+def _search(
+    list_: Deque, element: bytes, count: int, is_backward: bool, length_max: int = INT64_MAX
+) -> Generator[Any, None, list[int]]:
+    """Return the positions of the first `count` matches among the first `length_max` elements from one end.
+
+    This yields only if the search takes more than one slice. The list must not change meanwhile."""
+    rest = list_.iterate(is_backward)
+    length = min(length_max, list_.count)
+    budget = full_budget = _per_slice(SEARCH_SLICE, element)
+    found: list[int] = []
+    visited = 0
+    while visited < length and len(found) < count:
+        if budget <= 0:
+            yield DETACHED
+            budget = full_budget
+        step = min(budget, length - visited)
+        try:
+            step = 1 + indexOf(islice(rest, step), element)
+        except ValueError:
+            pass
+        else:
+            found.append(list_.count - visited - step if is_backward else visited + step - 1)
+            budget -= MATCH_COST
+        visited += step
+        budget -= step
+    return found
+
+
+@command(
+    "LPOS key element [RANK rank:int] [COUNT num-matches:int] [MAXLEN len:int]",
+    READ,
+    "Return the index of an element in a list, or with COUNT of several matches; a negative rank starts at the tail",
+    complexity="O(N) for N elements searched",
+)
+def lpos(view: View, args: list[bytes]) -> Reply | Reading:
+    return at_once_or(_positions(view, args, False), lambda: _positions(view, args, True))
+
+
+def _positions(view: View, args: list[bytes], copies: bool) -> Reading:
+    """Safety: a search that takes several turns reads a copy, because the list may change between them."""
+    rank, count, length_max = 1, None, INT64_MAX
+    for option, value in each_option(args[3:], [], [b"RANK", b"COUNT", b"MAXLEN"]):
+        if option == b"COUNT":
+            count = parse_at_least(value, 0, "ERR COUNT can't be negative") or INT64_MAX
+        elif option == b"MAXLEN":
+            length_max = parse_at_least(value, 0, "ERR MAXLEN can't be negative") or INT64_MAX
+        elif (rank := parse_int64(value)) == 0:
+            raise CommandError(ZERO_RANK)
+    list_ = list_of(view.lookup(args[1]))
+    found: list[Any] = []
+    if list_ is not None:
+        skipped = abs(rank) - 1
+        found = yield from _search(
+            list_.copy() if copies else list_, args[2], skipped + (count or 1), rank < 0, length_max
+        )
+        del found[: min(skipped, len(found))]
+    return found if count else found[0] if found else None
+
+
+@command(
+    "LINSERT key <BEFORE|AFTER> pivot element",
+    WRITE,
+    "Insert an element next to the first match of the pivot; return the length, or -1 if there is no match",
+    grows=True,
+    complexity="O(N) for N elements before the pivot",
+)
+def linsert(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return at_once_or(_insert(store, args), lambda: _insert(store, args))
+
+
+def _insert(store: Evaluation, args: list[bytes]) -> Reading:
+    _, key, where, pivot, element = args
+    if keyword(where) not in (b"BEFORE", b"AFTER"):
+        raise syntax_error()
+    list_ = list_of(store.lookup(key))
+    if list_ is None:
+        return 0
+    store.limits.check_value_bytes(len(element))
+    found = yield from _search(list_, pivot, 1, False)
+    if not found:
+        return -1
+    store.take(("LSPLICE", key, found[0] + (1 if keyword(where) == b"AFTER" else 0), 0, element))
+    return list_.count
+
+
+@command(
+    "LREM key count:int element",
+    WRITE,
+    "Remove the first matches of an element from a list, the last ones for a negative count, or all for 0",
+    frees=True,
+    complexity="O(N) for N elements searched",
+)
+def lrem(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return at_once_or(_remove(store, args), lambda: _remove(store, args))
+
+
+def _remove(store: Evaluation, args: list[bytes]) -> Reading:
+    count = parse_int64(args[2])
+    list_ = list_of(store.lookup(args[1]))
+    if list_ is None:
+        return 0
+    found = yield from _search(list_, args[3], abs(count) or INT64_MAX, count < 0)
+    if count >= 0:
+        found.reverse()  # Removing from the tail first keeps the other positions valid.
+    if len(found) > 1 and store.keyspace.level >= versions.RANGE_REMOVALS:
+        return (yield from _remove_in_ranges(store, args[1], args[3], found))
+    adjacent = 0
+    for i, position in enumerate(found):
+        # A search with this many matches has already yielded, so a command that runs at once never yields here.
+        is_slice_end = (i + 1) % WORDS_AT_ONCE == 0
+        adjacent += 1
+        if is_slice_end or i + 1 == len(found) or found[i + 1] != position - 1:
+            store.take(("LSPLICE", args[1], position, adjacent))
+            adjacent = 0
+        if is_slice_end:
+            yield
+    return len(found)
+
+
+def _remove_in_ranges(store: Evaluation, key: bytes, element: bytes, found: list[int]) -> Reading:
+    """Remove the matches at these descending positions, with one effect for those that are near each other.
+
+    Safety: this yields only if the search has yielded, because `at_once_or` may abandon it at its first yield."""
+    is_long = len(found) >= WORDS_AT_ONCE or found[0] - found[-1] > _per_slice(SEARCH_SLICE, element)
+    length_max = _per_slice(LIST_SLICE, element)
+    last = found[0]
+    for i, position in enumerate(found):
+        if i + 1 == len(found) or last - found[i + 1] >= length_max:
+            store.take(("LREM", key, position, last - position + 1))
+            last = found[min(i + 1, len(found) - 1)]
+            if is_long:
+                yield
+    return len(found)

@@ -1,0 +1,207 @@
+"""Unions, intersections and differences of sets.
+
+The computations need a view that does not change: a snapshot, or the key space during a write. They look a set up again
+after each yield, because a snapshot switches to a copy when the set changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.sets.sets import dicts_of, list_members, members_of
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import INT64_MAX, each_option
+from kvnode.store.execution.elements import parse_at_least
+from kvnode.store.execution.slicing import Work, at_once_or, on_snapshot, paced, store_result
+from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.table import Table
+from kvnode.store.view import View
+
+LOOKUP_WORK: Final = 2
+FOR_ALL: Final = "O(N) for N members in all sets"
+FOR_SMALLEST: Final = "O(N*K) for N members in the smallest of K sets"
+
+Operation = Callable[[View, list[bytes]], Work]
+"""Combines the sets at some keys, and returns a new table."""
+
+
+def _slices(dicts: Iterable[dict[bytes, Any]]) -> Iterator[list[bytes]]:
+    for dict_ in dicts:
+        members = list(dict_)
+        for start in range(0, len(members), WORDS_AT_ONCE):
+            yield members[start : start + WORDS_AT_ONCE]
+
+
+def _smallest(view: View, keys: list[bytes]) -> Work:
+    """Return the key of the smallest set. Raises CommandError if any key has another type."""
+    smallest, least = keys[0], INT64_MAX
+    for key in keys:
+        count = members_of(view, key).count
+        if count < least:
+            smallest, least = key, count
+        yield LOOKUP_WORK
+    return smallest
+
+
+def _union(view: View, keys: list[bytes]) -> Work:
+    result = Table(view.keyspace.garbage)
+    for key in keys:
+        for members in _slices(dicts_of(view, key)):
+            for member in members:
+                result.put(member, b"")
+            yield len(members)
+        yield LOOKUP_WORK
+    return result
+
+
+def _intersection(view: View, keys: list[bytes], limit: int = INT64_MAX) -> Work:
+    """The computation ends early once the result has at least `limit` members."""
+    smallest = yield from _smallest(view, keys)
+    result = Table(view.keyspace.garbage)
+    for members in _slices(dicts_of(view, smallest)):
+        common = members
+        for key in keys:
+            work = LOOKUP_WORK + len(common)
+            if key != smallest:
+                other = members_of(view, key)
+                common = [member for member in common if other.get(member) is not None]
+            yield work
+            if not common:
+                break
+        for member in common:
+            result.put(member, b"")
+        if result.count >= limit:
+            break
+    return result
+
+
+def _difference(view: View, keys: list[bytes]) -> Work:
+    result: Table = yield from _union(view, keys[:1])
+    for key in keys[1:]:
+        if members_of(view, key).count <= result.count:
+            for members in _slices(dicts_of(view, key)):
+                for member in members:
+                    result.put(member, None)
+                yield len(members)
+        else:
+            for members in _slices(result.dicts):  # A table that shrinks leaves its old list of dicts intact.
+                other = members_of(view, key)
+                for member in members:
+                    if other.get(member) is not None:
+                        result.put(member, None)
+                yield len(members)
+        yield LOOKUP_WORK
+    return result
+
+
+def _read(operation: Operation, view: View, args: list[bytes]) -> Reading:
+    result = yield from paced(operation(view, args[1:]))
+    return (yield from list_members(view, result, result.dicts))
+
+
+def _write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reading:
+    result: Table = yield from paced(operation(store, args[2:]))
+    slices = _slices(result.dicts)
+    return (yield from store_result(store, "SADD", args[1], slices, result.count, result.size))
+
+
+def _count(view: View, args: list[bytes]) -> Reading:
+    end = 2 + parse_at_least(args[1], 1, "ERR numkeys should be greater than 0")
+    if end > len(args):
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    limit = INT64_MAX
+    for _, value in each_option(args[end:], [], [b"LIMIT"]):
+        limit = parse_at_least(value, 0, "ERR LIMIT can't be negative") or INT64_MAX
+    result: Table = yield from paced(_intersection(view, args[2:end], limit))
+    return min(result.count, limit)
+
+
+def _run_read(read: Callable[[View, list[bytes]], Reading], view: View, args: list[bytes]) -> Reply | Reading:
+    return at_once_or(read(view, args), lambda: on_snapshot(view, args[1:], lambda snapshot: read(snapshot, args)))
+
+
+def _run_write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return at_once_or(_write(operation, store, args), lambda: _write(operation, store, args))
+
+
+@command(
+    "SUNION key [key ...]",
+    READ,
+    "List the members that are in any of the sets",
+    splits=partial(_read, _union),
+    complexity=FOR_ALL,
+)
+def sunion(view: View, args: list[bytes]) -> Reply | Reading:
+    return _run_read(partial(_read, _union), view, args)
+
+
+@command(
+    "SINTER key [key ...]",
+    READ,
+    "List the members that are in all of the sets",
+    splits=partial(_read, _intersection),
+    complexity=FOR_SMALLEST,
+)
+def sinter(view: View, args: list[bytes]) -> Reply | Reading:
+    return _run_read(partial(_read, _intersection), view, args)
+
+
+@command(
+    "SDIFF key [key ...]",
+    READ,
+    "List the members of the first set that are in none of the others",
+    splits=partial(_read, _difference),
+    complexity=FOR_ALL,
+)
+def sdiff(view: View, args: list[bytes]) -> Reply | Reading:
+    return _run_read(partial(_read, _difference), view, args)
+
+
+@command(
+    "SINTERCARD numkeys:int key [key ...] [LIMIT limit:int]",
+    READ,
+    "Count the members that are in all of the sets, up to a limit unless that is 0",
+    splits=_count,
+    complexity=FOR_SMALLEST,
+)
+def sintercard(view: View, args: list[bytes]) -> Reply | Reading:
+    return _run_read(_count, view, args)
+
+
+@command(
+    "SUNIONSTORE destination:key key [key ...]",
+    WRITE,
+    "Store the union of sets and return its size",
+    grows=True,
+    splits=partial(_write, _union),
+    complexity=FOR_ALL,
+)
+def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return _run_write(_union, store, args)
+
+
+@command(
+    "SINTERSTORE destination:key key [key ...]",
+    WRITE,
+    "Store the intersection of sets and return its size",
+    grows=True,
+    splits=partial(_write, _intersection),
+    complexity=FOR_SMALLEST,
+)
+def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return _run_write(_intersection, store, args)
+
+
+@command(
+    "SDIFFSTORE destination:key key [key ...]",
+    WRITE,
+    "Store the difference between the first set and the others, and return its size",
+    grows=True,
+    splits=partial(_write, _difference),
+    complexity=FOR_ALL,
+)
+def sdiffstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return _run_write(_difference, store, args)

@@ -1,0 +1,170 @@
+"""Commands that pop from sorted sets, with their blocking forms."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvnode.reply import NullArray, Pairs, Reply
+from kvnode.store.commands.sorted_sets.scored import (
+    Listing,
+    is_quick_write,
+    remove_members,
+    remove_ranks,
+    sorted_set,
+)
+from kvnode.store.commands.sorted_sets.scores import score_reply
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import check_key_count, keyword, syntax_error
+from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
+from kvnode.store.execution.elements import NOT_POSITIVE, parse_at_least
+from kvnode.store.execution.long_list import LongList
+from kvnode.store.execution.spec import WRITE, Reading, command, finish
+from kvnode.store.types.sorted_sets import SortedSet
+
+POP: Final = "O(N*log(M)) for M members in the set and N popped"
+
+
+def _pop_one(store: Evaluation, key: bytes, is_max: bool) -> list[Reply]:
+    """Return the member and its score, or nothing if the key is missing."""
+    zset = sorted_set(store, key)
+    if not zset.count:
+        return []
+    pair = zset.order[-1 if is_max else 0]
+    remove_members(store, key, [pair[1]])
+    return [pair[1], score_reply(pair[0])]
+
+
+def _pop_many(store: Evaluation, key: bytes, is_max: bool, count: int, names_key: bool) -> Reply | Reading:
+    """Return the reply of ZMPOP if `names_key` is set, and otherwise that of ZPOPMIN with a count."""
+    zset = sorted_set(store, key)
+    count = min(count, zset.count)
+    start = zset.count - count if is_max else 0
+    popping = _pop_ranks(store, key, start, start + count, is_max, names_key)
+    return finish(popping) if is_quick_write(zset, start, start + count) else popping
+
+
+def _pop_ranks(store: Evaluation, key: bytes, start: int, stop: int, is_max: bool, names_key: bool) -> Reading:
+    listing, popped = Listing(store, True), LongList(store.keyspace.garbage)
+    # Safety: the reply is built first, so that one that is too large is refused before anything is removed.
+    for scored in sorted_set(store, key).slices(start, stop, is_max):
+        flat = listing.elements(scored)
+        popped.add([flat[i : i + 2] for i in range(0, len(flat), 2)] if names_key else flat)
+        yield
+    yield from remove_ranks(store, key, start, stop)
+    return [key, popped] if names_key else Pairs(popped)
+
+
+def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | Reading:
+    if len(args) == 2:
+        return _pop_one(store, args[1], is_max)
+    if len(args) > 3:
+        raise syntax_error()
+    count = parse_at_least(args[2], 0, NOT_POSITIVE)
+    return _pop_many(store, args[1], is_max, count, False)
+
+
+@command(
+    "ZPOPMIN key [count:int]", WRITE, "Remove and return the members with the lowest scores", frees=True, complexity=POP
+)
+def zpopmin(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return _pop(store, args, False)
+
+
+@command(
+    "ZPOPMAX key [count:int]",
+    WRITE,
+    "Remove and return the members with the highest scores",
+    frees=True,
+    complexity=POP,
+)
+def zpopmax(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    return _pop(store, args, True)
+
+
+def _wait_for_one(args: list[bytes]) -> Wait:
+    check_key_count(len(args) - 2)
+    return for_element(args, args[1:-1], SortedSet, args[-1])
+
+
+def _pop_one_of(store: Evaluation, args: list[bytes], is_max: bool) -> Reply:
+    parse_timeout(args[-1])
+    check_key_count(len(args) - 2)
+    for key in args[1:-1]:
+        if popped := _pop_one(store, key, is_max):
+            return [key, *popped]
+    return NullArray()
+
+
+@command(
+    "BZPOPMIN key [key ...] timeout:float",
+    WRITE,
+    "Pop the member with the lowest score from the first non-empty sorted set, waiting up to timeout seconds",
+    frees=True,
+    blocks=_wait_for_one,
+    complexity="O(log(M)) for M members in the set",
+)
+def bzpopmin(store: Evaluation, args: list[bytes]) -> Reply:
+    return _pop_one_of(store, args, False)
+
+
+@command(
+    "BZPOPMAX key [key ...] timeout:float",
+    WRITE,
+    "Pop the member with the highest score from the first non-empty sorted set, waiting up to timeout seconds",
+    frees=True,
+    blocks=_wait_for_one,
+    complexity="O(log(M)) for M members in the set",
+)
+def bzpopmax(store: Evaluation, args: list[bytes]) -> Reply:
+    return _pop_one_of(store, args, True)
+
+
+def _parse_multi_pop(args: list[bytes], at: int) -> tuple[list[bytes], bool, int]:
+    """Parse the arguments from `numkeys` at position `at`. Return the keys, whether MAX is given, and the count."""
+    end = at + 1 + parse_at_least(args[at], 1, "ERR numkeys should be greater than 0")
+    if end >= len(args) or keyword(args[end]) not in (b"MIN", b"MAX"):
+        raise syntax_error()
+    count, used = 1, end + 1
+    if len(args) > end + 2 and keyword(args[end + 1]) == b"COUNT":
+        count, used = parse_at_least(args[end + 2], 1, "ERR count should be greater than 0"), end + 3
+    if len(args) > used:
+        raise syntax_error()
+    check_key_count(end - at - 1)
+    return args[at + 1 : end], keyword(args[end]) == b"MAX", count
+
+
+def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int) -> Reply | Reading:
+    for key in keys:
+        if sorted_set(store, key).count:
+            return _pop_many(store, key, is_max, count, True)
+    return NullArray()
+
+
+@command(
+    "ZMPOP numkeys:int key [key ...] <MIN|MAX> [COUNT count:int]",
+    WRITE,
+    "Pop the members with the lowest or highest scores from the first non-empty sorted set",
+    frees=True,
+    complexity=POP,
+)
+def zmpop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    keys, is_max, count = _parse_multi_pop(args, 1)
+    return _pop_many_of(store, keys, is_max, count)
+
+
+def _wait_for_many(args: list[bytes]) -> Wait:
+    return for_element(args, _parse_multi_pop(args, 2)[0], SortedSet, args[1])
+
+
+@command(
+    "BZMPOP timeout:float numkeys:int key [key ...] <MIN|MAX> [COUNT count:int]",
+    WRITE,
+    "Pop members like ZMPOP, waiting up to timeout seconds",
+    frees=True,
+    blocks=_wait_for_many,
+    complexity=POP,
+)
+def bzmpop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+    keys, is_max, count = _parse_multi_pop(args, 2)
+    parse_timeout(args[1])
+    return _pop_many_of(store, keys, is_max, count)

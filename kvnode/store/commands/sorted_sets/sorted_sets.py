@@ -1,0 +1,274 @@
+"""Commands on single members of sorted sets. https://redis.io/docs/latest/commands/?group=sorted-set"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.keys.scans import Page, parse_cursor, parse_scan_options, scan_pages
+from kvnode.store.commands.sorted_sets.scored import QUICK_MEMBERS_MAX, list_in_slices, remove_members, sorted_set
+from kvnode.store.commands.sorted_sets.scores import format_score, parse_score, score_reply
+from kvnode.store.effects import split
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error
+from kvnode.store.execution.elements import ONE_PAGE_BYTES_MAX, parse_random_count
+from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, Slices, command, finish
+from kvnode.store.scan_order import PLACES
+from kvnode.store.table import SPREAD_MIN
+from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of, logged_score
+from kvnode.store.view import View
+
+NX: Final = 1
+XX: Final = 2
+GT: Final = 4
+LT: Final = 8
+CH: Final = 16
+INCR: Final = 32
+FLAGS: Final = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT, b"CH": CH, b"INCR": INCR}
+
+
+def _parse_flags(args: list[bytes], flags: int) -> tuple[int, int]:
+    """Add the flags of a ZADD request to `flags`. Also return the position of the first score."""
+    start = 2
+    while start < len(args) and args[start].isalpha() and keyword(args[start]) in FLAGS:
+        flags |= FLAGS[keyword(args[start])]
+        start += 1
+        if start > 2 + OPTIONS_MAX:
+            raise syntax_error()
+    if start == len(args) or (len(args) - start) % 2:
+        raise syntax_error()
+    if flags & NX and flags & XX:
+        raise CommandError("ERR XX and NX options at the same time are not compatible")
+    if (flags & NX and flags & (GT | LT)) or (flags & GT and flags & LT):
+        raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
+    if flags & INCR and len(args) - start > 2:
+        raise CommandError("ERR INCR option supports a single increment-element pair")
+    return flags, start
+
+
+def _parse_scores(store: Evaluation, args: list[bytes], start: int, stop: int) -> list[float]:
+    """Return the scores of the pairs in args[start:stop], and check the sizes of their members."""
+    scores: list[float] = []
+    for i in range(start, stop, 2):
+        scores.append(parse_score(args[i]))
+        store.limits.check(args[1], args[i + 1])
+    return scores
+
+
+def _may_replace(flags: int, old: float, new: float) -> bool:
+    return not (flags & NX or (flags & GT and new <= old) or (flags & LT and new >= old))
+
+
+def _add(store: Evaluation, args: list[bytes], flags: int) -> Reply:
+    flags, start = _parse_flags(args, flags)
+    if len(args) - start > 2:
+        return _add_many(store, args, flags, start, _parse_scores(store, args, start, len(args)))
+    key, member = args[1], args[start + 1]
+    score = parse_score(args[start])
+    store.limits.check(key, member)
+    old = sorted_set(store, key).get(member)
+    if old is None:
+        is_allowed = is_changed = not flags & XX
+    else:
+        current: float = old
+        if flags & INCR and not flags & NX:
+            score += current
+            if score != score:
+                raise CommandError("ERR resulting score is not a number (NaN)")
+        is_allowed = _may_replace(flags, current, score)
+        is_changed = is_allowed and score != current
+    if is_changed:
+        is_plain = not flags & INCR and args[start].isdigit()  # Digits are logged as they are, which is faster.
+        store.take(("ZADD", key, args[start] if is_plain else logged_score(score), member))
+    if flags & INCR:
+        return score_reply(score) if is_allowed else None
+    return 1 if is_changed and (old is None or flags & CH) else 0
+
+
+def _add_many(store: Evaluation, args: list[bytes], flags: int, start: int, scores: list[float]) -> int:
+    """Add the members from position `start` on, one for each score. Return ZADD's reply."""
+    zset = sorted_set(store, args[1])
+    changed: dict[bytes, float] = {}
+    count = 0
+    for i, score in enumerate(scores):
+        member = args[start + 2 * i + 1]
+        old = changed[member] if member in changed else zset.get(member)
+        if not flags & XX if old is None else score != old and _may_replace(flags, old, score):
+            changed[member] = score
+            count += 1 if old is None or flags & CH else 0
+    for entry in split("ZADD", args[1], fields_of([(score, member) for member, score in changed.items()]), 2):
+        store.take(entry)
+    return count
+
+
+def _add_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+    flags, start = _parse_flags(args, 0)
+    parts: list[tuple[int, list[float]]] = []
+    for at in range(start, len(args), WORDS_AT_ONCE):  # All scores are checked before the first change.
+        parts.append((at, _parse_scores(store, args, at, min(at + WORDS_AT_ONCE, len(args)))))
+        yield
+    count = 0
+    for at, scores in parts:
+        count += _add_many(store, args, flags, at, scores)
+        yield
+    return count
+
+
+@command(
+    "ZADD key [NX|XX] [GT|LT] [CH] [INCR] score:float member [score:float member ...]",
+    WRITE,
+    "Add members to a sorted set or update their scores, and return how many were added",
+    grows=True,
+    splits=_add_in_slices,
+    complexity="O(log(M)) for each member, with M members in the set",
+)
+def zadd(store: Evaluation, args: list[bytes]) -> Reply:
+    return _add(store, args, 0)
+
+
+@command(
+    "ZINCRBY key increment:float member",
+    WRITE,
+    "Add a number to a member's score; a missing member counts as 0",
+    grows=True,
+    complexity="O(log(M)) for M members in the set",
+)
+def zincrby(store: Evaluation, args: list[bytes]) -> Reply:
+    return _add(store, args, INCR)
+
+
+@command(
+    "ZREM key member [member ...]",
+    WRITE,
+    "Remove members from a sorted set and return how many existed; an empty set is deleted",
+    frees=True,
+    splits=True,
+    complexity="O(log(M)) for each member, with M members in the set",
+)
+def zrem(store: Evaluation, args: list[bytes]) -> Reply:
+    zset = sorted_set(store, args[1])
+    found = [member for member in dict.fromkeys(args[2:]) if zset.get(member) is not None]
+    remove_members(store, args[1], found)
+    return len(found)
+
+
+@command("ZCARD key", READ, "Count the members of a sorted set")
+def zcard(view: View, args: list[bytes]) -> Reply:
+    return sorted_set(view, args[1]).count
+
+
+@command("ZSCORE key member", READ, "Return a member's score, or null if it is missing")
+def zscore(view: View, args: list[bytes]) -> Reply:
+    score = sorted_set(view, args[1]).get(args[2])
+    return None if score is None else score_reply(score)
+
+
+def _scores(view: View, key: bytes, members: list[bytes]) -> list[Reply]:
+    zset = sorted_set(view, key)
+    scores = [zset.get(member) for member in members]
+    return [None if score is None else score_reply(score) for score in scores]
+
+
+def _scores_in_slices(view: View, args: list[bytes]) -> Reading:
+    found: list[Reply] = []
+    for at in range(2, len(args), WORDS_AT_ONCE):
+        found += _scores(view, args[1], args[at : at + WORDS_AT_ONCE])
+        yield
+    return found
+
+
+@command(
+    "ZMSCORE key member [member ...]",
+    READ,
+    "Return the scores of several members, with null for each missing one",
+    splits=_scores_in_slices,
+)
+def zmscore(view: View, args: list[bytes]) -> Reply:
+    return _scores(view, args[1], args[2:])
+
+
+@command(
+    "ZRANK key member",
+    READ,
+    "Return a member's position from the lowest score, or null if it is missing",
+    complexity="O(log(M)) for M members in the set",
+)
+def zrank(view: View, args: list[bytes]) -> Reply:
+    return _rank(view, args, False)
+
+
+@command(
+    "ZREVRANK key member",
+    READ,
+    "Return a member's position from the highest score, or null if it is missing",
+    complexity="O(log(M)) for M members in the set",
+)
+def zrevrank(view: View, args: list[bytes]) -> Reply:
+    return _rank(view, args, True)
+
+
+def _rank(view: View, args: list[bytes], is_reversed: bool) -> int | None:
+    zset = sorted_set(view, args[1])
+    score = zset.get(args[2])
+    if score is None:
+        return None
+    rank: int = zset.order.bisect_left((score, args[2]))
+    return zset.count - 1 - rank if is_reversed else rank
+
+
+@command(
+    "ZRANDMEMBER key [count:int [WITHSCORES]]",
+    READ,
+    "Return random members of a sorted set; a negative count allows repeats",
+    complexity="O(N*log(M)) for M members in the set and N in the reply",
+)
+def zrandmember(view: View, args: list[bytes]) -> Reply | Reading:
+    if len(args) == 2:
+        zset = sorted_set(view, args[1])
+        return zset.order[view.keyspace.random.randrange(zset.count)][1] if zset.count else None
+    count = parse_random_count(args, b"WITHSCORES")
+    size = sorted_set(view, args[1]).count
+    reading = _random_members(view, args[1], count, len(args) == 4)
+    return finish(reading) if max(-count, min(count, size)) <= QUICK_MEMBERS_MAX else reading
+
+
+def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> Reading:
+    slices = sorted_set(view, key).random_slices(view.keyspace.random, count)
+    return (yield from list_in_slices(view, slices, with_scores))
+
+
+@command(
+    "ZSCAN key cursor:int [MATCH pattern] [COUNT count:int]",
+    READ,
+    "Return a batch of members and scores, and the next cursor; a scan starts and ends at 0",
+    complexity="O(N) for N members scanned (COUNT, default 10)",
+)
+def zscan(view: View, args: list[bytes]) -> Reply | Reading:
+    place = parse_cursor(args[2])
+    if not sorted_set(view, args[1]).count:
+        return [b"0", []]
+    pattern, count, wanted_type = parse_scan_options(view.limits, args[3:])
+    if wanted_type:
+        raise syntax_error()
+    reading = scan_pages(view, partial(_read_page, view, args[1]), place, count, pattern)
+    slices = Slices(reading)
+    return reading if slices.run_next() else slices.reply  # Most pages take a single slice.
+
+
+def _read_page(view: View, key: bytes, place: int, count: int, bytes_max: int) -> Page | None:
+    """As in Redis, a small set is returned in one page, ordered by score."""
+    zset = sorted_set(view, key)
+    is_small = zset.count <= SPREAD_MIN and zset.size <= ONE_PAGE_BYTES_MAX
+    page = ([pair[1] for pair in zset.order], PLACES) if is_small else zset.page(place, count, bytes_max)
+    if page is None:
+        return None
+    members, end = page
+    scores = {member: _scanned_score(zset, zset.get(member)) for member in members}
+    return Page(members, scores, len(members), end)
+
+
+def _scanned_score(zset: SortedSet, score: float) -> bytes:
+    """Redis's scan of a small set gives all digits of a large integer, such as a time in nanoseconds."""
+    is_integer = zset.count <= LISTPACK_MEMBERS_MAX and 1e17 <= abs(score) <= 2.0**62
+    return b"%d" % int(score) if is_integer else format_score(score)

@@ -1,0 +1,161 @@
+"""Runs a stream command at once if it is short, and in slices otherwise.
+
+Each command that can take long is a generator, which yields only after a slice's worth of work. If it does yield, it
+is abandoned and starts again as a long command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from math import inf
+from typing import Any, Final
+
+from kvnode.reply import CommandError, NullArray, Reply, Rows
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.spec import Reading, Slices
+from kvnode.store.types.stream_value import Stream, format_id, unpack_fields
+from kvnode.store.view import DETACHED, View
+
+SLICE_ROWS = 1_500
+"""The rows that a command handles between pauses. It is not Final, so that tests can lower it."""
+ROW_WORK_BYTES: Final = 256
+"""This many bytes of a reply are as much work as a row."""
+ROW_REPLY_BYTES: Final = 16
+"""What a row counts toward the reply limit, in addition to its data."""
+REPLY_ROWS_MAX = 250_000
+"""A reply that may be shortened ends after this many entries, so that it can be encoded within `request_timeout_ms`."""
+
+Lookup = Callable[[bytes], Any]
+
+
+class Work:
+    """Counts a command's work and the size of its reply."""
+
+    def __init__(self, view: View) -> None:
+        self._limits = view.limits
+        self._rows = 0
+        self._reply_bytes = 0
+
+    def is_due(self, rows: int, reply_bytes: int = 0) -> bool:
+        """Add work, and return whether to pause. Raises CommandError if the reply is too long."""
+        if reply_bytes:
+            self._reply_bytes += reply_bytes + ROW_REPLY_BYTES * rows
+            self._limits.check_reply_bytes(self._reply_bytes)
+        self._rows += rows + reply_bytes // ROW_WORK_BYTES
+        if self._rows < SLICE_ROWS:
+            return False
+        self._rows = 0
+        return True
+
+    def is_due_after(self, page: list[bytes]) -> bool:
+        """Like `is_due`, for alternating names and values that become part of the reply."""
+        return self.is_due(len(page) // 2, sum(map(len, page)))
+
+    def collect(
+        self, pages: Iterable[list[bytes]], decode: Callable[[bytes, bytes], Reply]
+    ) -> Generator[Any, None, Rows]:
+        rows = Rows([], decode)
+        for page in pages:
+            rows.flat += page
+            if self.is_due_after(page):
+                yield
+        return rows
+
+
+class Portion(Work):
+    """The work of a command that may return fewer entries than it could, because its client comes back for the rest.
+
+    It ends at the limit on the reply's size. A write also ends when half of its time limit has passed, because a retry
+    would be rolled back again. `reserved` is the part of the reply that is kept free for what follows."""
+
+    def __init__(self, view: View, stopwatch: Callable[[], float] = float) -> None:
+        super().__init__(view)
+        self.reserved = 0
+        self._stopwatch = stopwatch
+        self._deadline_s = inf
+        self._rows_left = REPLY_ROWS_MAX
+
+    def is_due(self, rows: int, reply_bytes: int = 0) -> bool:
+        if reply_bytes:
+            self._rows_left -= rows
+        if not super().is_due(rows, reply_bytes):
+            return False
+        now_s = self._stopwatch()
+        self._deadline_s = min(self._deadline_s, now_s + self._limits.transaction_time_max_ms / 2000)
+        if now_s > self._deadline_s:
+            self._rows_left = 0
+        return True
+
+    @property
+    def free_bytes(self) -> int:
+        """The room that is left in the reply, including the reserved part."""
+        return self._limits.reply_bytes_max - self._reply_bytes
+
+    def has_room(self, rows: int, reply_bytes: int) -> bool:
+        return rows <= self._rows_left and reply_bytes + ROW_REPLY_BYTES * rows <= self.free_bytes - self.reserved
+
+    def fitting(self, pages: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
+        """Yield the pages of one stream as far as they fit. The caller must count each page before it takes the next.
+
+        Safety: the first entry is always yielded, because an empty result tells the client that there are no more."""
+        end = 2
+        for page in pages:
+            if not self.has_room(len(page) // 2, sum(map(len, page))):
+                size = sum(map(len, page[:end]))
+                while self.has_room(end // 2 + 1, size := size + sum(map(len, page[end : end + 2]))):
+                    end += 2
+                if end:
+                    yield page[:end]
+                return
+            yield page
+            end = 0
+
+
+def entry_reply(id_: bytes, fields: bytes) -> Reply:
+    """Empty `fields` stand for an entry that has been deleted."""
+    return [format_id(id_), unpack_fields(fields) if fields else NullArray()]
+
+
+def id_reply(id_: bytes, fields: bytes) -> Reply:
+    return format_id(id_)
+
+
+def run_read(
+    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], Reading]
+) -> Reply | Reading:
+    """`read` must find its keys through the Lookup, and must not use the view's time after it has yielded."""
+    with Slices(read(view, view.lookup, args)) as slices:
+        if not slices.run_next():
+            return slices.reply
+    return _read_copies(view, args, keys, read)
+
+
+def _read_copies(
+    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], Reading]
+) -> Reading:
+    """Safety: a long read works on copies, because the streams may change between its slices."""
+    values: dict[bytes, Any] = {}
+    for key in keys:
+        if key not in values:
+            value = view.lookup(key)
+            values[key] = value.copy() if isinstance(value, Stream) else value
+    with Slices(read(view, values.get, args)) as slices:
+        while slices.run_next():
+            yield DETACHED
+    return slices.reply
+
+
+def run_write(
+    store: Evaluation, args: list[bytes], write: Callable[[Evaluation, list[bytes]], Reading]
+) -> Reply | Reading:
+    """Safety: the first slice is rolled back unless it completes the command."""
+    savepoint = store.savepoint()
+    try:
+        with Slices(write(store, args)) as slices:
+            if not slices.run_next():
+                return slices.reply
+    except CommandError:
+        store.roll_back_to(savepoint)
+        raise
+    store.roll_back_to(savepoint)
+    return write(store, args)

@@ -1,0 +1,191 @@
+"""Bitmap commands. https://redis.io/docs/latest/commands/?group=bitmap
+
+Bit 0 is the highest bit of the first byte. Long values are processed in pieces, each as one integer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.strings.ranges import is_backward, positions, read, size_of, string_at, write
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.arguments import parse_int64, syntax_error
+from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, command
+from kvnode.store.limits import MIB
+from kvnode.store.view import View
+
+PIECE_BYTES: Final = 32 * 1024
+OFFSET_MAX: Final = 8 * 512 * MIB - 1  # as in Redis
+BITOP_BYTES_MAX: Final = 64 * MIB
+"""The limit on the total size of the sources, which takes 100 ms."""
+
+_UNITS: Final = (b"BYTE", b"BIT")
+_ONLY: Final = (bytes(PIECE_BYTES), b"\xff" * PIECE_BYTES)
+"""A piece of only zeros, and one of only ones."""
+_INVERTED: Final = bytes(range(255, -1, -1))
+
+
+def offset_of(data: bytes) -> int:
+    error = "ERR bit offset is not an integer or out of range"
+    offset = parse_int64(data, error)
+    if not 0 <= offset <= OFFSET_MAX:
+        raise CommandError(error)
+    return offset
+
+
+@command("GETBIT key offset:int", READ, "Return one bit of a string, or 0 if the offset is past its end")
+def getbit(view: View, args: list[bytes]) -> Reply:
+    byte, bit = divmod(offset_of(args[2]), 8)
+    found = read(string_at(view, args[1]), byte, byte + 1)
+    return found[0] >> (7 - bit) & 1 if found else 0
+
+
+@command(
+    "SETBIT key offset:int value:int",
+    WRITE,
+    "Set one bit of a string, padding with zeros if needed, and return the previous bit",
+    grows=True,
+    complexity="O(N) for N bytes of padding",
+)
+def setbit(store: Evaluation, args: list[bytes]) -> Reply:
+    _, key, offset, wanted = args
+    byte, bit = divmod(offset_of(offset), 8)
+    if wanted not in (b"0", b"1"):
+        raise CommandError("ERR bit is not an integer or out of range")
+    found = read(string_at(store, key), byte, byte + 1) or b"\0"
+    mask = 0x80 >> bit
+    write(store, key, byte, bytes([found[0] | mask if wanted == b"1" else found[0] & ~mask]))
+    return int(found[0] & mask != 0)
+
+
+def _pieces(value: Any, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and the bytes of each piece of [start, end)."""
+    for at in range(start, end, PIECE_BYTES):
+        yield at, read(value, at, min(at + PIECE_BYTES, end))
+
+
+def _bits_of(size: int, start: int, end: int, unit: list[bytes]) -> tuple[int, int]:
+    """Convert a client's range to a half-open range of bits. `unit` is BYTE or BIT, and empty for BYTE."""
+    if unit and unit[0].upper() == b"BIT":
+        return positions(8 * size, start, end)
+    first, after = positions(size, start, end)
+    return 8 * first, 8 * after
+
+
+def _check_unit(unit: list[bytes]) -> None:
+    if len(unit) > 1 or (unit and unit[0].upper() not in _UNITS):
+        raise syntax_error()
+
+
+@command(
+    "BITCOUNT key [start:int end:int [BYTE|BIT]]",
+    READ,
+    "Count the 1 bits in a string or in a range of it",
+    complexity="O(N) for N bytes in the range",
+)
+def bitcount(view: View, args: list[bytes]) -> Reply:
+    value = string_at(view, args[1])
+    if value is None:
+        return 0
+    first, after = 0, 8 * size_of(value)
+    if len(args) > 2:
+        if len(args) not in (4, 5):
+            raise syntax_error()
+        start, end = parse_int64(args[2]), parse_int64(args[3])
+        if is_backward(start, end):
+            return 0
+        _check_unit(args[4:])
+        first, after = _bits_of(size_of(value), start, end, args[4:])
+    if first >= after:
+        return 0
+    count = sum(int.from_bytes(piece).bit_count() for _, piece in _pieces(value, first // 8, -(-after // 8)))
+    before = read(value, first // 8, first // 8 + 1)[0] >> (8 - first % 8)
+    behind = read(value, (after - 1) // 8, (after - 1) // 8 + 1)[0] & (0xFF >> ((after - 1) % 8 + 1))
+    return count - before.bit_count() - behind.bit_count()
+
+
+@command(
+    "BITPOS key bit:int [start:int [end:int [BYTE|BIT]]]",
+    READ,
+    "Return the position of the first 0 or 1 bit in a string or range, or -1 if there is none",
+    complexity="O(N) for N bytes in the range",
+)
+def bitpos(view: View, args: list[bytes]) -> Reply:
+    wanted = parse_int64(args[2])
+    if wanted not in (0, 1):
+        raise CommandError("ERR The bit argument must be 1 or 0.")
+    value = string_at(view, args[1])
+    if value is None:
+        return -wanted
+    size = size_of(value)
+    start = parse_int64(args[3]) if len(args) > 3 else 0
+    _check_unit(args[5:])
+    end = parse_int64(args[4]) if len(args) > 4 else -1
+    first, after = _bits_of(size, start, end, args[5:])
+    if first >= after:
+        return -1
+    for at, piece in _pieces(value, first // 8, -(-after // 8)):
+        if piece == _ONLY[1 - wanted][: len(piece)]:
+            continue
+        piece_after = 8 * (at + len(piece))
+        bits = int.from_bytes(piece)
+        if not wanted:
+            bits ^= (1 << 8 * len(piece)) - 1
+        bits &= (1 << piece_after - max(first, 8 * at)) - 1
+        behind = max(piece_after - after, 0)
+        if bits >> behind:
+            return piece_after - bits.bit_length()
+    return 8 * size if not wanted and len(args) < 5 else -1  # Without an end, the value counts as padded with zeros.
+
+
+@command(
+    "BITOP <AND|OR|XOR|NOT> destkey:key key [key ...]",
+    WRITE,
+    "Combine strings bitwise, store the result in destkey and return its length",
+    grows=True,
+    complexity="O(N) for N bytes in the values",
+)
+def bitop(store: Evaluation, args: list[bytes]) -> Reply:
+    """Shorter sources count as padded with zeros."""
+    operation = args[1].upper()
+    if operation not in (b"AND", b"OR", b"XOR", b"NOT"):
+        raise syntax_error()
+    if operation == b"NOT" and len(args) != 4:
+        raise CommandError("ERR BITOP NOT must be called with a single source key.")
+    if len(args) > WORDS_AT_ONCE:
+        raise CommandError(f"ERR too many keys (the limit is {WORDS_AT_ONCE - 3} source keys)")
+    values = [string_at(store, key) for key in args[3:]]
+    total = sum(map(size_of, values))
+    if total > BITOP_BYTES_MAX:
+        raise CommandError(f"ERR values are too long for BITOP ({total} bytes, the limit is {BITOP_BYTES_MAX})")
+    size = max(map(size_of, values))
+    if operation == b"NOT":
+        result = b"".join([piece.translate(_INVERTED) for _, piece in _pieces(values[0], 0, size)])
+    else:
+        numbers = _numbers(values[0])
+        for value in values[1:]:
+            numbers = _combined(operation, numbers, _numbers(value))
+        result = b"".join([number.to_bytes(PIECE_BYTES, "little") for number in numbers])[:size].ljust(size, b"\0")
+    if result:
+        store.limits.check(args[2], result)
+        store.set(args[2], result)
+    elif store.lookup(args[2]) is not None:
+        store.do("DEL", args[2])
+    return size
+
+
+def _numbers(value: Any) -> list[int]:
+    """Convert each piece to an integer. Little-endian order pads a short last piece with zeros."""
+    return [int.from_bytes(piece, "little") for _, piece in _pieces(value, 0, size_of(value))]
+
+
+def _combined(operation: bytes, one: list[int], other: list[int]) -> list[int]:
+    """Past the end of the shorter operand, AND gives zeros, and OR and XOR give the longer operand."""
+    if operation == b"AND":
+        return [a & b for a, b in zip(one, other, strict=False)]
+    rest = one[len(other) :] or other[len(one) :]
+    if operation == b"OR":
+        return [a | b for a, b in zip(one, other, strict=False)] + rest
+    return [a ^ b for a, b in zip(one, other, strict=False)] + rest

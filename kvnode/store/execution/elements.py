@@ -1,0 +1,109 @@
+"""What the commands of all collections share: counts, ranges, random samples and pages of a scan."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from random import Random
+from typing import Any, Final
+
+from kvnode.reply import CommandError, Reply
+from kvnode.store.commands.keys.scans import Page, parse_cursor, parse_scan_options, scan_pages
+from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
+from kvnode.store.execution.spec import WORDS_AT_ONCE, Reading, Slices
+from kvnode.store.scan_order import PLACES
+from kvnode.store.table import SPREAD_MIN, Table
+from kvnode.store.types.tables import TableType
+from kvnode.store.view import DETACHED, View
+
+PICKS_MAX: Final = 1_000
+"""Up to this many random elements of a large table are picked one by one. For more, the table is copied."""
+REPEATED_MAX: Final = 1_000_000
+"""The limit on a negative count of random elements, which the size of the collection does not bound."""
+ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
+NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
+
+
+def parse_at_least(data: bytes, least: int, error: str) -> int:
+    """Parse an integer. As in Redis, `error` also covers text that is not a number."""
+    number = parse_int64(data, error)
+    if number < least:
+        raise CommandError(error)
+    return number
+
+
+def collect(view: View, slices: Iterable[list[bytes]], wanted: slice) -> Generator[Any, None, list[Reply]]:
+    """Join the `wanted` part of each slice. `slices` must have copied its table when it yields the first one."""
+    found: list[Reply] = []
+    size = 0
+    for items in slices:
+        part = items[wanted]
+        size += sum(map(len, part))
+        view.limits.check_reply_bytes(size)
+        found += part
+        yield DETACHED
+    return found
+
+
+def parse_random_count(args: list[bytes], option: bytes = b"") -> int:
+    """Return the count of a request of the form `HRANDFIELD key count [option]`."""
+    count = parse_int64(args[2])
+    if count == INT64_MIN:
+        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
+    if len(args) > 4 or (len(args) == 4 and keyword(args[3]) != option):
+        raise syntax_error()
+    if len(args) == 4 and abs(count) > INT64_MAX // 2:
+        raise CommandError("ERR value is out of range")
+    if count < -REPEATED_MAX:
+        raise CommandError(f"ERR value is out of range, must be at least -{REPEATED_MAX}")
+    return count
+
+
+def random_slices(table: Table, random: Random, count: int) -> Iterator[list[bytes]]:
+    """Yield alternating names and values of `count` distinct random elements. A negative count allows repeats."""
+    if table.count > max(SPREAD_MIN, 2 * count) and abs(count) <= PICKS_MAX:
+        names = [table.pick(random) for _ in range(abs(count))]
+        while count > 0 and len(names := list(dict.fromkeys(names))) < count:
+            names += [table.pick(random) for _ in range(count - len(names))]
+        yield table.items_of(names)
+        return
+    table = table.copy()
+    names = [name for dict_ in table.dicts for name in dict_]
+    total = min(count, len(names)) if count > 0 or not names else -count
+    for begin in range(0, total, WORDS_AT_ONCE):
+        end = min(begin + WORDS_AT_ONCE, total)
+        if count < 0:
+            yield table.items_of(random.choices(names, k=end - begin))
+            continue
+        for i in range(begin, end):  # a partial Fisher-Yates shuffle
+            other = random.randrange(i, len(names))
+            names[i], names[other] = names[other], names[i]
+        yield table.items_of(names[begin:end])
+
+
+def scan_elements(view: View, type_: TableType, args: list[bytes], *, with_values: bool = True) -> Reply | Reading:
+    """Run a request of the form `HSCAN key cursor [options]`. A small value is returned in one page."""
+    place = parse_cursor(args[2])
+    if not type_.read(view.lookup(args[1])).count:
+        return [b"0", []]
+    pattern, count, wanted_type = parse_scan_options(view.limits, args[3:])
+    if wanted_type:
+        raise syntax_error()
+
+    def read_page(place: int, count: int, bytes_max: int) -> Page | None:
+        table = type_.read(view.lookup(args[1]))
+        if table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX:
+            items = table.sorted_items()
+            values = dict(zip(items[::2], items[1::2], strict=True))
+            return Page(items[::2], values if with_values else None, table.count, PLACES)
+        while page := table.page(place, count, bytes_max):
+            if not with_values:
+                return Page(page[0], None, len(page[0]), page[1])
+            values = {name: table.get(name) for name in page[0]}
+            if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
+                return Page(page[0], values, len(values), page[1])
+            count = max(1, count // 4)
+        return None
+
+    reading = scan_pages(view, read_page, place, count, pattern)
+    slices = Slices(reading)
+    return reading if slices.run_next() else slices.reply  # Most pages take a single slice.

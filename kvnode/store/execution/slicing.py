@@ -1,0 +1,70 @@
+"""Helpers for commands whose cost is not known in advance, such as searches, set algebra and sorting."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, Final
+
+from kvnode.reply import Reply
+from kvnode.store.effects import split
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.spec import Reading, Slices
+from kvnode.store.view import DETACHED, Snapshot, View
+
+WORK_SLICE: Final = 5_000
+"""The work between two yields. The unit is one operation on a table, which takes up to half a microsecond."""
+STORED_BYTES_AT_ONCE: Final = 1024 * 1024
+
+Work = Generator[int, None, Any]
+"""A computation that yields how much work it has done since it last yielded."""
+
+
+def paced(work: Work) -> Generator[Any, None, Any]:
+    """Run a computation and return its result. Yield after every WORK_SLICE, and so never if it is short."""
+    done = 0
+    while True:
+        try:
+            done += next(work)
+        except StopIteration as stop:
+            return stop.value
+        if done >= WORK_SLICE:
+            done = 0
+            yield DETACHED
+
+
+def at_once_or(attempt: Reading, otherwise: Callable[[], Reading]) -> Reply | Reading:
+    """Return the reply of `attempt` if it never yields. Otherwise abandon it, and return a Reading that starts over.
+
+    Safety: an attempt that yields must not have changed anything before its first yield."""
+    with Slices(attempt) as slices:
+        return otherwise() if slices.run_next() else slices.reply
+
+
+def on_snapshot(view: View, keys: list[bytes] | None, read: Callable[[View], Reading]) -> Reading:
+    """Run a long read of `keys`, or of any keys if that is None, all as of one moment."""
+    view.see_all()  # A snapshot does not track what it reads.
+    with Snapshot(view, keys=keys) as snapshot:
+        return (yield from read(snapshot))
+
+
+def store_result(
+    store: Evaluation, verb: str, key: bytes, slices: Iterable[list[bytes]], count: int, size: int
+) -> Reading:
+    """Replace `key` with `count` elements of `size` bytes, which effects of type `verb` add. Return `count`.
+
+    This yields only for a large result, and then before the first change."""
+    if count:
+        store.limits.check(key, b"")
+    is_long = count > WORK_SLICE or size > STORED_BYTES_AT_ONCE
+    if is_long:
+        yield
+    if store.lookup(key) is not None:
+        store.do("DEL", key)
+    for elements in slices:
+        for effect in split(verb, key, elements):
+            store.take(effect)
+            if is_long:
+                yield
+        if is_long:
+            yield
+    return count

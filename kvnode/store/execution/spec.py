@@ -1,0 +1,209 @@
+"""Defines `CommandSpec`, and the `command` decorator that declares a command above its handler."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from dataclasses import dataclass, replace
+from enum import Enum
+from functools import partial
+from itertools import pairwise
+from types import ModuleType
+from typing import Any, Final, TypeVar
+
+from kvnode.reply import OK, CommandError, Reply
+from kvnode.store.execution.blocking import Wait
+from kvnode.store.execution.syntax import Arg, count, key_positions, parse, without_types
+from kvnode.store.view import View
+
+Reading = Generator[Any, None, Reply]
+"""A long command. It yields after each slice of a few milliseconds and returns the reply."""
+
+Evaluate = Callable[[Any, list[bytes]], Reply | Reading]
+Handler = TypeVar("Handler", bound=Callable[..., Reply | Reading])
+
+WORDS_AT_ONCE: Final = 2_000
+"""Arguments in one slice of a wide command, which takes 1 to 2 ms."""
+
+
+def is_scalar(reply: object) -> bool:
+    """Recognize the most common replies. On the hot path, this avoids the slow check for a Generator."""
+    return reply is OK or reply is None or isinstance(reply, (bytes, int))
+
+
+class Slices:
+    """Runs a Reading step by step. Use it in a `with` statement, which closes a Reading that has not ended."""
+
+    def __init__(self, reading: Reading) -> None:
+        self._reading = reading
+        self.reply: Reply = None
+
+    def __enter__(self) -> Slices:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self._reading.close()
+
+    def run_next(self) -> bool:
+        """Run one slice and return whether more follow. If not, `reply` is set."""
+        try:
+            next(self._reading)
+        except StopIteration as stop:
+            self.reply = stop.value
+            return False
+        return True
+
+
+def finish(reading: Reading, between: Callable[[], None] = lambda: None) -> Reply:
+    """Run all slices at once and return the reply. `between` is called after each slice and may raise."""
+    with Slices(reading) as slices:
+        while slices.run_next():
+            between()
+    return slices.reply
+
+
+class Kind(Enum):
+    SESSION = "session"  # answered by the node, without the key space
+    READ = "read"
+    WRITE = "write"
+
+
+SESSION: Final = Kind.SESSION
+READ: Final = Kind.READ
+WRITE: Final = Kind.WRITE
+
+
+@dataclass(frozen=True, slots=True)
+class CommandSpec:
+    """A command's entry in the table. Positions and counts include the command's name, which is argument 0."""
+
+    name: str  # in upper case; "CLIENT|SETNAME" for a subcommand
+    arity: int  # the number of arguments; -n means at least n
+    kind: Kind
+    summary: str
+    group: str = ""
+    usage: str = ""  # the syntax of the arguments, without types
+    arguments: tuple[Arg, ...] = ()
+    keys: tuple[int, int, int] = (0, 0, 0)  # first key, last key (negative from the end) and step
+    more_keys: Callable[[list[bytes]], list[bytes]] | None = None
+    """Finds the keys that have no fixed position, and must not raise. It is derived from `numkeys key [key ...]`."""
+    subcommands: tuple[CommandSpec, ...] = ()
+    evaluate: Evaluate | None = None
+    """The handler, or None for a session command. It takes a View (an Evaluation for a write) and arguments that match
+    the arity. A handler that raises CommandError must not have changed anything.
+
+    A long read or write returns a Reading instead, without having changed anything. It may be called again before that
+    Reading runs. Nothing else runs between the slices of a write, and a CommandError in any slice rolls it back."""
+    answer: Any = None  # the handler of a session command (see node/commands/)
+
+    # Options of any command
+    complexity: str = "O(1)"  # For a command that `splits`, the default is linear in its repeated argument.
+
+    # Options of data commands
+    internal_name: bytes = b""  # Only nodes send the command, under this name.
+    grows: bool = False  # It may increase memory usage (Redis's `denyoom`).
+    frees: bool = False  # It only deletes data, so it is accepted when the disk is full.
+    whole: bool = False  # It reads the whole key space.
+    lists_keys: bool = False
+    """Safety: It runs after expired keys have been deleted, because it may neither return nor hide one."""
+    splits: bool | Callable[[Any, list[bytes]], Reading] = False
+    """How to run a wide request in slices. True calls the handler for each slice of the last, repeated argument and
+    adds up the replies. Safety: This is opt-in, because it is wrong for commands that need all arguments at once."""
+
+    blocks: Callable[[list[bytes]], Wait | None] | None = None
+    """Returns what a request waits for, or None if it does not block. It may raise CommandError for invalid syntax."""
+
+    # Options of session commands
+    loading: bool = False  # A node answers it while it is still replaying its log.
+    waits_for_election: bool = False  # It names the leader, so it waits while one is being elected.
+    sets_mode: bool = False  # It changes how later commands are run or answered, so MULTI refuses it.
+    subscribes: bool = False  # It waits while the node is catching up, or it would receive old messages.
+    no_multi: bool = False  # MULTI refuses it for another reason.
+    not_queued: bool = False  # It runs immediately inside MULTI.
+    controls_transaction: bool = False  # It is handled by node/service/transactions.py.
+    waits_for_replicas: bool = False  # It is handled by the leader, in node/service/waits.py.
+
+    @property
+    def is_local(self) -> bool:
+        """Whether any node can handle the command without the leader or the key space."""
+        return self.kind is Kind.SESSION and not self.waits_for_replicas
+
+    def keys_of(self, args: list[bytes]) -> list[bytes]:
+        first, last, step = self.keys
+        keys = args[first : last + 1 or None : step] if first else []
+        return keys if self.more_keys is None else keys + self.more_keys(args)
+
+    def wait_of(self, args: list[bytes]) -> Wait | None:
+        """Return what the request waits for, or None if it runs at once. The handler reports invalid syntax."""
+        try:
+            return None if self.blocks is None else self.blocks(args)
+        except CommandError:
+            return None
+
+    def is_wide(self, args: list[bytes]) -> bool:
+        """Whether the request has so many arguments that it must run in slices."""
+        return len(args) > WORDS_AT_ONCE and self.splits is not False
+
+    def in_slices(self, view: View, args: list[bytes]) -> Reading:
+        """Run a wide request without blocking the node. The caller must keep `view` from changing meanwhile."""
+        if not isinstance(self.splits, bool):
+            return (yield from self.splits(view, args))
+        evaluate: Any = self.evaluate
+        total: Any = None
+        size = 0
+        fixed = args[: len(self.arguments)]
+        for start in range(len(fixed), len(args), WORDS_AT_ONCE):
+            reply = evaluate(view, [*fixed, *args[start : start + WORDS_AT_ONCE]])
+            if isinstance(reply, list):
+                size += sum(len(value) for value in reply if value is not None)
+                view.limits.check_reply_bytes(size)
+            if total is None or reply is OK:
+                total = reply
+            else:
+                total += reply
+            yield
+        return total  # type: ignore[no-any-return]
+
+
+def counted_keys(at: int, args: list[bytes]) -> list[bytes]:
+    """Return the keys that follow their number at position `at`."""
+    return args[at + 1 : at + 1 + int(args[at])] if args[at].isdigit() and len(args[at]) < 10 else []
+
+
+def declare(syntax: str, kind: Kind, summary: str, arity: int = 0, **options: Any) -> CommandSpec:
+    """Build a spec from a syntax string (see syntax.py). `options` set its fields; `arity` overrides the syntax."""
+    name, _, usage = syntax.partition(" ")
+    arguments, start = parse(usage), 2 if "|" in name and "internal_name" not in options else 1
+    least, is_open = count(arguments)
+    arity = arity or (-(start + least) if is_open else start + least)
+    keys = key_positions(arguments, start)
+    for index, (arg, following) in enumerate(pairwise(arguments)):
+        if arg.name == "numkeys" and not following.optional:
+            options.setdefault("more_keys", partial(counted_keys, start + index))
+    if options.get("splits"):
+        options.setdefault("complexity", f"O(N) for N {arguments[-1].name.partition('_')[0]}s")
+    return CommandSpec(
+        name, arity, kind, summary, usage=without_types(usage), arguments=arguments, keys=keys, **options
+    )
+
+
+_DECLARED: Final[dict[str, list[CommandSpec]]] = {}
+"""The declarations by the name of their handler's module."""
+
+
+def command(syntax: str, kind: Kind, summary: str, **options: Any) -> Callable[[Handler], Handler]:
+    """Declare a command for the decorated handler. The summary is an argument because mypyc drops docstrings.
+
+    mypyc calls a decorated function through Python, so code on the hot path should call an undecorated helper."""
+
+    def register(handler: Handler) -> Handler:
+        options["answer" if kind is SESSION else "evaluate"] = handler
+        _DECLARED.setdefault(handler.__module__, []).append(declare(syntax, kind, summary, **options))
+        return handler
+
+    return register
+
+
+def declared_in(group: str, *modules: ModuleType) -> list[CommandSpec]:
+    """Return the modules' commands, with `group` as the default group. Internal commands have no group."""
+    specs = [spec for module in modules for spec in _DECLARED.get(module.__name__, [])]
+    return [spec if spec.group or spec.internal_name else replace(spec, group=group) for spec in specs]

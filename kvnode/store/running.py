@@ -1,0 +1,225 @@
+"""Runs the commands inside a transaction or script, and the slices of a wide write."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+from kvnode.reply import OK, CommandAborted, CommandError, Reply, Status, over_limit
+from kvnode.store.command_table import find, resolve
+from kvnode.store.commands.transactions import Pace
+from kvnode.store.evaluation import Evaluation
+from kvnode.store.execution.databases import parse_database
+from kvnode.store.execution.spec import WORDS_AT_ONCE, WRITE, CommandSpec, Reading, Slices, is_scalar
+from kvnode.store.keyspace import KeySpace
+from kvnode.store.table import SPREAD_MIN, free_some
+
+EFFECTS_MAX: Final = 3_000_000
+"""Keeps a record within the number of entries that peers accept. The default `transaction_bytes_max` allows fewer."""
+
+
+def _select(store: Evaluation, args: list[bytes]) -> Reply:
+    """As in Redis, the selection lasts until the script ends. A transaction's SELECT never comes here."""
+    store.keyspace.select(parse_database(args[1]))
+    return OK
+
+
+SIMPLE: Final[dict[str, Callable[[Evaluation, list[bytes]], Reply]]] = {
+    "PING": lambda store, args: args[1] if len(args) == 2 else Status("PONG"),
+    "ECHO": lambda store, args: args[1],
+    "SELECT": _select,
+    "TIME": lambda store, args: [b"%d" % (store.now_ms // 1000), b"%d" % (store.now_ms % 1000 * 1000)],
+}
+"""The session commands that scripts may call."""
+
+
+def evaluation_of(keyspace: KeySpace) -> Evaluation:
+    """Return an evaluation that can run transactions and scripts."""
+    evaluation = Evaluation(keyspace)
+    evaluation.run = run
+    evaluation.grows = grows
+    return evaluation
+
+
+def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: bool) -> Reply | Reading:
+    """Return a nested command's reply, or a Reading if it takes long. Errors are returned, except CommandAborted."""
+    try:
+        spec = _resolve_for_script(store, command, may_write) if is_script else resolve(command)
+    except CommandError as error:
+        return error
+    garbage = len(store.keyspace.garbage)
+    reply: Any = _run(store, spec, command, is_script)
+    if not is_scalar(reply) and isinstance(reply, Generator):
+        return _counted(store, spec, reply, garbage)
+    while _free_after(store, garbage):
+        store.pulse()
+    store.nested.add(spec.name, reply)
+    return reply  # type: ignore[no-any-return]
+
+
+def _free_after(store: Evaluation, length: int) -> bool:
+    """Free a slice of the garbage beyond `length`, and return whether there was any.
+
+    No turn ends during a script, so the intermediate results of its commands would otherwise pile up."""
+    if len(store.keyspace.garbage) <= length:
+        return False
+    free_some(store.keyspace.garbage, SPREAD_MIN)
+    return True
+
+
+def _counted(store: Evaluation, spec: CommandSpec, reading: Reading, garbage: int) -> Reading:
+    reply = yield from reading
+    while _free_after(store, garbage):
+        yield
+    store.nested.add(spec.name, reply)
+    return reply
+
+
+def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: bool) -> Reply | Reading:
+    try:
+        evaluate = spec.evaluate or SIMPLE.get(spec.name)
+        if evaluate is None or (evaluate is _select and not is_script):
+            raise CommandError(f"ERR {spec.name.lower()} is not allowed in a transaction or script")
+        if store.memory_limit.bytes_max and is_script and spec.kind is WRITE:
+            store.memory_limit.admit_script_write(spec.grows)
+        if spec.is_wide(command):
+            return _all_or_nothing(store, _expire_and_evaluate(store, command))
+        if store.keyspace.db.expiries.count:
+            store.expire(spec.keys_of(command))
+        if spec.whole:
+            store.see_all()
+        reply = evaluate(store, command)
+        if not is_scalar(reply) and isinstance(reply, Generator):
+            reading = _expire_all_and_read(store, reply) if spec.lists_keys else reply
+            return _all_or_nothing(store, _checked(store, spec, reading) if spec.kind is WRITE else reading)
+        _check_changes(store)
+        _check_overshoot(store, spec)
+    except CommandAborted:
+        raise
+    except CommandError as error:
+        return error
+    return reply
+
+
+def grows(command: list[bytes]) -> bool:
+    """Whether a nested command may add data. An invalid command does not."""
+    try:
+        return resolve(command).grows
+    except CommandError:
+        return False
+
+
+def _expire_all_and_read(store: Evaluation, reading: Reading) -> Reading:
+    """A transaction or script cannot wait for the leader to delete expired keys, so it deletes them itself."""
+    expiries = store.keyspace.db.expiries
+    while expiries.may_have_expired(store.now_ms):
+        store.expire(expiries.expired(store.now_ms, WORDS_AT_ONCE))
+        yield
+    store.see_all()
+    return (yield from reading)
+
+
+def _all_or_nothing(store: Evaluation, slices: Reading) -> Reading:
+    """Roll back a command that fails in a later slice."""
+    savepoint = store.savepoint()
+    try:
+        reply = yield from slices
+    except CommandAborted:
+        raise
+    except CommandError as error:
+        store.roll_back_to(savepoint)
+        return error
+    _check_changes(store)
+    return reply
+
+
+def _check_changes(store: Evaluation) -> None:
+    """Safety: The effects of a transaction or script must fit in one record."""
+    if len(store.effects) > EFFECTS_MAX:
+        raise CommandAborted(f"ERR the command, transaction or script makes more than {EFFECTS_MAX} changes")
+    if store.bytes > store.limits.transaction_bytes_max:
+        limit = f"the limit is {store.limits.transaction_bytes_max} bytes"
+        text = f"ERR the command, transaction or script writes too much data ({limit})"
+        raise CommandAborted(over_limit(text, "transaction_bytes_max"))
+
+
+def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
+    """Safety: A request on a collection can have many effects that repeat the key. They must fit in one record."""
+    if spec.group in ("list", "set", "sorted-set", "stream"):
+        _check_changes(store)
+
+
+def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
+    """Run a command over several turns.
+
+    Safety: time stands still meanwhile, and its expired keys are deleted first. Otherwise it could write into a value
+    that has expired."""
+    store.memory_limit.admit(resolve(command).grows)
+    keyspace = store.keyspace
+    began_ms = keyspace.now_ms
+    with Slices(_expire_and_evaluate(store, command)) as slices:
+        while True:
+            now_ms, keyspace.now_ms = keyspace.now_ms, began_ms
+            try:
+                if not slices.run_next():
+                    return slices.reply
+            finally:
+                keyspace.now_ms = now_ms
+            yield
+
+
+def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
+    spec = resolve(command)
+    keys = spec.keys_of(command) if store.keyspace.db.expiries.count else []
+    for start in range(0, len(keys), WORDS_AT_ONCE):
+        store.expire(keys[start : start + WORDS_AT_ONCE])
+        yield
+    is_split = spec.is_wide(command) or spec.internal_name
+    with Slices(spec.in_slices(store, command) if is_split else _long_write(store, spec, command)) as slices:
+        while slices.run_next():
+            _check_overshoot(store, spec)
+            check_collection_changes(store, spec)
+            yield
+    check_collection_changes(store, spec)
+    _check_overshoot(store, spec)
+    return slices.reply
+
+
+def _long_write(store: Evaluation, spec: CommandSpec, command: list[bytes]) -> Reading:
+    """Run a write whose handler has returned a Reading. It has the time and size limits of a transaction."""
+    reply = spec.evaluate(store, command)  # type: ignore[misc]
+    if isinstance(reply, Generator):
+        return (yield from Pace(store, "the command").through(_checked(store, spec, reply)))
+    return reply
+
+
+def _checked(store: Evaluation, spec: CommandSpec, reading: Reading) -> Reading:
+    """Check the limits on size and memory after each slice of a long write."""
+    with Slices(reading) as slices:
+        while True:
+            has_more = slices.run_next()
+            _check_changes(store)
+            _check_overshoot(store, spec)
+            if not has_more:
+                return slices.reply
+            yield
+
+
+def _check_overshoot(store: Evaluation, spec: CommandSpec) -> None:
+    if spec.grows and store.memory_limit.bytes_max:
+        store.memory_limit.check_overshoot()
+
+
+def _resolve_for_script(store: Evaluation, command: list[bytes], may_write: bool) -> CommandSpec:
+    """Look up a script's command, with the error texts of Redis."""
+    try:
+        spec = resolve(command)
+    except CommandError:
+        known = "Wrong number of args calling Redis command from script"
+        raise CommandError(f"ERR {known if find(command[0]) else 'Unknown Redis command called from script'}") from None
+    if spec.name not in SIMPLE and (spec.evaluate is None or spec.internal_name or spec.group == "scripting"):
+        raise CommandError("ERR This Redis command is not allowed from script")
+    store.check_script_call(spec, command)
+    if spec.kind is WRITE and not may_write:
+        raise CommandError("ERR Write commands are not allowed from read-only scripts.")
+    return spec
