@@ -34,10 +34,13 @@ COMPILED = {
     "kvnode/log": "checkpoint files mark metadata operations record recovery segment stored timed_files wal window",
     "kvnode/log/repair": "runs",
     "kvnode/net": "fields frames replies requests",
-    "kvnode/node": "applying catch_up clocks cluster_time command_stats disk_health disk_ops error_stats links "
-    "long_turns node peers record_validation storage tail turn voter_admission wire",
+    "kvnode/node": "applying long_turns node turn",
     "kvnode/node/checkpoints": "changes fold renames runs",
+    "kvnode/node/cluster": "clocks cluster_time voter_admission",
+    "kvnode/node/disk": "disk_health disk_ops storage",
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
+    "kvnode/node/monitoring": "command_stats error_stats",
+    "kvnode/node/peers": "catch_up links peers record_validation tail wire",
     "kvnode/node/pubsub": "barriers counts subscriptions",
     "kvnode/node/service": "batches executor follower leader read_queues reads receipts scheduler services "
     "transactions waiters waits",

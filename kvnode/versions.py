@@ -1,6 +1,6 @@
 """The cluster version that each feature needs. The log and the handshake call this number the level.
 
-Safety: a feature is used only when every member supports its version (node/cluster_version.py).
+Safety: a feature is used only when every member supports its version (node/cluster/cluster_version.py).
 """
 
 from typing import Final

@@ -5,7 +5,7 @@
 2. Write the checkpoint, `mark`, `ballot` and the first segment.
 3. Rename `restore.unfinished` to `identity`, which atomically makes the directory valid.
 
-Safety: A restored member starts as a non-voter (node/voter_admission.py). It may have been restored before, and have
+Safety: A restored member starts as a non-voter (node/cluster/voter_admission.py). It may have been restored before, and have
 voted and acknowledged entries in the new cluster since.
 """
 

@@ -1,6 +1,6 @@
 """`kvnode status`: query each member and show the state that it reports.
 
-The explanations of problems come from the nodes (node/status.py), so `kvclient status` shows the same ones.
+The explanations of problems come from the nodes (node/monitoring/status.py), so `kvclient status` shows the same ones.
 """
 
 from __future__ import annotations

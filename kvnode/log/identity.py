@@ -33,10 +33,10 @@ class Identity:
     """The node metadata.
 
     - `members`: the sorted ids of all members. Addresses are not stored, because they may change.
-    - `may_vote`: whether the node is a voter (node/voter_admission.py).
+    - `may_vote`: whether the node is a voter (node/cluster/voter_admission.py).
     - `set_aside`: one sentence that explains why the node was demoted to a non-voter, or "" if it was not.
-    - `origin`: the state that the cluster started from (node/compatibility.py), or "" if none is recorded.
-    - `cluster_identity`: the cluster's random identity (node/compatibility.py), or "" if the node has not learned one.
+    - `origin`: the state that the cluster started from (node/peers/compatibility.py), or "" if none is recorded.
+    - `cluster_identity`: the cluster's random identity (node/peers/compatibility.py), or "" if the node has not learned one.
     """
 
     cluster_id: str

@@ -20,8 +20,8 @@ from math import inf
 from typing import Final
 
 from kvnode import versions
-from kvnode.node import wire
-from kvnode.node.peers import Peers
+from kvnode.node.peers import wire
+from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import Leader
 from kvnode.scripting.clock import elapsed_limit_ms

@@ -15,36 +15,37 @@ from typing import Final, get_args
 from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.recovery import Recovered
-from kvnode.node import applying, wire
+from kvnode.node import applying
 from kvnode.node.applying import Applier, DeferredApplier
-from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
-from kvnode.node.clocks import Clocks
-from kvnode.node.cluster_time import ClusterTime
-from kvnode.node.cluster_version import ClusterVersion
-from kvnode.node.command_stats import CommandStats
-from kvnode.node.compatibility import Compatibility
-from kvnode.node.disk_health import DiskHealth
-from kvnode.node.disk_ops import Event, GrantRightToVote, Outputs
+from kvnode.node.cluster.clocks import Clocks
+from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.cluster.cluster_version import ClusterVersion
+from kvnode.node.cluster.voter_admission import VoterAdmission
+from kvnode.node.disk.disk_health import DiskHealth
+from kvnode.node.disk.disk_ops import Event, GrantRightToVote, Outputs
+from kvnode.node.disk.storage import Storage
 from kvnode.node.forwarding import messages as forwarding
-from kvnode.node.links import Link, Message
 from kvnode.node.long_turns import LongTurns, Resend
-from kvnode.node.peers import Peers
+from kvnode.node.monitoring.command_stats import CommandStats
+from kvnode.node.monitoring.reports.reporter import Reporter
+from kvnode.node.monitoring.status import NodeStatus
+from kvnode.node.peers import wire
+from kvnode.node.peers.catch_up import CatchUp
+from kvnode.node.peers.compatibility import Compatibility
+from kvnode.node.peers.links import Link, Message
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.tail import Tail
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
-from kvnode.node.reports.reporter import Reporter
 from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.services import Services
 from kvnode.node.sessions import intake
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.status import NodeStatus
-from kvnode.node.storage import Storage
-from kvnode.node.tail import Tail
 from kvnode.node.turn import Turn
-from kvnode.node.voter_admission import VoterAdmission
 from kvnode.raft import LogIndex, Options, Raft
 from kvnode.raft import messages as m
 

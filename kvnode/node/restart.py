@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
-from kvnode.node.disk_ops import TruncateDivergedLog
+from kvnode.node.disk.disk_ops import TruncateDivergedLog
+from kvnode.node.peers.wire import Behind
 from kvnode.node.service.scheduler import Scheduler
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.wire import Behind
 
 INTERVAL_MS: Final = 1000.0
 """The turn interval of a stopped node, which only waits for its disk."""

@@ -12,7 +12,7 @@ from kvnode.log.directory import ADDRESSES
 from kvnode.log.files import REAL, read_file, replace_durably
 from kvnode.log.metadata import METADATA_BYTES_MAX
 from kvnode.log.record import BadRecord
-from kvnode.node.wire import CHANNELS
+from kvnode.node.peers.wire import CHANNELS
 from kvnode.runtime import addresses
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.dialing import keep_dialing

@@ -32,7 +32,7 @@ from kvnode.log.files import REAL, file_size
 from kvnode.log.mark import RecordEnd
 from kvnode.log.space import measure_space, segment_sizes
 from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure, run_job
-from kvnode.node.disk_ops import Event, MakeCheckpoint
+from kvnode.node.disk.disk_ops import Event, MakeCheckpoint
 
 WORK_S: Final = 0.005
 RESTS: Final = 9.0

@@ -22,13 +22,13 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.config.members import MEMBER_URI
 from kvnode.net.frames import frame
-from kvnode.node.disk_ops import Event
-from kvnode.node.links import TLS_REQUIRED, WRONG_PORT
+from kvnode.node.disk.disk_ops import Event
+from kvnode.node.monitoring.reports.timeline import Timeline
 from kvnode.node.node import Node
+from kvnode.node.peers.links import TLS_REQUIRED, WRONG_PORT
+from kvnode.node.peers.wire import DATA
 from kvnode.node.repair.repair_mode import RepairMode
-from kvnode.node.reports.timeline import Timeline
 from kvnode.node.sessions.memory import EVICTED, Unsent, eviction_fields
-from kvnode.node.wire import DATA
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.tls import Tls

@@ -17,12 +17,12 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.net.refused import Refused
 from kvnode.net.requests import Requests
-from kvnode.node import info
 from kvnode.node.commands.connection import NOTHING
 from kvnode.node.commands.host import CommandContext, Host
 from kvnode.node.commands.sentinel import turns_away
 from kvnode.node.commands.table import answer
-from kvnode.node.error_stats import ErrorStats
+from kvnode.node.monitoring import info
+from kvnode.node.monitoring.error_stats import ErrorStats
 from kvnode.node.service.transactions import ABORTED, Queue
 from kvnode.node.sessions.gate import TOO_MUCH_INPUT, UNAUTHENTICATED_BYTES_MAX, Gate
 from kvnode.node.sessions.sentinel_access import denial_of

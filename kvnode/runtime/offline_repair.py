@@ -24,9 +24,9 @@ from kvnode.log.errors import DoesNotFit
 from kvnode.log.identity import Identity
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import select_missing_records
-from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.peers.wire import Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
-from kvnode.node.wire import Fetched
 from kvnode.runtime.records_client import RecordsClient, RecordsError, Unreachable
 
 PATIENCE_S = 10.0

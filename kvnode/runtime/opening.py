@@ -25,8 +25,8 @@ from kvnode.log.recovery import Recovered, open_log
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.applying import Applier
-from kvnode.node.incidents import Incidents
 from kvnode.node.long_turns import Resend
+from kvnode.node.monitoring.incidents import Incidents
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime import garbage

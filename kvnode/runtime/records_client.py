@@ -4,7 +4,7 @@ The client connects to the peer port and sends one request at a time:
 
     handshake   ["kvnode peer", version, cluster id, own id, "", "records"]
     reply       ["welcome", version], or ["refused", reason] followed by a close
-    requests    Fetch -> Fetched, FetchCheckpoint -> CheckpointPiece (see node/wire.py)
+    requests    Fetch -> Fetched, FetchCheckpoint -> CheckpointPiece (see node/peers/wire.py)
 
 The own id is "" for `kvnode backup`, which is not a member. The empty field after it is the expected id of the other
 side, and means that any member will do.
@@ -23,8 +23,8 @@ from typing import TypeVar
 from kvnode.config.config import RECORD_BYTES_MAX
 from kvnode.config.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
-from kvnode.node import wire
-from kvnode.node.links import TLS_REQUIRED
+from kvnode.node.peers import wire
+from kvnode.node.peers.links import TLS_REQUIRED
 from kvnode.runtime.dialing import look_up
 from kvnode.runtime.tls import uris_of
 from kvnode.runtime.tls_errors import explain

@@ -6,7 +6,7 @@ import time
 from functools import partialmethod
 from typing import Any
 
-from kvnode.node.reports.timeline import Timeline
+from kvnode.node.monitoring.reports.timeline import Timeline
 
 
 class TimelineLogger:

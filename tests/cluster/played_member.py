@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import Frames, frame, unpack
-from kvnode.node import wire
+from kvnode.node.peers import wire
 from kvnode.versions import SUPPORTED
 from tests.cluster.harness import Cluster, eventually
 from tests.cluster.wire import Wire

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from kvnode.log.record import Record, split
-from kvnode.node.disk_ops import DIFFERS, ENDS
+from kvnode.node.disk.disk_ops import DIFFERS, ENDS
+from kvnode.node.peers.wire import CONTROL, RECORDS, CompareQuestion, Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
-from kvnode.node.wire import CONTROL, RECORDS, CompareQuestion, Fetch, Fetched
 from kvnode.raft import messages as m
 from tests.cluster.conftest import CLUSTERS
 from tests.cluster.harness import Cluster, eventually
@@ -32,7 +32,7 @@ RISE_MAX = 24 * MIB
 """How much more memory a node may hold for all that, answers on their way included."""
 NO_NUMBERS = [2**63, 2**64 - 1, -1, 1.0, "1", True, None]
 POSITION, FETCH = 6, 20
-"""Their codes on the wire (node/wire.py)."""
+"""Their codes on the wire (node/peers/wire.py)."""
 
 
 @pytest.fixture(scope="module")
@@ -229,7 +229,7 @@ def test_a_hundred_positions_are_answered_by_one_stream(played: PlayedMember, le
 
 
 def test_a_hundred_fetches_in_one_write(played: PlayedMember, leader: str) -> None:
-    """Some are not heard, as node/links.py says; all that are have the right answer, and then it goes on."""
+    """Some are not heard, as node/peers/links.py says; all that are have the right answer, and then it goes on."""
     records = fetch_all(played, leader)
     asked = [Fetch(token, *place(records[token])[::2], MIB) for token in range(HUNDRED)]
     answered: list[int] = []

@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import frame
-from kvnode.node.wire import MAGIC, VERSION
+from kvnode.node.peers.wire import MAGIC, VERSION
 from kvnode.versions import SUPPORTED
 from tests.cluster.harness import Cluster, eventually, links_dropped
 from tests.cluster.wire import Wire

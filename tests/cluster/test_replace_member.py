@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from kvnode.node.links import DUPLICATE_ID
+from kvnode.node.peers.links import DUPLICATE_ID
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import ROOT, Cluster, eventually, node_environment, program
 from tests.cluster.load import load

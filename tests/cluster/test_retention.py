@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from kvnode.node.checkpoints.job import PACKAGE_REPLACED, failure
-from kvnode.node.disk_ops import MakeCheckpoint
+from kvnode.node.disk.disk_ops import MakeCheckpoint
 from kvnode.runtime import checkpoint_process
 from tests.cluster.checkpoints import make_checkpoint, persistence
 from tests.cluster.harness import HANG_S, ROOT, eventually, node_environment, program

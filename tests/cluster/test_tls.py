@@ -15,8 +15,8 @@ from kvnode.access import certificates
 from kvnode.config.members import Address
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import frame, unpack
-from kvnode.node import wire
-from kvnode.node.links import TLS_REQUIRED
+from kvnode.node.peers import wire
+from kvnode.node.peers.links import TLS_REQUIRED
 from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, TlsRefused
 from kvnode.runtime.tls import peer_client_context
 from tests.certificates import Authority

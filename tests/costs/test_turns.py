@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from kvnode.node import tail
+from kvnode.node.peers import tail
 from tests.costs.counting import LEADER, Counts, count_pipelines, get_pipeline, kept_blocks, set_pipeline
 from tests.support.small_cluster import led_by
 

@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from kvnode.node.cluster_time import ROUND_INTERVAL_MS
+from kvnode.node.cluster.cluster_time import ROUND_INTERVAL_MS
 from tests.cluster.conftest import started
 from tests.cluster.harness import HANG_S, eventually, node_environment, program
 from tests.fault_matrix.conftest import MakeCluster

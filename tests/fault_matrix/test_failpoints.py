@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kvnode.node import wire
+from kvnode.node.peers import wire
 from kvnode.raft import messages as m
 from tests.cluster.harness import eventually
 from tests.fault_matrix.conftest import MakeCluster

@@ -15,7 +15,7 @@
    PATH       a part of the path below the data directory, which is itself "/"; `*`: any; `.log$`: its end. A rename
               has its target's path.
               Of a connection: "client", or "member/TYPE/TYPE/…" with the numbers of the messages that are sent or
-              received in this call (kvnode/node/wire.py), as far as it begins with a whole frame
+              received in this call (kvnode/node/peers/wire.py), as far as it begins with a whole frame
    n, from    the N-th call that OPERATION and PATH fit, or that one and all later ones; neither: every call
    delay_ms   wait first
    short      write, or read, the first N bytes only; the call then says that it was N. short=-N: all but the last N

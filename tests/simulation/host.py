@@ -14,7 +14,7 @@ from typing import Any
 from kvnode.config.config import Config, Member
 from kvnode.log.errors import DamageError, DiskError, LogError
 from kvnode.log.wal import LogOptions
-from kvnode.node.disk_ops import AppendRecords, Event, Outputs
+from kvnode.node.disk.disk_ops import AppendRecords, Event, Outputs
 from kvnode.node.repair.repair_mode import RepairMode
 from tests.crash.memory_disk import MODELS, MemoryDisk, PowerCut
 from tests.simulation.machine import EPOCH_MS, Machine

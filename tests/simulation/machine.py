@@ -23,7 +23,7 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions
 from kvnode.node.applying import Applier
-from kvnode.node.disk_ops import Event, Outputs
+from kvnode.node.disk.disk_ops import Event, Outputs
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.log_writer import LogReader, LogWriter

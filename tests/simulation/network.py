@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
-from kvnode.node import wire
+from kvnode.node.peers import wire
 from kvnode.node.pubsub.messages import SubscriberCounts
 from tests.simulation.world import World
 

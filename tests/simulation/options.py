@@ -11,9 +11,11 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from kvnode import versions
-from kvnode.node import applying, cluster_version, tail, turn
+from kvnode.node import applying, turn
 from kvnode.node.checkpoints import fold, runs
+from kvnode.node.cluster import cluster_version
 from kvnode.node.forwarding import sender
+from kvnode.node.peers import tail
 from kvnode.node.pubsub import subscriptions
 from kvnode.node.service import batches, executor, follower, leader, reads
 from kvnode.node.sessions import intake, memory, session, sessions

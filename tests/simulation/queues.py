@@ -14,7 +14,7 @@ from typing import Any
 import hiredis
 
 from kvnode import versions
-from kvnode.node.disk_ops import Event
+from kvnode.node.disk.disk_ops import Event
 from kvnode.node.node import Node
 from kvnode.node.service.waiters import Waiters
 from kvnode.store.digest import digest

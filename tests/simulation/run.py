@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from kvnode.config.config import Member
 from kvnode.log.record import Record, split
-from kvnode.node.wire import CHANNELS
+from kvnode.node.peers.wire import CHANNELS
 from tests.simulation.checks import Checks
 from tests.simulation.clients import Client, Request
 from tests.simulation.faults import Fault, Faults, plan

@@ -10,7 +10,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.node import applying, tail
+from kvnode.node import applying
+from kvnode.node.peers import tail
 from kvnode.node.service import batches
 from kvnode.versions import SUPPORTED
 from tests.simulation.faults import Fault, plan

@@ -41,9 +41,9 @@ from kvnode.log.record import BadRecord, Record, split
 from kvnode.log.recovery import open_log
 from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.net.frames import Frames, unpack
-from kvnode.node import wire
-from kvnode.node.disk_ops import Outputs
+from kvnode.node.disk.disk_ops import Outputs
 from kvnode.node.node import Node
+from kvnode.node.peers import wire
 from kvnode.raft.state import Campaign
 from kvnode.store.types.strings import string_of
 from tests.crash.memory_disk import MemoryDisk

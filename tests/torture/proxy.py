@@ -38,7 +38,7 @@ from typing import Any, cast
 
 import uvloop
 
-from kvnode.node import wire
+from kvnode.node.peers import wire
 
 HOST = "127.0.0.1"
 QUEUE_BYTES_MAX = 1 << 20

@@ -33,12 +33,12 @@ from kvnode.log.retention import RestorePoint
 from kvnode.log.space import UNLIMITED, Space
 from kvnode.node.applying import Applier
 from kvnode.node.checkpoints import job
-from kvnode.node.disk_health import DiskHealth
-from kvnode.node.disk_ops import CompactLog, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
-from kvnode.node.peers import Peers
+from kvnode.node.disk.disk_health import DiskHealth
+from kvnode.node.disk.disk_ops import CompactLog, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import Behind, CheckpointMade, CheckpointWanted
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.turn import Turn
-from kvnode.node.wire import Behind, CheckpointMade, CheckpointWanted
 from kvnode.store.effects import Entry
 
 FOLD_AGAIN_MS: Final = 10_000.0

@@ -12,11 +12,11 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from kvnode.node.disk_ops import ENDS, FindPart, ReadCheckpoint, SavePiece
-from kvnode.node.links import Links
+from kvnode.node.disk.disk_ops import ENDS, FindPart, ReadCheckpoint, SavePiece
+from kvnode.node.peers.links import Links
+from kvnode.node.peers.wire import CheckpointPiece, FetchCheckpoint
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, PAUSE_MS, Answer, RecordFetcher
 from kvnode.node.turn import Turn
-from kvnode.node.wire import CheckpointPiece, FetchCheckpoint
 
 PIECE_PAUSE_MS: Final = 10.0
 """The pause after each chunk, which limits the load on the sender to 100 MB/s."""

@@ -6,8 +6,8 @@ from typing import Final
 
 from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2
-from kvnode.node import info
 from kvnode.node.commands.host import Host
+from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status
 from kvnode.store.execution.arguments import keyword, printable, syntax_error

@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, Final
 
-from kvnode.node import info
 from kvnode.node.commands.host import NodeHost
+from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest

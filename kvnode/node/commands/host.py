@@ -9,15 +9,15 @@ from itertools import chain
 
 from kvnode.access.users import DEFAULT
 from kvnode.config.config import Config
-from kvnode.node import info
-from kvnode.node.leader_transfer import LeaderTransfer
+from kvnode.node.cluster.leader_transfer import LeaderTransfer
+from kvnode.node.monitoring import info
+from kvnode.node.monitoring.slow_log import SlowLog
+from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.pubsub.subscriptions import Subscriptions
 from kvnode.node.service.waiters import Waiters
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.slow_log import SlowLog
-from kvnode.node.status import NodeStatus
 
 
 @dataclass(frozen=True, slots=True)

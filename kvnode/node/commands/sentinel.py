@@ -17,7 +17,7 @@ from typing import Final
 from kvnode.config.config import Config, Member
 from kvnode.config.members import Address
 from kvnode.node.commands.host import Host, NodeHost
-from kvnode.node.info import Fields, Topology
+from kvnode.node.monitoring.info import Fields, Topology
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, NullArray, Reply, Status
 from kvnode.store.execution.spec import SESSION, CommandSpec, command

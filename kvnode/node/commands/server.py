@@ -5,9 +5,9 @@ from __future__ import annotations
 from kvnode.config.config import CHANGEABLE, ConfigError, change
 from kvnode.config.members import parse_new_addresses
 from kvnode.config.settings import ACCESS_SETTINGS
-from kvnode.node import info
 from kvnode.node.commands import log_settings, sentinel, thresholds
 from kvnode.node.commands.host import Host, NodeHost
+from kvnode.node.monitoring import info
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Status, Verbatim
 from kvnode.store.execution.arguments import keyword, printable, syntax_error

@@ -9,7 +9,7 @@ from kvnode.access.permissions import UNRESTRICTED, Permissions
 from kvnode.access.rules import AclError, parse_permissions
 from kvnode.node.forwarding.messages import Fence, Forward, LoggedForward
 from kvnode.node.forwarding.scripts import ForwardedScripts
-from kvnode.node.peers import Peers
+from kvnode.node.peers.peers import Peers
 from kvnode.node.service.batches import Batches
 from kvnode.node.sessions.session import RemoteSession, RequestBatch
 from kvnode.node.sessions.sessions import Sessions

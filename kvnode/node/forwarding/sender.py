@@ -24,7 +24,7 @@ from kvnode.net.frames import FrameError
 from kvnode.node.forwarding import outcomes
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.forwarding.scripts import ForwardedScripts
-from kvnode.node.peers import Peers
+from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.session import Command, PendingReply, RequestBatch, Session
 from kvnode.node.sessions.sessions import Sessions, may_write
 from kvnode.store.commands.scripts import LOAD

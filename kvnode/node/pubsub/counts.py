@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode import versions
-from kvnode.node.peers import Peers
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import DATA
 from kvnode.node.pubsub.messages import CHANNEL, KINDS, PATTERN, SHARD_CHANNEL, SubscriberCounts
 from kvnode.node.pubsub.patterns import Patterns
-from kvnode.node.wire import DATA
 from kvnode.store.evaluation import Evaluation
 
 ROWS_PER_MESSAGE: Final = 500

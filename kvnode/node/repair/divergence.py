@@ -47,9 +47,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from kvnode.node.peers import Peers
-from kvnode.node.turn import Turn
-from kvnode.node.wire import (
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import (
     COMPARED_SEQS_MAX,
     REASON_CHARS_MAX,
     CompareAnswer,
@@ -57,6 +56,7 @@ from kvnode.node.wire import (
     ComparingMessage,
     StandAside,
 )
+from kvnode.node.turn import Turn
 
 ASK_AGAIN_HEARTBEATS = 10
 """Requests can be lost, so they are resent after this many heartbeat intervals without a verdict."""

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from math import inf
 from typing import Protocol
 
-from kvnode.node.links import Link, Links
+from kvnode.node.peers.links import Link, Links
+from kvnode.node.peers.wire import RECORDS, CheckpointPiece, Fetch, Fetched, RecordsMessage
 from kvnode.node.turn import Turn
-from kvnode.node.wire import RECORDS, CheckpointPiece, Fetch, Fetched, RecordsMessage
 
 Question = Callable[[int], RecordsMessage]
 """Builds a request from the token that the answer must carry."""

@@ -6,13 +6,13 @@ from math import inf
 from typing import Final
 
 from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
-from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
-from kvnode.node.links import Link, Message
-from kvnode.node.peers import Peers
+from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
+from kvnode.node.peers.links import Link, Message
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import CheckpointPiece, Fetch, FetchCheckpoint, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.turn import Turn
-from kvnode.node.wire import CheckpointPiece, Fetch, FetchCheckpoint, Fetched
 
 PIN_IDLE_MS: Final = 60_000.0
 """How long a checkpoint stays pinned after the last request for it."""

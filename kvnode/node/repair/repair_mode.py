@@ -33,9 +33,8 @@ from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.repair.filler import select_missing_records
 from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
-from kvnode.node.clocks import Clocks
-from kvnode.node.compatibility import Compatibility
-from kvnode.node.disk_ops import (
+from kvnode.node.cluster.clocks import Clocks
+from kvnode.node.disk.disk_ops import (
     BEHIND,
     DAMAGED,
     DIFFERS,
@@ -46,10 +45,11 @@ from kvnode.node.disk_ops import (
     RepairGap,
     TruncateAtGap,
 )
-from kvnode.node.links import Link, Links, Message
+from kvnode.node.peers.compatibility import Compatibility
+from kvnode.node.peers.links import Link, Links, Message
+from kvnode.node.peers.wire import CONTROL, DATA, RECORDS, CheckpointPiece, Fetch, FetchCheckpoint, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
 from kvnode.node.turn import Turn
-from kvnode.node.wire import CONTROL, DATA, RECORDS, CheckpointPiece, Fetch, FetchCheckpoint, Fetched
 
 REFUSAL = "the node is in repair mode, repairing its corrupt log from peers"
 FIRST_ANSWERS_MS = 3000.0

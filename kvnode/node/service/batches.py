@@ -15,7 +15,7 @@ from typing import Final
 from kvnode.latencies import Latencies
 from kvnode.log.record import encode as encode_record
 from kvnode.net.frames import LARGE_FRAME_BYTES
-from kvnode.node.cluster_time import ClusterTime
+from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.forwarding.outcomes import OpenOutcomes
 from kvnode.node.sessions.session import CommitWaiters, PendingReply, RemoteSession, Session
 from kvnode.node.sessions.sessions import Sessions

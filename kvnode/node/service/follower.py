@@ -18,7 +18,7 @@ from kvnode import versions
 from kvnode.net.refused import Refused
 from kvnode.node.commands.scripts import replicated
 from kvnode.node.forwarding.sender import FORWARD_BYTES_MAX, LEFT_MS_MAX, ForwardSender
-from kvnode.node.peers import Peers
+from kvnode.node.peers.peers import Peers
 from kvnode.node.service.node_commands import NodeCommands
 from kvnode.node.service.reads import Reads
 from kvnode.node.service.transactions import Transactions

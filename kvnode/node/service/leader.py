@@ -14,7 +14,8 @@ from typing import Final
 
 from kvnode.invariant import InvariantError
 from kvnode.net.replies import encode_in_slices
-from kvnode.node.cluster_time import ClusterTime
+from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.executor import NEVER, Executor
 from kvnode.node.service.node_commands import NodeCommands
@@ -32,7 +33,6 @@ from kvnode.node.sessions.session import (
     Session,
 )
 from kvnode.node.sessions.sessions import Sessions, may_write
-from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.transactions import remember_scripts

@@ -18,7 +18,8 @@ from typing import Any, Final
 
 from kvnode.net.replies import encode_in_slices
 from kvnode.node.applying import DeferredApplier
-from kvnode.node.cluster_time import ClusterTime
+from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.monitoring.slow_log import SlowLog
 from kvnode.node.service.batches import Batches
 from kvnode.node.service.read_queues import ReadQueue, ReadQueues
 from kvnode.node.sessions.memory import SMALL_BYTES
@@ -32,7 +33,6 @@ from kvnode.node.sessions.session import (
     Session,
 )
 from kvnode.node.sessions.sessions import NO_LEADER, Sessions
-from kvnode.node.slow_log import SlowLog
 from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts
-from kvnode.node.peers import Peers
+from kvnode.node.peers.peers import Peers
 from kvnode.node.service.follower import FollowerService
 from kvnode.node.service.leader import LeaderService
 from kvnode.node.sessions.intake import SHORT_BYTES

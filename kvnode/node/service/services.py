@@ -6,14 +6,16 @@ from collections.abc import Callable
 
 from kvnode.log.record import Record
 from kvnode.node.applying import DeferredApplier
-from kvnode.node.cluster_time import ClusterTime
+from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.cluster.leader_transfer import LeaderTransfer
 from kvnode.node.commands.host import NodeHost
 from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.forwarding.receiver import ForwardReceiver
 from kvnode.node.forwarding.scripts import ForwardedScripts
 from kvnode.node.forwarding.sender import WINDOW_BYTES, ForwardSender
-from kvnode.node.leader_transfer import LeaderTransfer
-from kvnode.node.peers import Peers
+from kvnode.node.monitoring.slow_log import SlowLog
+from kvnode.node.monitoring.status import NodeStatus
+from kvnode.node.peers.peers import Peers
 from kvnode.node.pubsub.counts import ClusterCounts
 from kvnode.node.pubsub.messages import SubscriberCounts
 from kvnode.node.pubsub.subscriptions import Subscriptions
@@ -29,8 +31,6 @@ from kvnode.node.service.waiters import Waiters
 from kvnode.node.service.waits import Waits
 from kvnode.node.sessions.session import Session
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.slow_log import SlowLog
-from kvnode.node.status import NodeStatus
 
 
 class Services:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvnode.net.refused import Refused
-from kvnode.node.redaction import shown
+from kvnode.node.monitoring.redaction import shown
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.node.turn import TURN_S, Turn
 from kvnode.reply import CommandError

@@ -19,7 +19,7 @@ from kvnode.access.permissions import Permissions
 from kvnode.access.users import DEFAULT
 from kvnode.net.replies import RESP2, encode
 from kvnode.net.requests import Requests
-from kvnode.node.error_stats import MAY_HOLD_ERRORS, ErrorStats
+from kvnode.node.monitoring.error_stats import MAY_HOLD_ERRORS, ErrorStats
 from kvnode.node.sessions.unavailable import OWN_LIBRARY, replies_before_closing
 from kvnode.reply import Reply
 from kvnode.store.script_sources import RecentScripts

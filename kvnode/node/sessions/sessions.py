@@ -14,8 +14,8 @@ from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.invariant import InvariantError
 from kvnode.node.applying import Applier
-from kvnode.node.command_stats import CommandStats
-from kvnode.node.disk_health import DiskHealth
+from kvnode.node.disk.disk_health import DiskHealth
+from kvnode.node.monitoring.command_stats import CommandStats
 from kvnode.node.sessions.gate import Gate
 from kvnode.node.sessions.memory import ClientMemory
 from kvnode.node.sessions.monitors import Monitors

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode.node.info import replication
+from kvnode.node.monitoring.info import replication
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.login import refusal

@@ -11,9 +11,9 @@ from math import inf
 from typing import Final
 
 from kvnode import __version__
-from kvnode.node.reports.messages import StatusQuery, StatusReport
-from kvnode.node.reports.timeline import TimelineEvent
-from kvnode.node.wire import CONTROL
+from kvnode.node.monitoring.reports.messages import StatusQuery, StatusReport
+from kvnode.node.monitoring.reports.timeline import TimelineEvent
+from kvnode.node.peers.wire import CONTROL
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.status_peer import PeerStatus
 from kvnode.runtime.loading import PROGRESS

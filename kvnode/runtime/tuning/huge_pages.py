@@ -22,7 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvnode.node.info import resident_bytes
+from kvnode.node.monitoring.info import resident_bytes
 
 PIECE: Final = 2 * 1024 * 1024
 """Size of a huge page on x86-64, and on ARM with 4 KiB pages. With larger huge pages, the kernel refuses the

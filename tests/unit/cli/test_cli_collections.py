@@ -9,7 +9,7 @@ import pytest
 from kvnode.log.files import REAL
 from kvnode.log.record import encode
 from kvnode.node.checkpoints.fold import make_checkpoint
-from kvnode.node.record_validation import find_damage
+from kvnode.node.peers.record_validation import find_damage
 from kvnode.store.digest import digest
 from kvnode.store.keyspace import KEY_EFFECTS
 from kvnode.store.types.registry import TYPES

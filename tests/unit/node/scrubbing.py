@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.log.record import Record
-from kvnode.node.tail import TAIL_BYTES_MAX
+from kvnode.node.peers.tail import TAIL_BYTES_MAX
 from tests.support.small_cluster import Cluster, led_by
 
 PAUSE_MS = 1000

@@ -15,8 +15,8 @@ import pytest
 from kvnode.log.record import encode as encode_record
 from kvnode.log.record import frame as frame_record
 from kvnode.net.frames import FrameError, frame
-from kvnode.node import links, wire
-from kvnode.node.record_validation import RUN_BYTES_MAX
+from kvnode.node.peers import links, wire
+from kvnode.node.peers.record_validation import RUN_BYTES_MAX
 from kvnode.raft import messages as m
 from kvnode.versions import SUPPORTED
 from tests.support.forms import size

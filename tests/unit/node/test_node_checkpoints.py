@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.checkpoint import checkpoint_path, read_checkpoint
-from kvnode.node import wire
 from kvnode.node.checkpoints import transfer
-from kvnode.node.disk_ops import CompactLog, SavePiece
+from kvnode.node.disk.disk_ops import CompactLog, SavePiece
+from kvnode.node.peers import wire
 from kvnode.node.repair.record_server import PIN_IDLE_MS
 from kvnode.raft import messages as m
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvnode.node import wire
+from kvnode.node.peers import wire
 from tests.support.forms import size
 from tests.support.small_cluster import EPOCH_MS, Cluster, led_by
 
@@ -157,7 +157,7 @@ def test_a_log_with_decreasing_timestamps_is_replicated_and_replayed() -> None:
 
 
 def test_time_decreases_only_once_the_cluster_reaches_version_2(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.node.cluster_version.RAISE_DELAY_MS", 3000)
+    monkeypatch.setattr("kvnode.node.cluster.cluster_version.RAISE_DELAY_MS", 3000)
     cluster = led_by("A", cluster_version_max=1)
     set_clocks(cluster, "ABC", 2 * HOUR_MS)
     assert error_ms(cluster) == 2 * HOUR_MS

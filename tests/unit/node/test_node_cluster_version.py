@@ -3,7 +3,8 @@
 import pytest
 
 from kvnode.net.frames import frame
-from kvnode.node import cluster_version, wire
+from kvnode.node.cluster import cluster_version
+from kvnode.node.peers import wire
 from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Cluster, led_by
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.node.disk_health import FREE_SPACE_STABLE_MS, FULL, ROOM, TRANSFER_RETRY_MS
+from kvnode.node.disk.disk_health import FREE_SPACE_STABLE_MS, FULL, ROOM, TRANSFER_RETRY_MS
 from kvnode.raft import messages as m
 from tests.support.small_cluster import Client, Cluster, led_by
 

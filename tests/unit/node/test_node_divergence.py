@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from kvnode.log.record import Record, encode
-from kvnode.node.disk_ops import GrantRightToVote, TruncateDivergedLog
+from kvnode.node.disk.disk_ops import GrantRightToVote, TruncateDivergedLog
+from kvnode.node.peers.wire import CompareAnswer, CompareQuestion, StandAside
 from kvnode.node.repair.divergence import DivergenceDetector
-from kvnode.node.wire import CompareAnswer, CompareQuestion, StandAside
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.small_cluster import Cluster, Host, led_by

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvnode.node.error_stats import CODES_MAX, ErrorStats
+from kvnode.node.monitoring.error_stats import CODES_MAX, ErrorStats
 from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.secured import log_in, pipeline, secured
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node import wire
+from kvnode.node.peers import wire
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.execution.spec import WORDS_AT_ONCE
 from tests.support.forms import size

@@ -14,7 +14,7 @@ from kvnode.log.checkpoint import find_key
 from kvnode.log.files import REAL
 from kvnode.log.record import encode
 from kvnode.net.frames import FrameError
-from kvnode.node.record_validation import find_damage
+from kvnode.node.peers.record_validation import find_damage
 from kvnode.store.effects import wrap
 from kvnode.store.keyspace import KeySpace
 from tests.crash.memory_disk import MemoryDisk

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.node import applying
-from kvnode.node.wire import Forward
+from kvnode.node.peers.wire import Forward
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.small_cluster import led_by

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node.wire import Forward, ForwardReplies
+from kvnode.node.peers.wire import Forward, ForwardReplies
 from kvnode.raft import messages as m
 from tests.support.small_cluster import Cluster, led_by
 

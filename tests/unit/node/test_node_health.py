@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode.node.status import AHEAD
+from kvnode.node.monitoring.status import AHEAD
 from kvnode.runtime.http.routes import why_not_ready
 from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.stale_directories import set_back

@@ -7,7 +7,8 @@ from kvnode.backup.data_dir import read_copy
 from kvnode.backup.file import read_backup
 from kvnode.backup.source import identity_of
 from kvnode.log.directory import read_identity
-from kvnode.node import cluster_version, wire
+from kvnode.node.cluster import cluster_version
+from kvnode.node.peers import wire
 from tests.support.small_cluster import DIRECTORY, Cluster, Link, led_by
 
 

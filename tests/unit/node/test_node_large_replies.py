@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.config import settings
-from kvnode.node import peers
+from kvnode.node.peers import peers
 from kvnode.node.sessions.session import REPLY_BYTES_MAX
 from tests.support.small_cluster import led_by
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node import wire
-from kvnode.node.compatibility import PeerInfo
+from kvnode.node.peers import wire
+from kvnode.node.peers.compatibility import PeerInfo
 from kvnode.raft import messages as m
 from tests.support.small_cluster import Cluster, led_by
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node import applying, wire
-from kvnode.node.compatibility import PeerInfo
+from kvnode.node import applying
+from kvnode.node.peers import wire
+from kvnode.node.peers.compatibility import PeerInfo
 from kvnode.raft import messages as m
 from tests.support.small_cluster import Client, Cluster, led_by
 

@@ -9,9 +9,9 @@ import pytest
 from kvnode.log.identity import cluster_id
 from kvnode.log.record import encode as encode_record
 from kvnode.net.frames import Frames, frame, unpack
-from kvnode.node import tail as tails
-from kvnode.node import wire
-from kvnode.node.tail import Tail
+from kvnode.node.peers import tail as tails
+from kvnode.node.peers import wire
+from kvnode.node.peers.tail import Tail
 from kvnode.raft import messages as m
 from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Cluster, led_by

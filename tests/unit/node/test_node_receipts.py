@@ -7,7 +7,7 @@ import pytest
 
 from kvclient.status import details
 from kvnode.log.space import UNLIMITED
-from kvnode.node.disk_health import COPIES_SHARE
+from kvnode.node.disk.disk_health import COPIES_SHARE
 from kvnode.node.service.receipts import HOLD_MS, SCAN_MS, WORKER_PATIENCE_MS
 from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.failovers import any_fault

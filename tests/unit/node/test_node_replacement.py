@@ -12,8 +12,8 @@ from kvnode.log.identity import cluster_id
 from kvnode.log.metadata import encode_metadata
 from kvnode.log.record import BadRecord
 from kvnode.net.frames import frame
-from kvnode.node import wire
-from kvnode.node.info import members
+from kvnode.node.monitoring.info import members
+from kvnode.node.peers import wire
 from kvnode.runtime import addresses
 from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Host, led_by

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.node.wire import Forward
+from kvnode.node.peers.wire import Forward
 from tests.support.small_cluster import Cluster, led_by
 
 REFUSED = "-CLUSTERDOWN no leader accepted the request before it timed out; the command was not applied"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvnode.node import wire
 from kvnode.node.forwarding.messages import Forward, ForwardReplies
+from kvnode.node.peers import wire
 from kvnode.store import script_sources
 from kvnode.store.commands import scripts
 from kvnode.store.script_sources import sha_of

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.log.errors import NoSpaceError
 from kvnode.log.record import encode
-from kvnode.node import wire
+from kvnode.node.peers import wire
 from tests.support.small_cluster import Cluster, led_by
 from tests.unit.node.scrubbing import PAUSE_MS, VALUE, corrupt, events, fill, forget, look_away, scrubbed
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvnode.log.directory import segment_paths
-from kvnode.node.wire import StandAside
+from kvnode.node.peers.wire import StandAside
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by

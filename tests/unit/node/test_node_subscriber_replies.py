@@ -2,8 +2,8 @@
 
 import pytest
 
+from kvnode.node.peers.wire import channel_of
 from kvnode.node.pubsub import subscriptions
-from kvnode.node.wire import channel_of
 from kvnode.raft.messages import ReadIndexReply
 from tests.support.small_cluster import led_by
 from tests.unit.node.failovers import any_fault

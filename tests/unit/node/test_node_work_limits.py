@@ -9,7 +9,7 @@ import pytest
 from kvnode import versions
 from kvnode.config.settings import SETTINGS
 from kvnode.log.record import encode
-from kvnode.node.record_validation import ENTRIES_MAX
+from kvnode.node.peers.record_validation import ENTRIES_MAX
 from kvnode.reply import CommandAborted
 from kvnode.store.command_table import resolve
 from kvnode.store.evaluation import EFFECT_BYTES

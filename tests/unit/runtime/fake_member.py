@@ -10,9 +10,9 @@ from typing import Any
 
 from kvnode.log.record import Record
 from kvnode.net.frames import Frames, frame, unpack
-from kvnode.node import wire
-from kvnode.node.disk_ops import DAMAGED, DIFFERS, ENDS
-from kvnode.node.wire import Fetch, Fetched
+from kvnode.node.disk.disk_ops import DAMAGED, DIFFERS, ENDS
+from kvnode.node.peers import wire
+from kvnode.node.peers.wire import Fetch, Fetched
 from kvnode.runtime.records_client import Address
 
 WAIT_S = 10.0

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.node.info import resident_bytes
+from kvnode.node.monitoring.info import resident_bytes
 from kvnode.runtime.tuning import huge_pages
 from kvnode.runtime.tuning.huge_pages import PAGE, PIECE, RESIDENT_MIN, RETRY_DELAYS_S, HugePages, can_use_huge_pages
 from tests.cluster.harness import eventually, huge_bytes

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from kvnode.net.frames import Frames, frame, unpack
-from kvnode.node import wire
-from kvnode.node.disk_ops import ENDS
-from kvnode.node.wire import Fetch, Fetched
+from kvnode.node.disk.disk_ops import ENDS
+from kvnode.node.peers import wire
+from kvnode.node.peers.wire import Fetch, Fetched
 from kvnode.runtime import records_client
 from kvnode.runtime.records_client import Address, ClientPort, RecordsClient, RecordsError, Refused, Unreachable
 from tests.unit.fake_names import fake_names

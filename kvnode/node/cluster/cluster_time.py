@@ -13,9 +13,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode import versions
-from kvnode.node import wire
-from kvnode.node.clocks import Clocks, Reading, quorum_bounds
-from kvnode.node.peers import Peers
+from kvnode.node.cluster.clocks import Clocks, Reading, quorum_bounds
+from kvnode.node.peers import wire
+from kvnode.node.peers.peers import Peers
 from kvnode.node.turn import Turn
 from kvnode.store.keyspace import KeySpace
 

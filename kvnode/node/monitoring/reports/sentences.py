@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from kvnode.node import disk_health
+from kvnode.node.disk import disk_health
 
 START: Final = "start"
 ELECTION: Final = "election"

@@ -42,10 +42,10 @@ from math import inf
 from typing import Final
 
 from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
-from kvnode.node.disk_ops import SaveOrigin
-from kvnode.node.peers import Peers
+from kvnode.node.disk.disk_ops import SaveOrigin
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
 from kvnode.node.turn import Turn
-from kvnode.node.wire import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
 
 ASK_INTERVAL_MS: Final = 200.0
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvnode import __version__
-from kvnode.node.reports import sentences
-from kvnode.node.reports.messages import TEXT_CHARS_MAX
+from kvnode.node.monitoring.reports import sentences
+from kvnode.node.monitoring.reports.messages import TEXT_CHARS_MAX
 
 EVENTS_PER_KIND: Final = 20
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from kvnode.node.error_stats import ErrorStats
+from kvnode.node.monitoring.error_stats import ErrorStats
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import find, resolve
 from kvnode.store.nested_calls import NestedCalls

@@ -17,9 +17,9 @@ from typing import Final
 from kvnode import versions
 from kvnode.config.config import Config
 from kvnode.node.applying import Applier
-from kvnode.node.peers import Peers
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import CONTROL
 from kvnode.node.turn import Turn
-from kvnode.node.wire import CONTROL
 from kvnode.store.effects import Entry
 
 RAISE_DELAY_MS: Final = 60_000.0

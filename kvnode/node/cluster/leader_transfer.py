@@ -11,11 +11,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvnode import versions
-from kvnode.node import wire
-from kvnode.node.peers import Peers
+from kvnode.node.monitoring.status import NodeStatus
+from kvnode.node.peers import wire
+from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.session import PendingReply
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.status import NodeStatus
 from kvnode.reply import OK, CommandError, Reply
 
 

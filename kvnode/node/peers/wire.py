@@ -14,11 +14,11 @@ from kvnode.log.record import BadRecord, Record, split
 from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
 from kvnode.net.frames import FrameError, frame, frame_head, unpack
-from kvnode.node.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
+from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
+from kvnode.node.monitoring.reports.messages import FIELD_RULES, StatusQuery, StatusReport
+from kvnode.node.peers.record_validation import find_damage
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
-from kvnode.node.record_validation import find_damage
-from kvnode.node.reports.messages import FIELD_RULES, StatusQuery, StatusReport
 from kvnode.raft import messages as m
 from kvnode.store.database import DATABASES
 

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode import __version__, versions
-from kvnode.node.peers import Peers
-from kvnode.node.reports.messages import EVENTS_MAX, NAME_CHARS_MAX, StatusQuery, StatusReport
-from kvnode.node.reports.timeline import Timeline
-from kvnode.node.status import NodeStatus
-from kvnode.node.wire import CONTROL
+from kvnode.node.monitoring.reports.messages import EVENTS_MAX, NAME_CHARS_MAX, StatusQuery, StatusReport
+from kvnode.node.monitoring.reports.timeline import Timeline
+from kvnode.node.monitoring.status import NodeStatus
+from kvnode.node.peers.peers import Peers
+from kvnode.node.peers.wire import CONTROL
 
 EVENT_BYTES_MAX: Final = 2500
 """The space for events in one report. The other fields fit into the rest of a control frame."""

@@ -13,15 +13,15 @@ from typing import Any, Final
 from kvnode import versions
 from kvnode.config.config import Config
 from kvnode.net.frames import LARGE_FRAME_BYTES
-from kvnode.node import wire
-from kvnode.node.clocks import Clocks
-from kvnode.node.compatibility import Compatibility
-from kvnode.node.disk_ops import ReadRecords
+from kvnode.node.cluster.clocks import Clocks
+from kvnode.node.disk.disk_ops import ReadRecords
 from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts, ReplyPart
-from kvnode.node.links import Link, Links, Message
-from kvnode.node.tail import Tail
+from kvnode.node.peers import wire
+from kvnode.node.peers.compatibility import Compatibility
+from kvnode.node.peers.links import Link, Links, Message
+from kvnode.node.peers.tail import Tail
+from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
 from kvnode.node.turn import Turn
-from kvnode.node.wire import CONTROL, DATA, RECORDS
 from kvnode.raft import Raft
 from kvnode.raft import messages as m
 

@@ -14,19 +14,19 @@ from kvnode import __version__, versions
 from kvnode.config.config import Config
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
-from kvnode.node import info
-from kvnode.node.catch_up import CatchUp
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
-from kvnode.node.cluster_time import ClusterTime
-from kvnode.node.disk_health import reason_of
-from kvnode.node.info import Fields, ReplicationInfo, Topology
-from kvnode.node.peers import Peers
+from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.cluster.voter_admission import VoterAdmission
+from kvnode.node.disk.disk_health import reason_of
+from kvnode.node.monitoring import info
+from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
+from kvnode.node.peers.catch_up import CatchUp
+from kvnode.node.peers.peers import Peers
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
-from kvnode.node.voter_admission import VoterAdmission
 from kvnode.store.commands.scripts import source_bytes
 
 ALIVE_WITHIN_HEARTBEATS: Final = 5

@@ -7,12 +7,12 @@ memory. Completed operations are reported back to Raft.
 from __future__ import annotations
 
 from kvnode.log.record import Record
-from kvnode.node import disk_ops
 from kvnode.node.applying import Applier, is_checkpoint
-from kvnode.node.catch_up import CatchUp
-from kvnode.node.cluster_time import ClusterTime
-from kvnode.node.disk_health import DiskHealth
-from kvnode.node.tail import Tail
+from kvnode.node.cluster.cluster_time import ClusterTime
+from kvnode.node.disk import disk_ops
+from kvnode.node.disk.disk_health import DiskHealth
+from kvnode.node.peers.catch_up import CatchUp
+from kvnode.node.peers.tail import Tail
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft, SaveHardState, TruncateSuffix
 from kvnode.record_head import RecordHead

@@ -45,9 +45,9 @@ from kvnode import versions
 from kvnode.config.config import Config
 from kvnode.config.members import BACKUP_URI, MEMBER_URI
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
-from kvnode.node import wire
-from kvnode.node.clocks import Clocks
-from kvnode.node.compatibility import Compatibility, PeerInfo
+from kvnode.node.cluster.clocks import Clocks
+from kvnode.node.peers import wire
+from kvnode.node.peers.compatibility import Compatibility, PeerInfo
 from kvnode.node.turn import Turn
 
 HANDSHAKE_TIMEOUT_MS: Final = 5000.0

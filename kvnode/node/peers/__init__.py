@@ -1,0 +1,1 @@
+"""The connections to the other members, and the messages on them."""
