@@ -46,8 +46,10 @@ COMPILED = {
     "transactions waiters waits",
     "kvnode/node/sessions": "clients gate intake memory session sessions",
     "kvnode/raft": "candidate core follower index leader messages progress read_index state",
-    "kvnode/runtime": "client_output connections disk log_writer loop tls_connection tls_transport",
+    "kvnode/runtime": "client_output connections loop",
+    "kvnode/runtime/disk": "disk log_writer",
     "kvnode/runtime/http": "stream",
+    "kvnode/runtime/tls": "connection transport",
     "kvnode/scripting": "clock machine memory scripts source values",
     "kvnode/store": "command_table contents database effects evaluation expiries journal keyspace limits memory_limit "
     "nested_calls running scan_order script_sources sequence slices table view watches",

@@ -111,7 +111,7 @@ class Connector:
 
         A peer port has TLS only for those who present a certificate.
         """
-        from kvnode.runtime.tls import TlsError, peer_client_context
+        from kvnode.runtime.tls.contexts import TlsError, peer_client_context
 
         tls = self.tls
         if tls is None:

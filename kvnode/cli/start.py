@@ -53,8 +53,8 @@ def _serve(config: Config, options: dict[str, str | None], file: Path | None) ->
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", module="google_crc32c")  # `serve` logs a more helpful warning.
         from kvnode.runtime.access_files import Origin
+        from kvnode.runtime.disk.opening import StartError
         from kvnode.runtime.exit_codes import resource_limit_advice
-        from kvnode.runtime.opening import StartError
         from kvnode.runtime.operator_log import close_log
         from kvnode.runtime.serve import serve
 

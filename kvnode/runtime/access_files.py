@@ -24,8 +24,8 @@ from kvnode.config.config import PASSWORD_VARIABLE, SETTINGS, Config
 from kvnode.config.parsing import decode_file, parse_password
 from kvnode.config.settings import ACCESS_SETTINGS
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.opening import StartError
-from kvnode.runtime.tls import Tls, TlsError, load_tls
+from kvnode.runtime.disk.opening import StartError
+from kvnode.runtime.tls.contexts import Tls, TlsError, load_tls
 
 POLL_S: Final = 0.4
 """A change takes effect after two polls."""

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from kvnode.config.config import Config
 from kvnode.node.sessions.memory import Unsent
-from kvnode.runtime.tls_connection import Connection
+from kvnode.runtime.tls.connection import Connection
 
 STALLED_S: Final = 5.0
 """A client that has read nothing for this long is stalled."""

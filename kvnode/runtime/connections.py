@@ -31,9 +31,9 @@ from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.node.sessions.memory import EVICTED, Unsent, eviction_fields
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
 from kvnode.runtime.loading import LoadingClient
-from kvnode.runtime.tls import Tls
-from kvnode.runtime.tls_connection import Connection
-from kvnode.runtime.tls_guard import ACCEPTED, CLIENT, DIALED, TlsGuard
+from kvnode.runtime.tls.connection import Connection
+from kvnode.runtime.tls.contexts import Tls
+from kvnode.runtime.tls.guard import ACCEPTED, CLIENT, DIALED, TlsGuard
 
 UNANSWERED_MS_MAX: Final = 5000
 """A peer connection is closed if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT)."""

@@ -22,13 +22,13 @@ from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.checkpoint_process import CheckpointProcess
 from kvnode.runtime.client_output import SLICE_BYTES, STEP_BYTES
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.disk import Worker
-from kvnode.runtime.garbage import collect_garbage
+from kvnode.runtime.disk.disk import Worker
+from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
-from kvnode.runtime.log_writer import LogReader, LogWriter
 from kvnode.runtime.pulse import PulseThread
 from kvnode.runtime.timeline_logger import TimelineLogger
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
+from kvnode.runtime.tuning.garbage import collect_garbage
 from kvnode.runtime.watchdog import Watchdog
 
 # The same clock as the event loop's, without its rounding to milliseconds.

@@ -25,9 +25,9 @@ from kvnode.config.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import TLS_REQUIRED
-from kvnode.runtime.dialing import look_up
-from kvnode.runtime.tls import uris_of
-from kvnode.runtime.tls_errors import explain
+from kvnode.runtime.peers.dialing import look_up
+from kvnode.runtime.tls.contexts import uris_of
+from kvnode.runtime.tls.errors import explain
 
 NAME_S = 15.0
 """Timeout for DNS resolution. It allows for the resolver to try several servers, for 5 s each."""

@@ -24,14 +24,14 @@ from kvnode.config.config import Config, parse_address
 from kvnode.config.members import Address, is_loopback
 from kvnode.log.errors import DiskError
 from kvnode.runtime.access_files import AccessFiles, Exposure, Origin
-from kvnode.runtime.address_book import AddressBook
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
+from kvnode.runtime.disk.opening import StartError, open_machine
 from kvnode.runtime.exit_codes import EXIT_STOPPED, log_fatal_error
-from kvnode.runtime.garbage import release_memory
 from kvnode.runtime.listening import BACKLOG, listen
 from kvnode.runtime.loop import Runtime
-from kvnode.runtime.opening import StartError, open_machine
 from kvnode.runtime.operator_log import follow_level, make_logger
+from kvnode.runtime.peers.address_book import AddressBook
+from kvnode.runtime.tuning.garbage import release_memory
 from kvnode.runtime.tuning.huge_pages import HugePages
 
 RESERVED_FILES = 100

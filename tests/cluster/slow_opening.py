@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.cli import main
-from kvnode.runtime import opening
+from kvnode.runtime.disk import opening
 
 if __name__ == "__main__":
     file = Path(sys.argv.pop(1))

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from kvnode.cli import main
 from kvnode.node.node import Node
 from kvnode.runtime.connections import ClientConnection, LinkConnection
-from kvnode.runtime.log_writer import LogReader, LogWriter
+from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.runtime.loop import Runtime
 from kvnode.store.keyspace import KeySpace
 

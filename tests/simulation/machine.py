@@ -1,7 +1,7 @@
 """A simulated machine. Its disk outlives its processes, and each process runs a series of Node or RepairMode instances.
 
 The simulator replaces only the event loop, sockets, threads and signals. Everything else is production code:
-`Node.turn`, `RepairMode.turn`, `open_log` and the log writer (kvnode.runtime.log_writer). The caller decides when turns
+`Node.turn`, `RepairMode.turn`, `open_log` and the log writer (kvnode.runtime.disk.log_writer). The caller decides when turns
 run, and what happens to network traffic and disk operations.
 """
 
@@ -26,7 +26,7 @@ from kvnode.node.applying import Applier
 from kvnode.node.disk.disk_ops import Event, Outputs
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
-from kvnode.runtime.log_writer import LogReader, LogWriter
+from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from tests.simulation.rot import intact_restore_points

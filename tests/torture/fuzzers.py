@@ -16,7 +16,7 @@ from typing import cast
 
 from kvnode.net.requests import REQUEST_BYTES_MAX
 from kvnode.node.sessions.gate import changes_user
-from kvnode.runtime.tls_connection import HANDSHAKE_RECORD
+from kvnode.runtime.tls.connection import HANDSHAKE_RECORD
 from kvnode.store.limits import Limits
 from tests.checker.conversation import Conversation, Unexpected
 from tests.torture.clients import AGAIN_S, CONNECT_S, POLL_S, Address, Overdue, Shared

@@ -30,9 +30,9 @@ from kvnode.node.disk.disk_ops import (
     TruncateDivergedLog,
     TruncateLog,
 )
-from kvnode.runtime import disk
-from kvnode.runtime.disk import GROUP_BYTES, Worker
-from kvnode.runtime.log_writer import (
+from kvnode.runtime.disk import disk
+from kvnode.runtime.disk.disk import GROUP_BYTES, Worker
+from kvnode.runtime.disk.log_writer import (
     IDLE_S,
     RESERVE_APPEND_BYTES_MAX,
     REST_S_MAX,

@@ -39,7 +39,7 @@ def config_get(host: Host, session: Session, args: Command) -> Reply:
 def config_set(host: Host, session: Session, args: Command) -> Reply:
     """An immutable setting is accepted only if the new value equals its current value.
 
-    The runtime saves a change to `cluster` and dials the new addresses (runtime/address_book.py)."""
+    The runtime saves a change to `cluster` and dials the new addresses (runtime/peers/address_book.py)."""
     if len(args) % 2:
         raise CommandError("ERR wrong number of arguments for 'config|set' command")
     config = host.context().config

@@ -108,7 +108,7 @@ class LeaderService:
     def free(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Run a command that frees space although the disk is full. Return False if it must wait.
 
-        Its record is small enough for the reserved disk space (see runtime/log_writer.py). The internal commands are
+        Its record is small enough for the reserved disk space (see runtime/disk/log_writer.py). The internal commands are
         those of receipts, which log whole elements and therefore have a budget."""
         if isinstance(session, RemoteSession) and session.unlogged_bytes() > FREEING_REPLY_BYTES_MAX:
             self._sessions.cut_short(session)

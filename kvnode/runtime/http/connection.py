@@ -18,7 +18,7 @@ import h11
 from kvnode.config.members import Address
 from kvnode.runtime.http.messages import Deferred, Request, Response, error_response
 from kvnode.runtime.http.stream import Stream
-from kvnode.runtime.tls_guard import TlsGuard
+from kvnode.runtime.tls.guard import TlsGuard
 
 HEAD_BYTES_MAX: Final = 16 * 1024
 """Limit on a request line and its headers together."""

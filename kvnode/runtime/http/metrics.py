@@ -24,10 +24,10 @@ from kvnode.latencies import BOUNDS_US, Latencies
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
+from kvnode.runtime.disk.opening import INCIDENTS
 from kvnode.runtime.http.metrics_table import DEFINITIONS, HISTOGRAMS, INFO_HELP, STATES
 from kvnode.runtime.http.process_metrics import ProcessMetrics
 from kvnode.runtime.loading import PROGRESS
-from kvnode.runtime.opening import INCIDENTS
 
 PREFIX: Final = "kvnode_"
 OPENMETRICS: Final = "application/openmetrics-text"

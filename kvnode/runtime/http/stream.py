@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from kvnode.runtime.tls_connection import Connection
-from kvnode.runtime.tls_guard import CLIENT, TlsGuard
+from kvnode.runtime.tls.connection import Connection
+from kvnode.runtime.tls.guard import CLIENT, TlsGuard
 
 
 class Stream(Connection):

@@ -14,7 +14,7 @@ from kvnode.log.record import BadRecord
 from kvnode.net.frames import frame
 from kvnode.node.monitoring.info import members
 from kvnode.node.peers import wire
-from kvnode.runtime import addresses
+from kvnode.runtime.peers import addresses
 from kvnode.versions import SUPPORTED
 from tests.support.small_cluster import Host, led_by
 

@@ -10,7 +10,7 @@ import structlog.testing
 from kvnode.config.config import load
 from kvnode.runtime.access_files import POLLS_PER_RETRY, AccessFiles, Exposure, Origin
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.opening import StartError
+from kvnode.runtime.disk.opening import StartError
 from tests.certificates import Authority
 
 

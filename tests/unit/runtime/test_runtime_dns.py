@@ -16,9 +16,9 @@ import pytest
 import uvloop
 
 from kvnode.config.config import Member
-from kvnode.runtime import dialing as names_module
-from kvnode.runtime.dialing import Name, keep_dialing, look_up
-from kvnode.runtime.tls_guard import TlsGuard
+from kvnode.runtime.peers import dialing as names_module
+from kvnode.runtime.peers.dialing import Name, keep_dialing, look_up
+from kvnode.runtime.tls.guard import TlsGuard
 from tests.unit.fake_names import FakeNames, fake_names
 
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -142,7 +142,7 @@ def test_what_was_known_holds_while_the_name_server_does_not_answer(names: FakeN
 def test_a_process_ends_without_its_look_ups() -> None:
     program = """
 import socket, threading, uvloop
-from kvnode.runtime import dialing
+from kvnode.runtime.peers import dialing
 
 def wait_long(*arguments, flags=0, **options):
     if flags:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.log.mark import decode_mark
 from kvnode.node.disk.disk_ops import AppendRecords, Event
-from kvnode.runtime.log_writer import IDLE_S, MARK_S, LogWriter
+from kvnode.runtime.disk.log_writer import IDLE_S, MARK_S, LogWriter
 from tests.crash.log_maker import DIRECTORY, chain, open_memory
 from tests.crash.memory_disk import MemoryDisk
 

@@ -15,9 +15,9 @@ import structlog.testing
 import uvloop
 
 from kvnode.config.config import Config, Member
-from kvnode.runtime.garbage import collect_garbage
+from kvnode.runtime.disk.opening import open_machine
 from kvnode.runtime.loop import Runtime
-from kvnode.runtime.opening import open_machine
+from kvnode.runtime.tuning.garbage import collect_garbage
 
 serve = importlib.import_module("kvnode.runtime.serve")
 

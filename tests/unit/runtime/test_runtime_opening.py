@@ -14,7 +14,7 @@ import structlog.testing
 from kvnode.config.config import load
 from kvnode.log.identity import cluster_id
 from kvnode.log.recovery import open_log
-from kvnode.runtime.opening import NICENESS, _with_stored_cluster_name, run_at_low_priority
+from kvnode.runtime.disk.opening import NICENESS, _with_stored_cluster_name, run_at_low_priority
 
 
 def priority() -> int:

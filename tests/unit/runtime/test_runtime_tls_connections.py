@@ -16,10 +16,11 @@ import uvloop
 from structlog.testing import CapturingLogger
 
 from kvnode.config.config import Config, Member
-from kvnode.runtime import tls_connection, tls_guard
 from kvnode.runtime.connections import ClientConnection, Hub, LinkConnection
-from kvnode.runtime.tls import load_tls, peer_client_context
-from kvnode.runtime.tls_guard import CLIENT, DAY_S, LINES_MAX, REPEAT_S, TlsGuard
+from kvnode.runtime.tls import connection as tls_connection
+from kvnode.runtime.tls import guard as tls_guard
+from kvnode.runtime.tls.contexts import load_tls, peer_client_context
+from kvnode.runtime.tls.guard import CLIENT, DAY_S, LINES_MAX, REPEAT_S, TlsGuard
 from tests.certificates import Authority
 
 pytestmark = pytest.mark.system

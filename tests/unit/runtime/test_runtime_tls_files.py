@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from kvclient import TLS
 from kvnode.access.certificates import Credential, is_trusted, issue, summarize
 from kvnode.config.config import Config
-from kvnode.runtime.tls import TlsError, load_tls
+from kvnode.runtime.tls.contexts import TlsError, load_tls
 from tests.certificates import Authority
 from tests.cluster.harness import ROOT
 

@@ -29,8 +29,8 @@ from kvnode.node.long_turns import Resend
 from kvnode.node.monitoring.incidents import Incidents
 from kvnode.node.node import Node
 from kvnode.node.repair.repair_mode import RepairMode
-from kvnode.runtime import garbage
 from kvnode.runtime.loading import PROGRESS
+from kvnode.runtime.tuning import garbage
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from kvnode.config.members import Address
-from kvnode.runtime.tls import PeerCertificate, Tls
-from kvnode.runtime.tls_errors import explain
-from kvnode.runtime.tls_guard import CLIENT, DIALED, HANDSHAKE_TIMEOUT_S, TlsGuard
-from kvnode.runtime.tls_transport import TlsTransport, ignore
+from kvnode.runtime.tls.contexts import PeerCertificate, Tls
+from kvnode.runtime.tls.errors import explain
+from kvnode.runtime.tls.guard import CLIENT, DIALED, HANDSHAKE_TIMEOUT_S, TlsGuard
+from kvnode.runtime.tls.transport import TlsTransport, ignore
 
 HANDSHAKE_RECORD: Final = b"\x16"
 """The first byte of every TLS connection. No RESP request and no peer handshake begins with it."""

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from kvnode.config.config import Config
 from kvnode.config.members import MEMBER_URI
-from kvnode.runtime.tls_files import KeyPair, TlsError, read_certificates
-from kvnode.runtime.tls_renewals import Holder, Periods, holder_of, periods_of, renewed_until
+from kvnode.runtime.tls.files import KeyPair, TlsError, read_certificates
+from kvnode.runtime.tls.renewals import Holder, Periods, holder_of, periods_of, renewed_until
 
 __all__ = ["PeerCertificate", "Tls", "TlsError", "format_time", "load_tls", "peer_client_context", "uris_of"]
 

@@ -11,8 +11,8 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kvnode.runtime.tls import PeerCertificate, Tls, format_time
-from kvnode.runtime.tls_transport import TlsTransport
+from kvnode.runtime.tls.contexts import PeerCertificate, Tls, format_time
+from kvnode.runtime.tls.transport import TlsTransport
 
 DIALED: Final = 0
 ACCEPTED: Final = 1

@@ -13,10 +13,10 @@ from kvnode.log.files import REAL, read_file, replace_durably
 from kvnode.log.metadata import METADATA_BYTES_MAX
 from kvnode.log.record import BadRecord
 from kvnode.node.peers.wire import CHANNELS
-from kvnode.runtime import addresses
 from kvnode.runtime.connections import Hub
-from kvnode.runtime.dialing import keep_dialing
-from kvnode.runtime.opening import StartError
+from kvnode.runtime.disk.opening import StartError
+from kvnode.runtime.peers import addresses
+from kvnode.runtime.peers.dialing import keep_dialing
 
 POLL_S: Final = 0.2
 """Interval at which the member list is checked for changes."""

@@ -16,7 +16,7 @@ from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
 from kvnode.node.disk.disk_ops import AppendRecords
-from kvnode.runtime.log_writer import Performable
+from kvnode.runtime.disk.log_writer import Performable
 
 GROUP_BYTES: Final = 256 * 1024
 """A group commit takes no more appends once it reaches this size. A node that is catching up has megabytes queued, and

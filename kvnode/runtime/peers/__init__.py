@@ -1,0 +1,1 @@
+"""Finds and dials the other members."""

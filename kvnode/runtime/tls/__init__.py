@@ -1,0 +1,1 @@
+"""TLS for the client, peer and HTTP ports."""
