@@ -12,16 +12,17 @@ from pathlib import Path
 from kvclient import KVError
 from kvclient.requests import command, dbsize
 from kvclient.terminal import echo
-from kvnode.backup.build import summarize, write_backup
-from kvnode.backup.data_dir import read_copy
-from kvnode.backup.download import Members, fetch_backup
-from kvnode.backup.file import BackupWriter, read_backup
+from kvnode.admin.backup.build import summarize, write_backup
+from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.download import Members, fetch_backup
+from kvnode.admin.backup.file import BackupWriter, read_backup
+from kvnode.admin.directory_info import require_data_directory
+from kvnode.admin.records_client import HandshakeRefused, RecordsClient, RecordsError, Refused
 from kvnode.cli.backup_file import describe_backup, path_of, refuse_bad_target, staging_directory
 from kvnode.cli.backup_replacing import publish
 from kvnode.cli.common import Failure, Refusal, warn
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
-from kvnode.cli.surroundings import require_data_directory
 from kvnode.config.config import parse_address, parse_members
 from kvnode.config.members import Address, Member
 from kvnode.log.errors import LogError
@@ -29,7 +30,6 @@ from kvnode.log.files import REAL
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord
-from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, RecordsError, Refused
 
 REQUEST_TIMEOUT_S = 5.0
 NICENESS = 10

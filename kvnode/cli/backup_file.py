@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from kvclient.terminal import echo, joined, styled
-from kvnode.backup.build import Summary, summarize
+from kvnode.admin.backup.build import Summary, summarize
 from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar

@@ -8,8 +8,8 @@ from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
-from kvnode.backup.file import read_backup
-from kvnode.backup.source import Source, identity_of
+from kvnode.admin.backup.file import read_backup
+from kvnode.admin.backup.source import Source, identity_of
 from kvnode.cli.backup_file import refuse_bad_target
 from kvnode.cli.common import Failure, Refusal, warn
 from kvnode.cli.views import count

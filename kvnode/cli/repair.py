@@ -7,10 +7,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from kvclient.terminal import echo
+from kvnode.admin.directory_info import find_holder, require_data_directory
+from kvnode.admin.offline_repair import RecordsUnavailableError, Repair, Source
+from kvnode.admin.records_client import ClientPort, RecordsError
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
 from kvnode.cli.progress import Bar
-from kvnode.cli.surroundings import find_holder, require_data_directory
 from kvnode.cli.views import count
 from kvnode.config.config import PEER_PORT_OFFSET
 from kvnode.config.members import Address
@@ -20,8 +22,6 @@ from kvnode.log.files import REAL
 from kvnode.log.identity import Identity
 from kvnode.log.record import BadRecord
 from kvnode.log.repair.damaged import DamagedLog
-from kvnode.runtime.offline_repair import RecordsUnavailableError, Repair, Source
-from kvnode.runtime.records_client import ClientPort, RecordsError
 
 INFO_S = 2.0
 

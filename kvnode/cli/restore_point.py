@@ -9,8 +9,8 @@ from itertools import takewhile
 from pathlib import Path
 
 from kvclient.terminal import echo
-from kvnode.backup.data_dir import NoStateError
-from kvnode.backup.source import Source
+from kvnode.admin.backup.data_dir import NoStateError
+from kvnode.admin.backup.source import Source
 from kvnode.cli import entries
 from kvnode.cli.common import Refusal
 from kvnode.cli.progress import Bar

@@ -8,17 +8,17 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvclient.terminal import echo
-from kvnode.backup.bootstrap import found_member, require_empty_directory
-from kvnode.backup.build import Summary, write_initial_checkpoint
-from kvnode.backup.data_dir import Copy, NoStateError, read_copy
-from kvnode.backup.file import read_backup
-from kvnode.backup.source import Source, contradicts, identity_of, latest
+from kvnode.admin.backup.bootstrap import found_member, require_empty_directory
+from kvnode.admin.backup.build import Summary, write_initial_checkpoint
+from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy
+from kvnode.admin.backup.file import read_backup
+from kvnode.admin.backup.source import Source, contradicts, identity_of, latest
+from kvnode.admin.directory_info import require_data_directory
 from kvnode.cli.backup_file import path_of, refuse_other_files
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 from kvnode.cli.entries import time_text
 from kvnode.cli.progress import Bar
 from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_at
-from kvnode.cli.surroundings import require_data_directory
 from kvnode.cli.views import count
 from kvnode.config.config import Config
 from kvnode.log.backup_format import refuse_imports

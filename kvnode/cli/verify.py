@@ -84,8 +84,8 @@ def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | No
 
 def verify_directory(data: Path) -> dict[str, Any]:
     """Verify a directory with a progress bar and return the JSON report. Raises Refusal if it cannot be read."""
+    from kvnode.admin.directory_info import require_data_directory
     from kvnode.cli.progress import Bar
-    from kvnode.cli.surroundings import require_data_directory
     from kvnode.cli.verify_report import examine
     from kvnode.log.errors import LogError
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kvclient.terminal import styled
-from kvnode.cli.surroundings import DirectoryInfo, inspect_directory, named
+from kvnode.admin.directory_info import DirectoryInfo, inspect_directory, named
 from kvnode.cli.views import count
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, place_of
 from kvnode.log.damage import FAILURE, WARNING, Damage

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from kvnode.backup import download
+from kvnode.admin.backup import download
 from kvnode.cli import backing_up, main
 from kvnode.cli.connecting import Connector
 from kvnode.config.members import Address

@@ -12,12 +12,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvnode.access import certificates
+from kvnode.admin.records_client import HandshakeRefused, RecordsClient, TlsRefused
 from kvnode.config.members import Address
 from kvnode.log.identity import cluster_id
 from kvnode.net.frames import frame, unpack
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import TLS_REQUIRED
-from kvnode.runtime.records_client import HandshakeRefused, RecordsClient, TlsRefused
 from kvnode.runtime.tls.contexts import peer_client_context
 from tests.certificates import Authority
 from tests.cluster.harness import HANG_S, Cluster, eventually

@@ -11,9 +11,9 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.backup.bootstrap import found_member
-from kvnode.backup.build import Summary, write_initial_checkpoint
-from kvnode.backup.data_dir import read_copy
+from kvnode.admin.backup.bootstrap import found_member
+from kvnode.admin.backup.build import Summary, write_initial_checkpoint
+from kvnode.admin.backup.data_dir import read_copy
 from kvnode.log.errors import LogError
 from kvnode.log.identity import Identity, cluster_id
 from kvnode.log.record import SEQ_MAX

@@ -31,7 +31,7 @@ MANUAL = [ROOT / "README.md", ROOT / "tests" / "README.md", *sorted((ROOT / "doc
 RANKS = {
     "__main__": 8,
     "cli": 7,
-    "backup": 6,
+    "admin": 6,
     "runtime": 5,
     "node": 4,
     "config": 1,

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.backup.bootstrap import found_member
+from kvnode.admin.backup.bootstrap import found_member
 from kvnode.cli import backing_up, restoring
 from kvnode.cli.entries import time_text
 from kvnode.cli.timestamps import parse_moment

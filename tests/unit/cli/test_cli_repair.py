@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from kvnode.admin import offline_repair
 from kvnode.cli import main
 from kvnode.log.record import Record, encode
-from kvnode.runtime import offline_repair
 from tests.unit.cli.damaged_logs import CLUSTER, cut_end, flip, make, open_one, records, segment
 from tests.unit.cli.small_logs import tree
 from tests.unit.runtime.fake_member import FakeMember

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from kvnode.cli import main, surroundings
+from kvnode.admin import directory_info as surroundings
+from kvnode.cli import main
 from kvnode.cli.verify_report import examine
 from kvnode.log.damage import FAILURE
 from kvnode.log.errors import DamageError, LogError

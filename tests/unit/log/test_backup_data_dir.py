@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.backup.data_dir import read_copy
-from kvnode.backup.source import latest
+from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.source import latest
 from kvnode.log.checkpoint import checkpoint_path, write_checkpoint
 from kvnode.log.errors import LogError
 from kvnode.log.identity import cluster_id

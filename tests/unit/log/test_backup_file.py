@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup.build import State, Summary, summarize, write_backup
-from kvnode.backup.data_dir import read_copy
-from kvnode.backup.file import read_backup
+from kvnode.admin.backup.build import State, Summary, summarize, write_backup
+from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.file import read_backup
 from kvnode.log.backup_format import HEAD, is_backup
 from kvnode.log.errors import ForeignLogError, LogError
 from kvnode.log.record import BadRecord, frame

@@ -5,10 +5,10 @@ from functools import cache
 
 import pytest
 
-from kvnode.backup.bootstrap import found_member
-from kvnode.backup.build import write_initial_checkpoint
-from kvnode.backup.data_dir import read_copy
-from kvnode.backup.source import identity_of
+from kvnode.admin.backup.bootstrap import found_member
+from kvnode.admin.backup.build import write_initial_checkpoint
+from kvnode.admin.backup.data_dir import read_copy
+from kvnode.admin.backup.source import identity_of
 from kvnode.log.directory import read_identity
 from kvnode.log.identity import EMPTY_ORIGIN, Identity
 from tests.support.small_cluster import DIRECTORY, Cluster, led_by

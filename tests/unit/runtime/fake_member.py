@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any
 
+from kvnode.admin.records_client import Address
 from kvnode.log.record import Record
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk.disk_ops import DAMAGED, DIFFERS, ENDS
 from kvnode.node.peers import wire
 from kvnode.node.peers.wire import Fetch, Fetched
-from kvnode.runtime.records_client import Address
 
 WAIT_S = 10.0
 

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup import download
-from kvnode.backup.download import Members, fetch_backup
-from kvnode.backup.file import BackupWriter, read_backup
+from kvnode.admin.backup import download
+from kvnode.admin.backup.download import Members, fetch_backup
+from kvnode.admin.backup.file import BackupWriter, read_backup
+from kvnode.admin.records_client import RecordsError, Refused, Unreachable
 from kvnode.config.members import Address
 from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
 from kvnode.log.identity import cluster_id
@@ -18,7 +19,6 @@ from kvnode.log.record import Record, encode
 from kvnode.node.checkpoints.transfer import piece_of
 from kvnode.node.disk.disk_ops import BEHIND, DIFFERS, ENDS
 from kvnode.node.peers.wire import CheckpointPiece, Fetched
-from kvnode.runtime.records_client import RecordsError, Refused, Unreachable
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
 from tests.crash.memory_disk import MemoryDisk
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
+from kvnode.admin import records_client
+from kvnode.admin.records_client import Address, ClientPort, RecordsClient, RecordsError, Refused, Unreachable
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk.disk_ops import ENDS
 from kvnode.node.peers import wire
 from kvnode.node.peers.wire import Fetch, Fetched
-from kvnode.runtime import records_client
-from kvnode.runtime.records_client import Address, ClientPort, RecordsClient, RecordsError, Refused, Unreachable
 from tests.unit.fake_names import fake_names
 
 pytestmark = pytest.mark.system

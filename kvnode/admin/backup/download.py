@@ -16,15 +16,15 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
-from kvnode.backup.file import BackupWriter
-from kvnode.backup.source import Source
+from kvnode.admin.backup.file import BackupWriter
+from kvnode.admin.backup.source import Source
+from kvnode.admin.records_client import RecordsClient, RecordsError, Refused
 from kvnode.config.members import Address
 from kvnode.log.mark import BEGINNING, RecordEnd
 from kvnode.log.record import BadRecord, Record, split, why_not_next
 from kvnode.node.checkpoints.transfer import PIECE_PAUSE_MS
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
-from kvnode.runtime.records_client import RecordsClient, RecordsError, Refused
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from kvnode.backup.source import Source
+from kvnode.admin.backup.source import Source
 from kvnode.log.backup_format import HEAD, HEAD_BYTES_MAX, START, open_backup, trailer
 from kvnode.log.checkpoint import Checkpoint, StoredState, read_checkpoint, write_state
 from kvnode.log.files import Files, file_size

@@ -18,6 +18,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 
+from kvnode.admin.records_client import RecordsClient, RecordsError, Unreachable
 from kvnode.config.members import Address
 from kvnode.log.damage import Hole, entries
 from kvnode.log.errors import DoesNotFit
@@ -27,7 +28,6 @@ from kvnode.log.repair.filler import select_missing_records
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.peers.wire import Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
-from kvnode.runtime.records_client import RecordsClient, RecordsError, Unreachable
 
 PATIENCE_S = 10.0
 """How long to keep reconnecting to a member after its connection is lost."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.backup.source import Source
+from kvnode.admin.backup.source import Source
 from kvnode.log.checkpoint import (
     RECEIVED,
     WHOLE,

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvnode.backup.file import BackupWriter, read_backup
-from kvnode.backup.source import Source
+from kvnode.admin.backup.file import BackupWriter, read_backup
+from kvnode.admin.backup.source import Source
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS
 from kvnode.log.checkpoint import key_entries, write_checkpoint, write_state
 from kvnode.log.errors import LogError

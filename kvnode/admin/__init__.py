@@ -1,0 +1,1 @@
+"""What the operator's tools do and decide. kvnode/cli adds their options, output and exit codes."""
