@@ -15,20 +15,20 @@ import click
 
 from kvclient.streams import standard_streams
 from kvnode import __version__
-from kvnode.cli.backup import backup
-from kvnode.cli.cert import cert
-from kvnode.cli.checkpoint import checkpoint
-from kvnode.cli.cluster import cluster
+from kvnode.cli.cluster.checkpoint import checkpoint
+from kvnode.cli.cluster.cluster import cluster as cluster_command
+from kvnode.cli.cluster.replace_member import replace_member
+from kvnode.cli.cluster.start import start
+from kvnode.cli.cluster.status import status
+from kvnode.cli.cluster.transfer_leader import transfer_leader
 from kvnode.cli.common import Refusal
-from kvnode.cli.init import init
-from kvnode.cli.inspect_log import inspect_log
-from kvnode.cli.replace_member import replace_member
-from kvnode.cli.restore import restore
-from kvnode.cli.start import start
-from kvnode.cli.status import status
-from kvnode.cli.transfer_leader import transfer_leader
-from kvnode.cli.user import user
-from kvnode.cli.verify import repair, verify
+from kvnode.cli.data.backup import backup
+from kvnode.cli.data.restore import restore
+from kvnode.cli.data.verify import repair, verify
+from kvnode.cli.inspect_log.inspect_log import inspect_log as inspect_log_command
+from kvnode.cli.security.cert import cert
+from kvnode.cli.security.init import init
+from kvnode.cli.security.user import user
 from kvnode.config.config import ConfigError
 from kvnode.runtime.installation import build_name
 
@@ -58,6 +58,6 @@ def main() -> None:
     """
 
 
-_CLUSTER_COMMANDS = start, cluster, status, transfer_leader, replace_member, checkpoint
-for command in (*_CLUSTER_COMMANDS, init, cert, user, inspect_log, verify, repair, backup, restore):
+_CLUSTER_COMMANDS = start, cluster_command, status, transfer_leader, replace_member, checkpoint
+for command in (*_CLUSTER_COMMANDS, init, cert, user, inspect_log_command, verify, repair, backup, restore):
     main.add_command(command)

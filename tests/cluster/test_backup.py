@@ -15,8 +15,9 @@ import pytest
 from click.testing import CliRunner
 
 from kvnode.admin.backup import download
-from kvnode.cli import backing_up, main
+from kvnode.cli import main
 from kvnode.cli.connecting import Connector
+from kvnode.cli.data import backing_up
 from kvnode.config.members import Address
 from tests.cluster.conftest import MakeCluster, started
 from tests.cluster.harness import Cluster, eventually

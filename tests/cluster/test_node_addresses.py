@@ -9,7 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from kvclient.cli import main as kvclient_main
-from kvnode.cli import backing_up, main
+from kvnode.cli import main
+from kvnode.cli.data import backing_up
 from tests.cluster.conftest import started
 from tests.cluster.harness import Cluster, free_ports
 

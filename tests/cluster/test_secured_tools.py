@@ -15,9 +15,10 @@ from click.testing import CliRunner
 
 from kvclient.cli import main as kvclient_main
 from kvclient.security_options import SecurityOptions
-from kvnode.cli import backing_up, main
-from kvnode.cli.cluster_access import choose_access
+from kvnode.cli import main
+from kvnode.cli.cluster.cluster_access import choose_access
 from kvnode.cli.common import warn
+from kvnode.cli.data import backing_up
 from tests.certificates import Authority
 from tests.cluster.conftest import started
 from tests.cluster.harness import HANG_S, Cluster, eventually, free_ports, node_environment, program

@@ -10,7 +10,7 @@ import pytest
 import redis
 from click.testing import CliRunner
 
-from kvnode.cli.user import user
+from kvnode.cli.security.user import user
 from tests.certificates import Authority
 from tests.cluster.conftest import ReusedCluster
 from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from kvnode.admin.backup.bootstrap import found_member
-from kvnode.cli import backing_up, restoring
-from kvnode.cli.entries import time_text
+from kvnode.cli.data import backing_up, restoring
+from kvnode.cli.inspect_log.entries import time_text
 from kvnode.cli.timestamps import parse_moment
 from kvnode.log.directory import lock
 from kvnode.log.files import REAL, RealFiles

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli.cluster import Node
+from kvnode.cli.cluster.cluster import Node
 from kvnode.config.config import parse_members
 
 pytestmark = pytest.mark.system

@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.cells import cell_len
 
-from kvnode.cli import entries
-from kvnode.cli.entries import HEADING, cut, escape, quoted, time_text, unescape
+from kvnode.cli.inspect_log import entries
+from kvnode.cli.inspect_log.entries import HEADING, cut, escape, quoted, time_text, unescape
 from kvnode.log.record import Record
 
 TIME = 1_700_000_000_123

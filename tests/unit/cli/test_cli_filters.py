@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.cli.filters import Choice
+from kvnode.cli.inspect_log.filters import Choice
 from kvnode.log.record import encode
 
 TX = ["TX", [["SET", b"a", b"1"], ["DEL", b"b"], ["SET", b"b", b"2"]]]

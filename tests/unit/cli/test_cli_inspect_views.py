@@ -275,7 +275,7 @@ def test_segments_that_change_while_they_are_read_are_counted_again(
             given = list(super().read(progress))
             yield from [*given, Replaced(1)] if Cut.reads == 1 else given
 
-    monkeypatch.setattr("kvnode.cli.views.Reader", Cut)
+    monkeypatch.setattr("kvnode.cli.inspect_log.views.Reader", Cut)
     result = inspect(make(tmp_path / "A"), "--segments")
     assert (result.exit_code, rows(result.stdout)[0]["entries"], Cut.reads) == (0, "5", 2)
     assert result.stdout.count(FIRST) == 1

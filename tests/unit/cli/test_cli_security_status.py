@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.cli.security_status import DAY_S, security_warnings
+from kvnode.cli.cluster.security_status import DAY_S, security_warnings
 
 NOW_S = 1_800_000_000
 OPEN = {"acl_users": 1, "default_user": "open", "anonymous_clients": 2, "members": "A=127.0.0.1:1,B=localhost:2"}

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from kvnode.cli import main
-from kvnode.cli.status import Status, add_lag, find_leader, summary, table
+from kvnode.cli.cluster.status import Status, add_lag, find_leader, summary, table
 from tests.unit.fake_names import fake_names
 
 

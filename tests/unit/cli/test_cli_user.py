@@ -17,8 +17,9 @@ from click.testing import CliRunner
 
 from kvnode.access.rules import FILE_BYTES_MAX, parse_users
 from kvnode.access.users import hash_password
-from kvnode.cli import main, user_file
+from kvnode.cli import main
 from kvnode.cli.common import Failure, warn
+from kvnode.cli.security import user_file
 from kvnode.store.command_table import resolve
 from tests.cluster.harness import node_environment, program
 from tests.unit.cli.terminal import Terminal

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli.key_view import key_line
+from kvnode.cli.inspect_log.key_view import key_line
 from kvnode.log.files import REAL
 from kvnode.node.checkpoints.fold import make_checkpoint
 from tests.unit.cli.key_states import SOON, run, state

@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 
 from kvnode.admin import directory_info as surroundings
 from kvnode.cli import main
-from kvnode.cli.verify_report import examine
+from kvnode.cli.data.verify_report import examine
 from kvnode.log.damage import FAILURE
 from kvnode.log.errors import DamageError, LogError
 from kvnode.log.identity import cluster_id

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from kvnode.cli.entries import joined, plain, quoted
+from kvnode.cli.inspect_log.entries import joined, plain, quoted
 from kvnode.store.effects import Entry
 from kvnode.store.types.stream_value import (
     DELIVERY,

@@ -39,7 +39,7 @@ def verify(data: Path, as_json: bool) -> None:
       2  invalid usage, or DATA is not a readable data directory or backup
     """
     if os.path.isfile(data):  # noqa: PTH113 (Path.is_file raises if a parent directory is unreadable)
-        from kvnode.cli.backup_file import path_of, seems_backup, verify_file
+        from kvnode.cli.data.backup_file import path_of, seems_backup, verify_file
 
         if seems_backup(data):
             sys.exit(verify_file(path_of(str(data)), as_json=as_json))
@@ -70,7 +70,7 @@ def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | No
       2    invalid usage, the node is running, or no member is reachable and grants access
       130  interrupted by Ctrl-C
     """
-    from kvnode.cli.repair import repair_log
+    from kvnode.cli.data.repair import repair_log
 
     addresses = parse_addresses("--node", nodes)
     try:
@@ -85,8 +85,8 @@ def repair(connect: Connect, data: Path, nodes: tuple[str, ...], file: Path | No
 def verify_directory(data: Path) -> dict[str, Any]:
     """Verify a directory with a progress bar and return the JSON report. Raises Refusal if it cannot be read."""
     from kvnode.admin.directory_info import require_data_directory
+    from kvnode.cli.data.verify_report import examine
     from kvnode.cli.progress import Bar
-    from kvnode.cli.verify_report import examine
     from kvnode.log.errors import LogError
 
     try:
@@ -101,7 +101,7 @@ def verify_directory(data: Path) -> dict[str, Any]:
 
 def show(verdict: dict[str, Any], *, as_json: bool = False, only_bad: bool = False) -> NoReturn:
     """Print the report and exit. `only_bad` omits the checks that passed."""
-    from kvnode.cli.verify_report import lines
+    from kvnode.cli.data.verify_report import lines
 
     echo(json.dumps(verdict, indent=2) if as_json else joined(lines(verdict, only_bad=only_bad)))
     sys.exit(1 if verdict["status"] == "FAILURE" else 0)

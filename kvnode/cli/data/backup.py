@@ -58,8 +58,8 @@ def backup(
       2    invalid usage, access was denied, SOURCE cannot provide a backup, or FILE needs --replace
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.cli.backing_up import back_up_cluster, back_up_directory
-    from kvnode.cli.backup_file import path_of
+    from kvnode.cli.data.backing_up import back_up_cluster, back_up_directory
+    from kvnode.cli.data.backup_file import path_of
 
     if len(paths) > 2:
         raise click.UsageError("Too many arguments: expected at most SOURCE and FILE.")

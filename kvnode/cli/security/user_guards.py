@@ -10,9 +10,9 @@ from pathlib import Path
 
 from kvclient.terminal import echo
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
-from kvnode.cli.cert_files import write_files
 from kvnode.cli.common import Failure, Refusal
-from kvnode.cli.user_file import UserFile
+from kvnode.cli.security.cert_files import write_files
+from kvnode.cli.security.user_file import UserFile
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password
 from kvnode.store.command_table import resolve
 

@@ -12,8 +12,8 @@ from kvnode.admin.offline_repair import RecordsUnavailableError, Repair, Source
 from kvnode.admin.records_client import ClientPort, RecordsError
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
+from kvnode.cli.inspect_log.views import count
 from kvnode.cli.progress import Bar
-from kvnode.cli.views import count
 from kvnode.config.config import PEER_PORT_OFFSET
 from kvnode.config.members import Address
 from kvnode.log.directory import LOCK, check_file_types, owners, read_identity, segment_paths

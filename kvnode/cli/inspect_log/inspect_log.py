@@ -32,7 +32,7 @@ def terms(text: str) -> tuple[int, int]:
 
 def key_bytes(text: str) -> bytes:
     """Parse a key that is quoted and escaped as in the output."""
-    from kvnode.cli.entries import unescape
+    from kvnode.cli.inspect_log.entries import unescape
 
     return unescape(text)
 
@@ -149,10 +149,10 @@ def inspect_log(
         raise Refusal(f"--from {from_seq} is greater than --to {to_seq}")
     if from_time is not None and to_time is not None and from_time > to_time:
         raise Refusal("--from-time is later than --to-time")
-    from kvnode.cli.diff_view import show_diff
-    from kvnode.cli.filters import Choice
-    from kvnode.cli.state_view import show_state
-    from kvnode.cli.views import count, show, show_segments
+    from kvnode.cli.inspect_log.diff_view import show_diff
+    from kvnode.cli.inspect_log.filters import Choice
+    from kvnode.cli.inspect_log.state_view import show_state
+    from kvnode.cli.inspect_log.views import count, show, show_segments
     from kvnode.log.errors import LogError
     from kvnode.log.viewing.listing import list_log
     from kvnode.log.viewing.reader import find_last_seq

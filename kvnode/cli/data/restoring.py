@@ -14,12 +14,12 @@ from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.source import Source, contradicts, identity_of, latest
 from kvnode.admin.directory_info import require_data_directory
-from kvnode.cli.backup_file import path_of, refuse_other_files
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
-from kvnode.cli.entries import time_text
+from kvnode.cli.data.backup_file import path_of, refuse_other_files
+from kvnode.cli.data.restore_point import first_left_out, report_restore_point, seq_at
+from kvnode.cli.inspect_log.entries import time_text
+from kvnode.cli.inspect_log.views import count
 from kvnode.cli.progress import Bar
-from kvnode.cli.restore_point import first_left_out, report_restore_point, seq_at
-from kvnode.cli.views import count
 from kvnode.config.config import Config
 from kvnode.log.backup_format import refuse_imports
 from kvnode.log.checkpoint import DIRECTORY as CHECKPOINTS

@@ -15,9 +15,9 @@ from typing import Any
 
 from kvclient.streams import exit_if_output_closed
 from kvclient.terminal import echo, escaped
-from kvnode.cli import entries
-from kvnode.cli.filters import Choice
-from kvnode.cli.key_view import key_line, key_object
+from kvnode.cli.inspect_log import entries
+from kvnode.cli.inspect_log.filters import Choice
+from kvnode.cli.inspect_log.key_view import key_line, key_object
 from kvnode.cli.progress import Bar
 from kvnode.log.checkpoint import checkpoint_path, checkpoint_seqs, find_key, key_entries, log_time, place_of
 from kvnode.log.errors import LogError

@@ -14,9 +14,9 @@ import click
 from kvclient.terminal import echo
 from kvnode.access import certificates
 from kvnode.access.certificates import CertificateError, Credential, Summary, summarize
-from kvnode.cli.cert_files import write_files
-from kvnode.cli.cert_options import CA_CERT, CA_KEY, member_hosts
 from kvnode.cli.common import Refusal, warn
+from kvnode.cli.security.cert_files import write_files
+from kvnode.cli.security.cert_options import CA_CERT, CA_KEY, member_hosts
 from kvnode.config.members import why_invalid_id
 from kvnode.config.parsing import MIB, decode_file
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kvnode.cli.entries import IN_DATABASE, TRANSACTION, database_of, effects_of
+from kvnode.cli.inspect_log.entries import IN_DATABASE, TRANSACTION, database_of, effects_of
 from kvnode.log.record import Record
 from kvnode.store.keyspace import DATABASE_EFFECTS, EFFECTS
 

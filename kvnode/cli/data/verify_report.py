@@ -16,7 +16,7 @@ from typing import Any
 
 from kvclient.terminal import styled
 from kvnode.admin.directory_info import DirectoryInfo, inspect_directory, named
-from kvnode.cli.views import count
+from kvnode.cli.inspect_log.views import count
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, place_of
 from kvnode.log.damage import FAILURE, WARNING, Damage
 from kvnode.log.directory import check_file_types

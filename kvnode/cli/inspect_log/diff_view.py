@@ -8,9 +8,9 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
-from kvnode.cli import entries
+from kvnode.cli.inspect_log import entries
+from kvnode.cli.inspect_log.views import describe, heading, record_object, row, terminal_width, write
 from kvnode.cli.progress import Bar
-from kvnode.cli.views import describe, heading, record_object, row, terminal_width, write
 from kvnode.log.viewing.compare import Comparison, compare
 from kvnode.log.viewing.listing import list_log
 from kvnode.log.viewing.reader import Found

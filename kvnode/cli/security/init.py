@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 
-from kvnode.cli.cert_options import ca_days_option, days_option, path_type
 from kvnode.cli.common import interruptible
+from kvnode.cli.security.cert_options import ca_days_option, days_option, path_type
 
 
 @click.command(short_help="Write the files of a new cluster with TLS and a password.")
@@ -56,7 +56,7 @@ def init(
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
     with interruptible("nothing was written"):
-        from kvnode.cli.init_folders import configure, next_steps, write_folders
+        from kvnode.cli.security.init_folders import configure, next_steps, write_folders
 
         configs = configure(cluster, data, listen, cluster_name, http)
         write_folders(out, configs, hosts, days, ca_days)

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from kvnode.admin.backup.file import read_backup
 from kvnode.admin.backup.source import Source, identity_of
-from kvnode.cli.backup_file import refuse_bad_target
 from kvnode.cli.common import Failure, Refusal, warn
-from kvnode.cli.views import count
+from kvnode.cli.data.backup_file import refuse_bad_target
+from kvnode.cli.inspect_log.views import count
 from kvnode.log.checkpoint import key_entries
 from kvnode.log.errors import LogError
 from kvnode.log.files import REAL

@@ -21,7 +21,7 @@ from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_passwor
 
 if TYPE_CHECKING:
     from kvnode.access.users import User
-    from kvnode.cli.user_file import UserFile
+    from kvnode.cli.security.user_file import UserFile
 
 GENERATED_BYTES = 32
 SHORT_PASSWORD_BYTES = 16
@@ -100,9 +100,9 @@ def add(
       kvnode user add default off
     """
     from kvnode.access.users import DEFAULT
-    from kvnode.cli.user_file import editing
-    from kvnode.cli.user_guards import confirm_if_last_admin
-    from kvnode.cli.user_rules import build_user, parse_name, split_rules
+    from kvnode.cli.security.user_file import editing
+    from kvnode.cli.security.user_guards import confirm_if_last_admin
+    from kvnode.cli.security.user_rules import build_user, parse_name, split_rules
 
     if "-h" in (name, *rules):
         echo(click.get_current_context().get_help())
@@ -163,7 +163,7 @@ def rotate(
     Once every node has the file and every client has the new password, run the command again with --finish. Nodes then
     close the connections that logged in with an old password.
     """
-    from kvnode.cli.user_file import editing
+    from kvnode.cli.security.user_file import editing
 
     if finish and password_file is not None:
         raise Refusal("--finish and --password-file are mutually exclusive")
@@ -190,8 +190,8 @@ def rotate(
 @_file_options
 def remove(name: str, yes: bool, acl_file: str | None, file: Path | None) -> None:
     """Remove a user. Nodes then close its connections."""
-    from kvnode.cli.user_file import editing
-    from kvnode.cli.user_guards import confirm_if_last_admin
+    from kvnode.cli.security.user_file import editing
+    from kvnode.cli.security.user_guards import confirm_if_last_admin
 
     path, node_password_file = _paths(acl_file, file)
     with editing(path) as acl:
@@ -214,7 +214,7 @@ def remove(name: str, yes: bool, acl_file: str | None, file: Path | None) -> Non
 @_file_options
 def list_users(as_json: bool, acl_file: str | None, file: Path | None) -> None:
     """List the users and their rules, without password hashes."""
-    from kvnode.cli.user_file import UserFile
+    from kvnode.cli.security.user_file import UserFile
 
     path, node_password_file = _paths(acl_file, file)
     acl = UserFile(path)
@@ -284,7 +284,7 @@ def _with_password(old: User, password: bytes) -> User:
 
 def _save(acl: UserFile, new: User, generated: bytes, save_password: str | None) -> None:
     from kvnode.access.rules import describe
-    from kvnode.cli.user_guards import PasswordFile
+    from kvnode.cli.security.user_guards import PasswordFile
 
     if save_password is not None and not generated:
         raise Refusal("this command generates no password, so --save-password has nothing to save")

@@ -18,10 +18,10 @@ from kvnode.admin.backup.download import Members, fetch_backup
 from kvnode.admin.backup.file import BackupWriter, read_backup
 from kvnode.admin.directory_info import require_data_directory
 from kvnode.admin.records_client import HandshakeRefused, RecordsClient, RecordsError, Refused
-from kvnode.cli.backup_file import describe_backup, path_of, refuse_bad_target, staging_directory
-from kvnode.cli.backup_replacing import publish
 from kvnode.cli.common import Failure, Refusal, warn
 from kvnode.cli.connecting import Connector, Denied, NoAnswer
+from kvnode.cli.data.backup_file import describe_backup, path_of, refuse_bad_target, staging_directory
+from kvnode.cli.data.backup_replacing import publish
 from kvnode.cli.progress import Bar
 from kvnode.config.config import parse_address, parse_members
 from kvnode.config.members import Address, Member

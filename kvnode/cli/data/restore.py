@@ -53,7 +53,7 @@ def restore(
       2    invalid usage, an unusable source, or DIR is not empty
       130  interrupted by Ctrl-C (143: by SIGTERM)
     """
-    from kvnode.cli.restoring import refuse_import_files, restore_member
+    from kvnode.cli.data.restoring import refuse_import_files, restore_member
     from kvnode.cli.timestamps import parse_moment
     from kvnode.log.record import SEQ_MAX
 

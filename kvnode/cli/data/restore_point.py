@@ -11,8 +11,8 @@ from pathlib import Path
 from kvclient.terminal import echo
 from kvnode.admin.backup.data_dir import NoStateError
 from kvnode.admin.backup.source import Source
-from kvnode.cli import entries
 from kvnode.cli.common import Refusal
+from kvnode.cli.inspect_log import entries
 from kvnode.cli.progress import Bar
 from kvnode.log.checkpoint import RECEIVED, WHOLE, checkpoint_path, checkpoint_seqs, log_time
 from kvnode.log.directory import segment_paths

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 
-from kvnode.cli.cert_options import ca_days_option, days_option, path_type
 from kvnode.cli.common import Refusal, interruptible
+from kvnode.cli.security.cert_options import ca_days_option, days_option, path_type
 
 _ca_option = click.option(
     "--ca",
@@ -47,7 +47,7 @@ def ca(folder: Path, days: int) -> None:
       3. Replace every CA file with the new ca.crt.
     """
     with interruptible("nothing was written"):
-        from kvnode.cli.cert_actions import write_ca
+        from kvnode.cli.security.cert_actions import write_ca
 
         write_ca(folder, days)
 
@@ -84,7 +84,7 @@ def issue(
     if member is None and hosts:
         raise Refusal("--host applies only to --member")
     with interruptible("nothing was written"):
-        from kvnode.cli.cert_actions import write_certificate
+        from kvnode.cli.security.cert_actions import write_certificate
 
         write_certificate(ca, out, member=member, hosts=hosts, client=client, replace=replace, days=days)
 
@@ -100,7 +100,7 @@ def renew(ca: Path, files: tuple[Path, ...], days: int) -> None:
     use `kvnode cert issue --replace`. FILE may be expired or from another CA, so renew only files that you trust.
     """
     with interruptible("nothing was written"):
-        from kvnode.cli.cert_actions import renew_files
+        from kvnode.cli.security.cert_actions import renew_files
 
         renew_files(ca, files, days)
 
@@ -109,6 +109,6 @@ def renew(ca: Path, files: tuple[Path, ...], days: int) -> None:
 @click.argument("files", metavar="FILE...", nargs=-1, required=True, type=path_type)
 def show(files: tuple[Path, ...]) -> None:
     """Show the role, hosts, issuer and validity of each certificate in each FILE."""
-    from kvnode.cli.cert_actions import show_files
+    from kvnode.cli.security.cert_actions import show_files
 
     show_files(files)

@@ -13,9 +13,9 @@ from typing import Any
 from kvclient.terminal import echo, joined, styled
 from kvnode.admin.backup.build import Summary, summarize
 from kvnode.cli.common import Failure, Refusal
-from kvnode.cli.entries import time_text
+from kvnode.cli.inspect_log.entries import time_text
+from kvnode.cli.inspect_log.views import count
 from kvnode.cli.progress import Bar
-from kvnode.cli.views import count
 from kvnode.config.parsing import clean
 from kvnode.log.backup_format import is_backup
 from kvnode.log.directory import LOCK, lock

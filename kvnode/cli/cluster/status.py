@@ -20,10 +20,10 @@ import click
 from kvclient.nodes import NODES_VARIABLE
 from kvclient.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
 from kvclient.terminal import echo, joined, styled
+from kvnode.cli.cluster.security_status import compare_users, security_warnings, without_own_connection
 from kvnode.cli.common import Refusal, cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
-from kvnode.cli.security_status import compare_users, security_warnings, without_own_connection
 from kvnode.config.config import ConfigError, load_members, parse_members
 
 COLUMNS = ("term", "last_seq", "durable_seq", "commit_seq", "applied_seq")

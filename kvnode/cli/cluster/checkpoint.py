@@ -12,9 +12,9 @@ from kvclient import KVError
 from kvclient.requests import command
 from kvclient.status import size
 from kvclient.terminal import echo
+from kvnode.cli.cluster.status import ask_members, members_option, refuse_if_denied
 from kvnode.cli.common import INTERRUPTED, Failure, cluster_option, config_option
 from kvnode.cli.connecting import Connect, Connector, NoAnswer, connection_options
-from kvnode.cli.status import ask_members, members_option, refuse_if_denied
 
 REQUEST_TIMEOUT_S = 5.0
 POLL_S = 0.2

@@ -1,0 +1,1 @@
+"""The commands that start nodes and manage a running cluster."""

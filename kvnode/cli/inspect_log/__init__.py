@@ -1,0 +1,1 @@
+"""The command `inspect-log`, with its filters and views."""
