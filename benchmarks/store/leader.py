@@ -41,7 +41,7 @@ class Leader:
 
     def __init__(self) -> None:
         self.keyspace = KeySpace()
-        self.keyspace.raise_level(versions.SUPPORTED)
+        self.keyspace.raise_version(versions.SUPPORTED)
         self.keyspace.now_ms = NOW_MS
         self.store = running.evaluation_of(self.keyspace)
         self.store.scripts = Scripts(10_000, 256 * MIB, time.process_time)

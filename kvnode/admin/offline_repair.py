@@ -108,7 +108,7 @@ class Repair:
 
     def _close(self, hole: Hole) -> None:
         if hole.first_seq > hole.last_seq:
-            self._log.heal([], is_first=True)  # No entries are missing: only stray bytes or a header are corrupt.
+            self._log.repair([], is_first=True)  # No entries are missing: only stray bytes or a header are corrupt.
             return
         answers: dict[Address, str] = {}
         # The first source may supply uncommitted records from a diverged log. If the gap cannot be completed, start
@@ -131,7 +131,7 @@ class Repair:
                 if not answer.records:
                     raise RecordsError(_WHY.get(answer.why, f"unexpected reply {answer.why!r:.40}"))
                 records, end = select_missing_records(hole, at, answer.records)
-                self._log.heal(records, is_first=at == hole.before)
+                self._log.repair(records, is_first=at == hole.before)
             except (RecordsError, DoesNotFit) as error:
                 answers[source.address] = str(error)
                 queue.rotate(-1)

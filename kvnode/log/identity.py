@@ -36,7 +36,7 @@ class Identity:
     - `may_vote`: whether the node is a voter (node/cluster/voter_admission.py).
     - `set_aside`: one sentence that explains why the node was demoted to a non-voter, or "" if it was not.
     - `origin`: the state that the cluster started from (node/peers/compatibility.py), or "" if none is recorded.
-    - `cluster_identity`: the cluster's random identity (node/peers/compatibility.py), or "" if the node has not learned one.
+    - `cluster_identity`: the cluster's random identity (node/peers/compatibility.py), or "" if it is not known yet.
     """
 
     cluster_id: str

@@ -9,10 +9,10 @@ call returns, its effect is durable: it survives a killed process or a power los
 - `seal` starts a new segment. It truncates the unused zeros and fsyncs the old segment, fsyncs the marker, creates the
   new segment under a temporary name, fsyncs it, renames it, and fsyncs the directory.
 - `compact` deletes the oldest segments (stored.py).
-- `cut` copies the records to be removed, lowers and fsyncs the marker, and then truncates the log (discard.py).
+- `truncate` copies the records to be removed, lowers and fsyncs the marker, and then truncates the log (discard.py).
 - `save_hard_state` and `save_identity` write a temporary file, fsync it, rename it, and fsync the directory.
-- `set_aside` demotes the node to a non-voter with `save_identity`, and then truncates the log.
-- `heal` rewrites each affected segment (repair/draft.py).
+- `truncate_diverged` demotes the node to a non-voter with `save_identity`, and then truncates the log.
+- `repair` rewrites each affected segment (repair/draft.py).
 
 If the disk is full, the call rolls back its partial work and raises NoSpaceError. The caller may then retry it or make
 any other call. Every other failed write and every failed fsync is fatal: that call and all later ones raise DiskError.
@@ -159,7 +159,7 @@ class WriteAheadLog(StoredLog):
         self.counters.records += len(records)
         self.counters.bytes_written += len(data)
 
-    def cut(self, after_seq: int, reason: str = "replaced by records of a later term") -> Cut | None:
+    def truncate(self, after_seq: int, reason: str = "replaced by records of a later term") -> Cut | None:
         """Durably truncate the log after `after_seq`, which must be the last seq of a record or the base.
 
         Returns None if there is nothing to remove.
@@ -188,7 +188,7 @@ class WriteAheadLog(StoredLog):
             self._trim(offset)
         return Cut(kept.path, offset, size + moved_size, after_seq + 1, reason, (*copies, *moved))
 
-    def set_aside(self, after_seq: int, reason: str) -> Cut | None:
+    def truncate_diverged(self, after_seq: int, reason: str) -> Cut | None:
         """Durably demote the node to a non-voter, then delete the checkpoints and truncate the log after `after_seq`.
 
         `reason` is one sentence. If a reason is already stored, that one is kept. If the truncation raises
@@ -201,7 +201,7 @@ class WriteAheadLog(StoredLog):
                 if seq > after_seq:
                     self.files.unlink(checkpoint_path(self.directory, seq))
                     self.files.fsync_dir(self.directory / CHECKPOINTS)
-        return self.cut(after_seq, reason) if after_seq >= self.base.seq else self._discard_whole_log(reason)
+        return self.truncate(after_seq, reason) if after_seq >= self.base.seq else self._discard_whole_log(reason)
 
     def _discard_whole_log(self, reason: str) -> Cut:
         """Discard the whole log, because it diverged before its first record.
@@ -239,7 +239,7 @@ class WriteAheadLog(StoredLog):
             self._apply_retention(verified, retain_bytes, bytes_to_free, given_seq)
         return self.base
 
-    def heal(self, before: RecordEnd, to_seq: int, data: bytes) -> None:
+    def repair(self, before: RecordEnd, to_seq: int, data: bytes) -> None:
         """Rewrite the records (before.seq, to_seq] with `data`, which the caller has verified against known checksums.
 
         If `to_seq` equals `before.seq` and `data` is empty, rewrite the header of the segment that starts there. Raises

@@ -24,7 +24,7 @@ from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.cluster.cluster_version import ClusterVersion
 from kvnode.node.cluster.voter_admission import VoterAdmission
 from kvnode.node.disk.disk_health import DiskHealth
-from kvnode.node.disk.disk_ops import Event, GrantRightToVote, Outputs
+from kvnode.node.disk.disk_ops import Event, Outputs, SaveVoter
 from kvnode.node.disk.storage import Storage
 from kvnode.node.forwarding import messages as forwarding
 from kvnode.node.long_turns import LongTurns, Resend
@@ -54,7 +54,7 @@ SWEEP_INTERVAL_MS: Final = 50.0
 
 
 class Node:
-    """Builds the components of a node and routes events to them. `present` is the current turn, which they share."""
+    """Builds the components of a node and routes events to them. They share `current_turn`."""
 
     channels = wire.CHANNELS
 
@@ -79,7 +79,7 @@ class Node:
         `clock` returns this thread's CPU time in seconds, for statistics and scripts. `stopwatch` returns real time in
         seconds. It is cheaper to read, and decides when long-running work yields."""
         self.config = config
-        self.present = turn = Turn(now_ms, wall_ms, stopwatch)
+        self.current_turn = turn = Turn(now_ms, wall_ms, stopwatch)
         applier.evaluation.stopwatch = stopwatch
         self.applier = applier
         base = recovered.base.seq, recovered.base.term, recovered.base.checksum
@@ -109,7 +109,7 @@ class Node:
         clocks = Clocks(turn)
         origin, identity = recovered.identity.origin, recovered.identity.cluster_identity
         self.compatibility = compatibility = Compatibility(
-            turn, config.id, origin, identity, lambda: applier.keyspace.level
+            turn, config.id, origin, identity, lambda: applier.keyspace.version
         )
         self.peers = Peers(
             config, cluster_id, compatibility, turn, raft, self.tail, clocks, self._on_message, self._on_link_lost
@@ -121,9 +121,9 @@ class Node:
         )
         self.storage = Storage(turn, raft, self.tail, applier, self.catch_up, self.time, self.disk)
         self.admission = VoterAdmission(turn, self.peers, recovered.identity, admission_nonce, config.gone_ids)
-        self.scrubbing = Scrubber(config, turn, self.peers, self.tail, first_fetch)
-        self.receiving = CheckpointReceiver(turn, self.peers.links, raft.peers, first_part)
-        self.records = RecordServer(turn, self.peers, self.scrubbing, self.receiving)
+        self.scrubber = Scrubber(config, turn, self.peers, self.tail, first_fetch)
+        self.checkpoint_receiver = CheckpointReceiver(turn, self.peers.links, raft.peers, first_part)
+        self.records = RecordServer(turn, self.peers, self.scrubber, self.checkpoint_receiver)
         self.checkpoints = Checkpoints(config, turn, self.peers, self.records, applier, self.disk, recovered)
         self.divergence_detector = DivergenceDetector(turn, self.peers, self._set_aside, first_comparison)
         self.status = NodeStatus(
@@ -132,26 +132,31 @@ class Node:
             self.clients,
             self.peers,
             self.admission,
-            self.scrubbing,
+            self.scrubber,
             self.divergence_detector,
             self.checkpoints,
             self.catch_up,
-            self.receiving,
+            self.checkpoint_receiver,
             self.time,
             log_counters,
         )
         self.reporter = Reporter(self.peers, self.status)
-        self.late_applier = DeferredApplier(turn, raft, applier)
+        self.deferred_applier = DeferredApplier(turn, raft, applier)
         self.cluster_version = ClusterVersion(
             config, turn, self.peers, applier, f"{admission_nonce:016x}{first_comparison:016x}"
         )
         self.services = services = Services(
-            self.sessions, self.peers, self.time, self.status, self.late_applier, first_request
+            self.sessions, self.peers, self.time, self.status, self.deferred_applier, first_request
         )
         self.batches, self.reads, self.leader_service = services.batches, services.reads, services.leader
-        self.restart = Restart(self.sessions, self.receiving, services.scheduler, self._stop_serving)
+        self.restart = Restart(self.sessions, self.checkpoint_receiver, services.scheduler, self._stop_serving)
 
-        healing = self.scrubbing.sweep, self.divergence_detector.sweep, self.receiving.tick, self.checkpoints.sweep
+        healing = (
+            self.scrubber.sweep,
+            self.divergence_detector.sweep,
+            self.checkpoint_receiver.tick,
+            self.checkpoints.sweep,
+        )
         linked = self.peers.sweep, self.clients.sweep
         self._sweeps = self.long_turns.sweep, self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
         self._intake = self.clients.intake
@@ -171,20 +176,20 @@ class Node:
             "on_link_bytes": links.on_bytes,
             "on_link_closed": links.on_closed,
             "on_appended": self.storage.on_appended,
-            "on_cut": self.storage.on_cut,
+            "on_truncated": self.storage.on_truncated,
             "on_hard_state_saved": raft.hard_state_saved,
             "on_origin_saved": lambda: None,
-            "on_right_granted": self.admission.on_saved,
+            "on_voter_saved": self.admission.on_saved,
             "on_disk_full": self._on_disk_full,
             "on_disk_room": self.disk.on_room,
-            **self.scrubbing.handlers(),
+            **self.scrubber.handlers(),
             "on_fetched": self.records.on_fetched,
             "on_checkpoint_read": self.records.on_checkpoint_read,
-            "on_part_found": self.receiving.on_part_found,
-            "on_piece_saved": self.receiving.on_piece_saved,
+            "on_part_found": self.checkpoint_receiver.on_part_found,
+            "on_piece_saved": self.checkpoint_receiver.on_piece_saved,
             "on_received": self.restart.on_received,
             **self.checkpoints.handlers(),
-            "on_set_aside": self.restart.on_set_aside,
+            "on_diverged_log_truncated": self.restart.on_diverged_log_truncated,
             "on_status_wanted": self.reporter.ask,
             "on_shutdown": services.transfer.shut_down,
         }
@@ -209,7 +214,7 @@ class Node:
 
     def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
         """Process the events in order. The caller must perform all outputs. Any exception is fatal to the node."""
-        turn = self.present
+        turn = self.current_turn
         turn.begin(now_ms, wall_ms)
         self.applier.budget = applying.ENTRIES_PER_TURN
         self._intake.short_left = intake.WORK_PER_TURN
@@ -219,7 +224,7 @@ class Node:
             self.sessions.begin_turn()
         for event in events:
             handler, arguments = event
-            if self.restart.is_over and handler != "on_set_aside":
+            if self.restart.is_over and handler != "on_diverged_log_truncated":
                 continue
             if handler == "on_client_bytes":  # The most common event. A direct call is 3 times as fast.
                 self.clients.on_bytes(arguments[0], arguments[1])
@@ -238,17 +243,17 @@ class Node:
         return outputs
 
     def _deadline_ms(self) -> float:
-        soon_ms = min(self.batches.deadline_ms(), self.late_applier.deadline_ms())
+        soon_ms = min(self.batches.deadline_ms(), self.deferred_applier.deadline_ms())
         waiters = self.services.waiters
         due_ms = min(self._sweep_due_ms, waiters.deadline_ms()) if waiters.count else self._sweep_due_ms
         sweep_ms = max(due_ms, self.long_turns.cooldown_until_ms)
         return min(soon_ms, self.raft.deadline_ms(), self.admission.deadline_ms(), sweep_ms)
 
     def _do_what_is_due(self) -> None:
-        self.raft.tick(self.present.now_ms)
+        self.raft.tick(self.current_turn.now_ms)
         if not self.admission.is_done:
             self.admission.tick()
-        if self.present.now_ms >= max(self._sweep_due_ms, self.long_turns.cooldown_until_ms):
+        if self.current_turn.now_ms >= max(self._sweep_due_ms, self.long_turns.cooldown_until_ms):
             self._sweep()
         if self._intake.waiting:
             self._intake.run()
@@ -271,7 +276,7 @@ class Node:
         self.reads.run_long()
         has_work = self.applier.evaluation.is_rolling_back or (runs_commands and self.sessions.want_turn)
         if has_work or (self._intake.waiting and self._intake.wants_turn):
-            self.present.outputs.wants_turn = True
+            self.current_turn.outputs.wants_turn = True
         self.services.scheduler.send_outcomes()
 
     def _handle_leader_change(self) -> None:
@@ -282,7 +287,7 @@ class Node:
         if self._led_term:
             self.leader_service.lose_leadership()
             self._led_term = 0
-            self.sessions.lost_leadership_ms = self.present.now_ms
+            self.sessions.lost_leadership_ms = self.current_turn.now_ms
         self.services.void_reads()
         self.admission.void()
         self.services.on_leader_change()
@@ -302,12 +307,12 @@ class Node:
         """Dispatch Raft's output. Return whether it confirmed or canceled reads, which may unblock more work."""
         if self.raft.output.is_empty and not self.admission.should_persist:
             return False
-        output, present = self.raft.take_output(), self.present
+        output, turn = self.raft.take_output(), self.current_turn
         if output.disk:
             self.storage.write(output.disk)
         if self.admission.should_persist:
             self.admission.should_persist = False
-            present.outputs.disk.append(GrantRightToVote())
+            turn.outputs.disk.append(SaveVoter())
         for peer, message in output.messages:
             self.peers.send(peer, message)
         for ticket, seq in output.reads_ready:
@@ -322,13 +327,13 @@ class Node:
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:
-            present.log_event("error", "a member reports damaged records: reading them again", {"after_seq": after_seq})
-            self.scrubbing.suspect(after_seq)
+            turn.log_event("error", "a member reports damaged records: reading them again", {"after_seq": after_seq})
+            self.scrubber.suspect(after_seq)
         for peer in output.behind:
             self.checkpoints.tell_behind(peer)
         for peer, seq in output.differences:
             self.divergence_detector.on_difference(peer, seq)
-        present.outputs.log_events += output.log_events
+        turn.outputs.log_events += output.log_events
         return bool(output.reads_ready or output.reads_void)
 
     def _apply(self) -> None:
@@ -338,7 +343,7 @@ class Node:
             self._notified_commit_seq = commit_seq
             self.batches.on_commit()
         if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
-            self.late_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
+            self.deferred_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
         if self._logged_identity is not self.applier.keyspace.identity:
             self._logged_identity = self.applier.keyspace.identity
             self.admission.adopt_identity(self._logged_identity)
@@ -346,7 +351,7 @@ class Node:
             self.services.sender.settle()
         self.leader_service.maybe_resume()
         if self.applier.keyspace.free_some():
-            self.present.outputs.wants_turn = True
+            self.current_turn.outputs.wants_turn = True
         if self.services.waits.pending:
             self.services.waits.check()
         self.reads.on_applied(self.applier.applied_seq)
@@ -359,7 +364,7 @@ class Node:
 
     def _sweep(self) -> None:
         """Check timeouts, run background tasks and retry blocked sessions."""
-        self._sweep_due_ms = self.present.now_ms + SWEEP_INTERVAL_MS
+        self._sweep_due_ms = self.current_turn.now_ms + SWEEP_INTERVAL_MS
         self._check_disk()
         for sweep in self._sweeps:
             sweep()
@@ -373,7 +378,7 @@ class Node:
         progress = (self.clients.commands_received, self.applier.applied_seq)
         is_idle, self._progress_at_sweep = progress == self._progress_at_sweep, progress
         if is_idle and self.applier.keyspace.merge_some():
-            self.present.outputs.wants_turn = True
+            self.current_turn.outputs.wants_turn = True
 
     def _check_disk(self) -> None:
         if self.disk.check():
@@ -404,7 +409,7 @@ class Node:
         if isinstance(message, m.Append) and (message.catch_up_to or message.commit_seq > message.last_seq):
             self.catch_up.expect(peer, message.catch_up_to)
             self.catch_up.note_lag(message.term, message.commit_seq)
-        self.raft.step(peer, message, self.present.now_ms)  # type: ignore[arg-type]
+        self.raft.step(peer, message, self.current_turn.now_ms)  # type: ignore[arg-type]
         if self.raft.output.disk:
             self._take_raft_output()
 

@@ -26,14 +26,18 @@ class Restart:
     """Stops the node so that its log can be reopened. Once `is_over` is set, only disk work remains."""
 
     def __init__(
-        self, sessions: Sessions, receiving: CheckpointReceiver, scheduler: Scheduler, follow: Callable[[], object]
+        self,
+        sessions: Sessions,
+        checkpoint_receiver: CheckpointReceiver,
+        scheduler: Scheduler,
+        follow: Callable[[], object],
     ) -> None:
         """`follow` makes the node process its loss of leadership, and disconnect its waiters and subscribers."""
         self.is_over = False
         self._turn = sessions.turn
         self._raft = sessions.raft
         self._sessions = sessions
-        self._receiving = receiving
+        self._checkpoint_receiver = checkpoint_receiver
         self._scheduler = scheduler
         self._follow = follow
 
@@ -45,7 +49,7 @@ class Restart:
         self._leave(SET_ASIDE)
         self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 
-    def on_set_aside(self, after_seq: int) -> None:
+    def on_diverged_log_truncated(self, after_seq: int) -> None:
         self._turn.log_event("warning", "records cut, kept in discarded/", {"after_seq": after_seq})
         self._turn.outputs.restart = True
 
@@ -56,12 +60,12 @@ class Restart:
         leader's log or checkpoint, and otherwise the logs have diverged."""
         raft = self._raft
         if peer == raft.leader and behind.term == raft.term and raft.commit_seq < behind.seq:
-            self._receiving.begin(behind.seq, "the logs of others begin later")
+            self._checkpoint_receiver.begin(behind.seq, "the logs of others begin later")
 
     def on_received(self, seq: int) -> None:
         """Restart the node. Startup installs the received checkpoint."""
         self._turn.incidents.checkpoints_received += 1
-        self._receiving.log_completion(seq)
+        self._checkpoint_receiver.log_completion(seq)
         self._leave(INSTALLS)
         self._turn.outputs.restart = True
 

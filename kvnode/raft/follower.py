@@ -111,7 +111,7 @@ class Follower:
                     self._send_position(sender, raft.commit_seq, append.term)
                     return
                 raft.log_event("warning", "conflicting suffix cut", from_seq=record.first_seq, to_seq=index.last_seq)
-                raft.cut(record.first_seq - 1)
+                raft.truncate(record.first_seq - 1)
             raft.append(record)
         self.matched_seq = max(self.matched_seq, append.last_seq)
         self._has_rejected = False

@@ -242,7 +242,7 @@ class State:
         self.index.append(record)
         self.output.disk.append(record)
 
-    def cut(self, after_seq: int) -> None:
+    def truncate(self, after_seq: int) -> None:
         """Truncate the log after `after_seq`.
 
         Safety: Committed entries are never truncated, because clients may already have seen their effects."""

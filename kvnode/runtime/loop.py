@@ -233,7 +233,7 @@ class Runtime:
             self._writer.put(op)
         for read in outputs.reads:
             self._reader.put(read)
-        for fold in outputs.folds:
+        for fold in outputs.checkpoint_jobs:
             self._checkpoint_worker.put(fold)
         if outputs.client_idle_closes:
             outputs.client_closes += self._cork(outputs.client_idle_closes)

@@ -89,7 +89,7 @@ class Evaluation(View):
 
     def require_version(self, version: int) -> None:
         """Raise NotYet while a member may not support a cluster version. Call this before a command's first effect."""
-        if self.keyspace.level < version and (reason := self.why_not_version(version)):
+        if self.keyspace.version < version and (reason := self.why_not_version(version)):
             raise NotYet(f"CLUSTERDOWN {reason}; the command was not applied")
 
     def do(self, *effect: Any) -> None:
@@ -99,12 +99,12 @@ class Evaluation(View):
         """Apply an effect, add it to the open batch and return its result.
 
         Safety: an effect of cluster version 2 or later is refused until the log has that version."""
-        if self.keyspace.level < versions.SUPPORTED and EFFECTS[effect[0]].level > versions.HASHES_AND_EXPIRY:
-            self.require_version(EFFECTS[effect[0]].level)
+        if self.keyspace.version < versions.SUPPORTED and EFFECTS[effect[0]].version > versions.HASHES_AND_EXPIRY:
+            self.require_version(EFFECTS[effect[0]].version)
         entry, size = effect, EFFECT_BYTES
         if self.keyspace.number and effect[0] in DATABASE_EFFECTS:
             self.require_version(versions.DATABASES)
-            self.keyspace.raise_level(versions.DATABASES)
+            self.keyspace.raise_version(versions.DATABASES)
             entry, size = ("IN", self.keyspace.number, effect), EFFECT_BYTES + IN_BYTES
         self.journal.begin()
         result = self.keyspace.take(effect)
@@ -129,7 +129,7 @@ class Evaluation(View):
         self.effects.append(("SET", key, value))
         self.bytes += EFFECT_BYTES + len(key) + len(value)
         if expires_ms:
-            self.keyspace.raise_level(versions.HASHES_AND_EXPIRY)
+            self.keyspace.raise_version(versions.HASHES_AND_EXPIRY)
             self.effects.append(("EXPIREAT", key, expires_ms))
             self.bytes += EFFECT_BYTES + len(key)
 

@@ -19,18 +19,18 @@ from kvnode.store.types.registry import TYPES
 
 
 class KeySpace(Contents):
-    """`level` is the cluster version. `identity` is the cluster identity, or "" if none has been logged."""
+    """`version` is the cluster version. `identity` is the cluster identity, or "" if none has been logged."""
 
     def __init__(self, limits: Limits = DEFAULT_LIMITS) -> None:
         super().__init__(limits)
-        self.level = 0
+        self.version = 0
         self.identity = ""
         self.on_script_flush: Callable[[], None] = lambda: None
 
-    def raise_level(self, level: int) -> None:
+    def raise_version(self, version: int) -> None:
         """Safety: the cluster version never decreases."""
-        if level > self.level:
-            self.level = level
+        if version > self.version:
+            self.version = version
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply entries in order.
@@ -56,7 +56,7 @@ class KeySpace(Contents):
         effect = EFFECTS.get(entry[0])
         if effect is None:
             raise InvariantError(f"cannot apply entry: {entry!r:.200}")
-        self.raise_level(effect.level)
+        self.raise_version(effect.version)
         return effect.apply(self, entry)
 
 
@@ -122,11 +122,11 @@ def _message(keyspace: KeySpace, entry: Entry) -> None:
     _, _channel, _payload = entry
 
 
-def _level(keyspace: KeySpace, entry: Entry) -> None:
-    _, level = entry
-    if level > versions.SUPPORTED:
-        raise InvariantError(f"the data needs cluster version {level}, which only a newer kvnode release supports")
-    keyspace.raise_level(level)
+def _version(keyspace: KeySpace, entry: Entry) -> None:
+    _, version = entry
+    if version > versions.SUPPORTED:
+        raise InvariantError(f"the data needs cluster version {version}, which only a newer kvnode release supports")
+    keyspace.raise_version(version)
 
 
 def _identity(keyspace: KeySpace, entry: Entry) -> None:
@@ -148,32 +148,32 @@ def _script_flush(keyspace: KeySpace, entry: Entry) -> None:
 
 KEY_EFFECTS: Final[dict[str, Effect]] = {
     **{verb: effect for type_ in TYPES.values() for verb, effect in type_.effects.items()},
-    "EXPIREAT": Effect(_expireat, "key deadline_ms:int", level=versions.HASHES_AND_EXPIRY),
-    "PERSIST": Effect(_persist, "key", level=versions.HASHES_AND_EXPIRY),
+    "EXPIREAT": Effect(_expireat, "key deadline_ms:int", version=versions.HASHES_AND_EXPIRY),
+    "PERSIST": Effect(_persist, "key", version=versions.HASHES_AND_EXPIRY),
     "DEL": Effect(_del, "key"),
 }
 """Safety: each of these changes one key and depends only on that key, so checkpoints can fold keys separately."""
 DATABASE_EFFECTS: Final[dict[str, Effect]] = {
     **KEY_EFFECTS,
-    "RENAME": Effect(_rename, "key target", level=versions.RENAME_EFFECT),
-    "FLUSHDB": Effect(_flushdb, level=versions.DATABASES),
+    "RENAME": Effect(_rename, "key target", version=versions.RENAME_EFFECT),
+    "FLUSHDB": Effect(_flushdb, version=versions.DATABASES),
 }
 """These act on database 0, unless they are wrapped as ("IN", number, effect). No other entry is ever wrapped."""
 MARKERS: Final[dict[str, Effect]] = {
     "NOOP": Effect(_nothing),
-    "CHECKPOINT": Effect(_nothing, level=versions.CHECKPOINTS),
-    "LEVEL": Effect(_level, "level:int", level=1),
-    "VERSION": Effect(_level, "version:int"),
-    "IDENTITY": Effect(_identity, "identity", level=versions.IDENTITIES),
+    "CHECKPOINT": Effect(_nothing, version=versions.CHECKPOINTS),
+    "LEVEL": Effect(_version, "level:int", version=1),
+    "VERSION": Effect(_version, "version:int"),
+    "IDENTITY": Effect(_identity, "identity", version=versions.IDENTITIES),
 }
 """These change no key and are never part of a TX."""
 SCRIPT_EFFECTS: Final[dict[str, Effect]] = {
-    "SCRIPTLOAD": Effect(_script_load, "source", level=versions.SHARED_SCRIPTS),
-    "SCRIPTFLUSH": Effect(_script_flush, level=versions.SHARED_SCRIPTS),
+    "SCRIPTLOAD": Effect(_script_load, "source", version=versions.SHARED_SCRIPTS),
+    "SCRIPTFLUSH": Effect(_script_flush, version=versions.SHARED_SCRIPTS),
 }
 MESSAGE_EFFECTS: Final[dict[str, Effect]] = {
-    "PUBLISH": Effect(_message, "channel message", level=versions.MESSAGES),
-    "SPUBLISH": Effect(_message, "channel message", level=versions.MESSAGES),
+    "PUBLISH": Effect(_message, "channel message", version=versions.MESSAGES),
+    "SPUBLISH": Effect(_message, "channel message", version=versions.MESSAGES),
 }
 """These change nothing. Each node delivers them to its subscribers once their record is applied."""
 EFFECTS: Final[dict[str, Effect]] = {
@@ -183,5 +183,5 @@ EFFECTS: Final[dict[str, Effect]] = {
     "FLUSHALL": Effect(_flushall),
     **MARKERS,
     "TX": Effect(_tx),
-    "IN": Effect(_in, level=versions.DATABASES),
+    "IN": Effect(_in, version=versions.DATABASES),
 }

@@ -10,7 +10,7 @@ from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.databases import parse_database
-from kvnode.store.execution.spec import WORDS_AT_ONCE, WRITE, CommandSpec, Reading, Slices, is_scalar
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, CommandSpec, LongCommand, Slices, is_scalar
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import SPREAD_MIN, free_some
 
@@ -41,8 +41,8 @@ def evaluation_of(keyspace: KeySpace) -> Evaluation:
     return evaluation
 
 
-def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: bool) -> Reply | Reading:
-    """Return a nested command's reply, or a Reading if it takes long. Errors are returned, except CommandAborted."""
+def run(store: Evaluation, command: list[bytes], is_script: bool, may_write: bool) -> Reply | LongCommand:
+    """Return a nested command's reply, or a LongCommand. Errors are returned, except CommandAborted."""
     try:
         spec = _resolve_for_script(store, command, may_write) if is_script else resolve(command)
     except CommandError as error:
@@ -67,7 +67,7 @@ def _free_after(store: Evaluation, length: int) -> bool:
     return True
 
 
-def _counted(store: Evaluation, spec: CommandSpec, reading: Reading, garbage: int) -> Reading:
+def _counted(store: Evaluation, spec: CommandSpec, reading: LongCommand, garbage: int) -> LongCommand:
     reply = yield from reading
     while _free_after(store, garbage):
         yield
@@ -75,7 +75,7 @@ def _counted(store: Evaluation, spec: CommandSpec, reading: Reading, garbage: in
     return reply
 
 
-def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: bool) -> Reply | Reading:
+def _run(store: Evaluation, spec: CommandSpec, command: list[bytes], is_script: bool) -> Reply | LongCommand:
     try:
         evaluate = spec.evaluate or SIMPLE.get(spec.name)
         if evaluate is None or (evaluate is _select and not is_script):
@@ -109,17 +109,17 @@ def grows(command: list[bytes]) -> bool:
         return False
 
 
-def _expire_all_and_read(store: Evaluation, reading: Reading) -> Reading:
+def _expire_all_and_read(store: Evaluation, reading: LongCommand) -> LongCommand:
     """A transaction or script cannot wait for the leader to delete expired keys, so it deletes them itself."""
     expiries = store.keyspace.db.expiries
     while expiries.may_have_expired(store.now_ms):
-        store.expire(expiries.expired(store.now_ms, WORDS_AT_ONCE))
+        store.expire(expiries.expired(store.now_ms, ARGUMENTS_PER_SLICE))
         yield
     store.see_all()
     return (yield from reading)
 
 
-def _all_or_nothing(store: Evaluation, slices: Reading) -> Reading:
+def _all_or_nothing(store: Evaluation, slices: LongCommand) -> LongCommand:
     """Roll back a command that fails in a later slice."""
     savepoint = store.savepoint()
     try:
@@ -149,7 +149,7 @@ def check_collection_changes(store: Evaluation, spec: CommandSpec) -> None:
         _check_changes(store)
 
 
-def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
+def run_in_slices(store: Evaluation, command: list[bytes]) -> LongCommand:
     """Run a command over several turns.
 
     Safety: time stands still meanwhile, and its expired keys are deleted first. Otherwise it could write into a value
@@ -168,11 +168,11 @@ def run_in_slices(store: Evaluation, command: list[bytes]) -> Reading:
             yield
 
 
-def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
+def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> LongCommand:
     spec = resolve(command)
     keys = spec.keys_of(command) if store.keyspace.db.expiries.count else []
-    for start in range(0, len(keys), WORDS_AT_ONCE):
-        store.expire(keys[start : start + WORDS_AT_ONCE])
+    for start in range(0, len(keys), ARGUMENTS_PER_SLICE):
+        store.expire(keys[start : start + ARGUMENTS_PER_SLICE])
         yield
     is_split = spec.is_wide(command) or spec.internal_name
     with Slices(spec.in_slices(store, command) if is_split else _long_write(store, spec, command)) as slices:
@@ -185,15 +185,15 @@ def _expire_and_evaluate(store: Evaluation, command: list[bytes]) -> Reading:
     return slices.reply
 
 
-def _long_write(store: Evaluation, spec: CommandSpec, command: list[bytes]) -> Reading:
-    """Run a write whose handler has returned a Reading. It has the time and size limits of a transaction."""
+def _long_write(store: Evaluation, spec: CommandSpec, command: list[bytes]) -> LongCommand:
+    """Run a write whose handler has returned a LongCommand. It has the time and size limits of a transaction."""
     reply = spec.evaluate(store, command)  # type: ignore[misc]
     if isinstance(reply, Generator):
         return (yield from Pace(store, "the command").through(_checked(store, spec, reply)))
     return reply
 
 
-def _checked(store: Evaluation, spec: CommandSpec, reading: Reading) -> Reading:
+def _checked(store: Evaluation, spec: CommandSpec, reading: LongCommand) -> LongCommand:
     """Check the limits on size and memory after each slice of a long write."""
     with Slices(reading) as slices:
         while True:

@@ -24,6 +24,6 @@ def forge(data: Path, id: str, ids: tuple[str, ...], seq: int) -> None:
         prev = made[-1].checksum if made else 0
         made.append(encode(prev, record.first_seq, record.term, record.time_ms, record.commit_seq, entries))
     assert is_forged
-    log.cut(0)
+    log.truncate(0)
     log.append(made)
     log.close()

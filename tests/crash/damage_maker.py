@@ -62,7 +62,7 @@ class Giver:
     def give(self, data: bytes) -> bool:
         hole = self.log.holes[0]
         records, end = select_missing_records(hole, self.at, data)
-        is_closed = self.log.heal(records, is_first=self.at == hole.before)
+        is_closed = self.log.repair(records, is_first=self.at == hole.before)
         self.at = end
         return is_closed
 
@@ -72,8 +72,8 @@ def fill(log: DamagedLog, records: Sequence[Record] = RECORDS) -> None:
     hole = log.holes[0]
     wanted = missing(hole, records)
     for number, record in enumerate(wanted[:-1]):
-        assert not log.heal([record], is_first=number == 0)
-    assert log.heal(wanted[-1:], is_first=len(wanted) < 2)
+        assert not log.repair([record], is_first=number == 0)
+    assert log.repair(wanted[-1:], is_first=len(wanted) < 2)
     assert hole not in log.holes
 
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.admin.backup.bootstrap import found_member
+from kvnode.admin.backup.bootstrap import create_member
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.log.errors import LogError
@@ -27,7 +27,7 @@ SOURCE = read_copy(make_log(RECORDS), DIRECTORY).source
 
 
 def restore(disk: MemoryDisk) -> Summary:
-    return found_member(
+    return create_member(
         disk, DIRECTORY, NEW, lambda: write_initial_checkpoint(disk, DIRECTORY, NEW.cluster_id, SOURCE, SEQ_MAX)
     )
 

@@ -94,14 +94,14 @@ class Expectations:
 
     def cut(self, log: WriteAheadLog, after_seq: int) -> None:
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
-        self.attempt(lambda: log.cut(after_seq))
+        self.attempt(lambda: log.truncate(after_seq))
         self.ceiling = self.floor
 
     def heal(self, log: WriteAheadLog, first: int, last: int) -> None:
         """Repair records that are already intact. A crash during the rewrite must leave them unchanged."""
         records = self.floor[first:last]
         before = end_of(self.floor[first - 1])
-        self.attempt(lambda: log.heal(before, records[-1].last_seq, b"".join(raws(records))))
+        self.attempt(lambda: log.repair(before, records[-1].last_seq, b"".join(raws(records))))
 
     def hard_state(self, log: WriteAheadLog, term: int, vote: str | None) -> None:
         self.hard_states.add(HardState(term, vote))
@@ -116,7 +116,7 @@ class Expectations:
     def set_aside(self, log: WriteAheadLog, after_seq: int, reason: str) -> None:
         self.identities.add((False, reason))
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
-        self.attempt(lambda: log.set_aside(after_seq, reason))
+        self.attempt(lambda: log.truncate_diverged(after_seq, reason))
         self.identities, self.ceiling = {(False, reason)}, self.floor
 
     def refill_reserve(self, log: WriteAheadLog) -> None:
@@ -141,7 +141,7 @@ class Expectations:
         floor = self.floor
         self.floor = [record for record in self.floor if record.last_seq <= after_seq]
         with suppress(NoSpaceError):
-            log.cut(after_seq)
+            log.truncate(after_seq)
             raise AssertionError("the truncation should have failed on the full disk")
         self.floor = floor
         self.disk.moves_left = 1 << 30
@@ -182,7 +182,7 @@ def run_workload(expect: Expectations) -> None:
     expect.append(log, third[1:3])
     expect.append_on_full_disk(log, third[3:], room=10)
     expect.append(log, third[3:])
-    expect.attempt(lambda: log.heal(end_of(third[2]), third[2].last_seq, b""))
+    expect.attempt(lambda: log.repair(end_of(third[2]), third[2].last_seq, b""))
     expect.heal(log, 5, 7)
     expect.set_aside(log, third[0].last_seq, "its records differ")
     expect.append(log, chain(2, term=5, after=third[0]))
@@ -302,11 +302,11 @@ def check_stays_failed(disk: MemoryDisk, log: WriteAheadLog, where: str) -> None
     disk.fail_at = {}
     for op in (
         lambda: log.append(chain(1)),
-        lambda: log.cut(0),
+        lambda: log.truncate(0),
         lambda: log.save_hard_state(99, None),
         lambda: log.save_identity(log.identity),
-        lambda: log.set_aside(0, "why"),
-        lambda: log.heal(RecordEnd(), 0, b""),
+        lambda: log.truncate_diverged(0, "why"),
+        lambda: log.repair(RecordEnd(), 0, b""),
         log.release_reserve,
         log.refill_reserve,
     ):

@@ -43,7 +43,7 @@ while True:
     turn += 1
     if turn % 40 == 0:
         print(log.last_seq - 5, 0, flush=True)
-        log.cut(log.last_seq - 5)
+        log.truncate(log.last_seq - 5)
         print(log.last_seq, log.last_checksum, flush=True)
 """
 

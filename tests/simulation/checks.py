@@ -216,7 +216,7 @@ class Checks:
     def _may_wait_for_version(self, node: Node) -> bool:
         """Whether some clients send commands that need a higher cluster version. Those wait until they time out."""
         options = self.world.options
-        return node.applier.keyspace.level < versions.COLLECTIONS and options.workers + options.fuzzers > 0
+        return node.applier.keyspace.version < versions.COLLECTIONS and options.workers + options.fuzzers > 0
 
     def _check_commit(self, host: Host, index: LogIndex, seq: int) -> None:
         if self.world.forgot is not None:

@@ -231,7 +231,7 @@ class Client:
         if connection is None or not asked:
             return
         data, node = b"", connection.ends[1].node
-        logs_outcomes = node is not None and node.applier.keyspace.level >= versions.LOGGED_OUTCOMES
+        logs_outcomes = node is not None and node.applier.keyspace.version >= versions.LOGGED_OUTCOMES
         for command, token, is_mode, transaction in asked:
             request = Request(
                 command,

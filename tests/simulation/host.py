@@ -322,7 +322,7 @@ class Host(Machine):
         if outputs.reads:
             self._reads += outputs.reads
             self._go_on_reading()
-        for fold in outputs.folds:
+        for fold in outputs.checkpoint_jobs:
             self.world.after(10 * self._delay_ms(), self._fold, self.life, fold)
         for session_id in outputs.client_reading or ():
             if session_id in self.clients:

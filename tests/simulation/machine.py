@@ -1,8 +1,8 @@
 """A simulated machine. Its disk outlives its processes, and each process runs a series of Node or RepairMode instances.
 
 The simulator replaces only the event loop, sockets, threads and signals. Everything else is production code:
-`Node.turn`, `RepairMode.turn`, `open_log` and the log writer (kvnode.runtime.disk.log_writer). The caller decides when turns
-run, and what happens to network traffic and disk operations.
+`Node.turn`, `RepairMode.turn`, `open_log` and the log writer (kvnode.runtime.disk.log_writer). The caller decides when
+turns run, and what happens to network traffic and disk operations.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class Machine:
         for handler, _ in events:
             if handler == "on_checkpoint":
                 self._intact_after_job = intact_restore_points(self.disk, self.directory)
-            elif handler == "on_forgotten":
+            elif handler == "on_compacted":
                 self._check_retention()
 
     def _check_retention(self) -> None:

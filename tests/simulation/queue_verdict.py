@@ -18,7 +18,7 @@ from tests.simulation.workers import CHANNELS, KEYS, Call
 from tests.simulation.world import Violation, World
 
 
-def judge_calls(world: World, model: Model, calls: list[Call]) -> None:
+def check_calls(world: World, model: Model, calls: list[Call]) -> None:
     """After disks were set back, only later calls are checked, and the commit seqs that they noted mean nothing."""
     _Judge(world, model).run([call for call in calls if call.sent > (world.forgot or 0)])
 

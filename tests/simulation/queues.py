@@ -26,8 +26,8 @@ from tests.simulation.host import Host
 from tests.simulation.model import Model, Stream
 from tests.simulation.network import Network
 from tests.simulation.queue_commands import Command, Reference, with_last_ids
-from tests.simulation.queue_verdict import judge_calls
-from tests.simulation.subscribers import Subscriber, judge_subscribers
+from tests.simulation.queue_verdict import check_calls
+from tests.simulation.subscribers import Subscriber, check_subscribers
 from tests.simulation.workers import KEYS, Call, Worker
 from tests.simulation.world import Violation, World
 
@@ -109,11 +109,11 @@ class Queues:
                 world.after(random.random() * spread_ms, client.act)
             world.run_until(world.now_ms + spread_ms + 5)
             self._wait_until(has_converged, self._why_not_at_rest)
-        judge_subscribers(world, self._model, self.subscribers, self.calls)
+        check_subscribers(world, self._model, self.subscribers, self.calls)
         for client in (*self.workers, *self.subscribers):
             client.leave(client.connection)
         self._wait_until(has_converged, self._what_remains)
-        judge_calls(world, self._model, self.calls)
+        check_calls(world, self._model, self.calls)
         self._check_contents()
 
     def _wait_until(self, has_converged: Callable[[], bool], why_not: Callable[[], str | None]) -> None:
@@ -153,7 +153,7 @@ class Queues:
         waiter = node.services.waiters._waiters.get(call.connection.ids[1])
         if call.timeout_ms is None or waiter is None:
             return "no reply"
-        if node.applier.keyspace.level < versions.COLLECTIONS:
+        if node.applier.keyspace.version < versions.COLLECTIONS:
             return None  # There are no elements, and attempts in other databases are refused again and again.
         if not waiter.is_blocked or waiter.attempt is not None:
             return "a waiter keeps trying"

@@ -92,7 +92,7 @@ class Simulation:
         if self.queues:
             self.queues.finish(self._has_converged)
         judge(self._committed_records(), self.history, world.forgot)
-        version = max(host.node.applier.keyspace.level for host in self.hosts if host.node)
+        version = max(host.node.applier.keyspace.version for host in self.hosts if host.node)
         world.count(f"runs from version {self.options.first_version} to {version}")
         if world.were_clocks_ahead or self.options.clock_drift:
             world.run_until(world.now_ms + SETTLE_MS)

@@ -144,7 +144,7 @@ class Subscriber:
             self.subscriptions.append(self.active[topic])
 
 
-def judge_subscribers(world: World, model: Model, subscribers: list[Subscriber], calls: list[Call]) -> None:
+def check_subscribers(world: World, model: Model, subscribers: list[Subscriber], calls: list[Call]) -> None:
     """Call this when nothing is in flight, so that an open subscription must have received everything."""
     logged = [(message, seq) for seq, change in enumerate(model.changes) for message in change.messages]
     places = {message: place for place, (message, _) in enumerate(logged)}

@@ -17,9 +17,9 @@ from kvnode.versions import SUPPORTED
 from tests.simulation.faults import Fault, plan
 from tests.simulation.model import Model
 from tests.simulation.options import draw
-from tests.simulation.queue_verdict import judge_calls
+from tests.simulation.queue_verdict import check_calls
 from tests.simulation.run import Simulation, run
-from tests.simulation.subscribers import judge_subscribers
+from tests.simulation.subscribers import check_subscribers
 from tests.simulation.world import Violation
 from tests.support.forms import size
 
@@ -91,16 +91,16 @@ def test_the_queue_checks_reject_altered_histories() -> None:
     calls = queues.calls
     pop = next(call for call in calls if call.command[0] in (b"BLPOP", b"BRPOP") and isinstance(call.reply, list))
     with pytest.raises(Violation, match="is not true"):  # delivered twice
-        judge_calls(world, model, [*calls, replace(pop, connection=None)])
+        check_calls(world, model, [*calls, replace(pop, connection=None)])
     with pytest.raises(Violation, match="is not true"):  # invented
-        judge_calls(world, model, [replace(pop, reply=[pop.reply[0], b"invented"]), *calls])
+        check_calls(world, model, [replace(pop, reply=[pop.reply[0], b"invented"]), *calls])
     push = next(call for call in calls if call.command[0] == b"RPUSH" and isinstance(call.reply, int))
     with pytest.raises(Violation, match="no command explains"):  # applied although it was refused
-        judge_calls(world, model, [replace(call, reply="CLUSTERDOWN") if call is push else call for call in calls])
+        check_calls(world, model, [replace(call, reply="CLUSTERDOWN") if call is push else call for call in calls])
     subscriptions = [each for subscriber in queues.subscribers for each in subscriber.subscriptions]
     del max(subscriptions, key=lambda each: len(each.messages)).messages[1]
     with pytest.raises(Violation, match="but the log has"):
-        judge_subscribers(world, model, queues.subscribers, calls)
+        check_subscribers(world, model, queues.subscribers, calls)
 
 
 def test_a_seed_runs_the_same_way_each_time() -> None:

@@ -29,7 +29,7 @@ def check_settled_time(world: World, hosts: list[Host]) -> None:
         node = host.node
         if node is None:
             continue
-        now_ms = node.applier.keyspace.now_ms + host.now_ms - node.present.now_ms
+        now_ms = node.applier.keyspace.now_ms + host.now_ms - node.current_turn.now_ms
         error_ms = now_ms - (EPOCH_MS + world.now_ms)
-        if error_ms < -ERROR_MS_MAX or (error_ms > ERROR_MS_MAX and node.applier.keyspace.level >= 2):
+        if error_ms < -ERROR_MS_MAX or (error_ms > ERROR_MS_MAX and node.applier.keyspace.version >= 2):
             raise Violation(f"S12 cluster time is still off by {error_ms:.0f} ms [{host!r}]")

@@ -43,14 +43,14 @@ class Leader:
     def __init__(self, limits=DEFAULT_LIMITS, evaluation=None, version=0):
         self.evaluation = evaluation_of(KeySpace(limits)) if evaluation is None else evaluation
         self.keyspace = self.evaluation.keyspace
-        self.keyspace.raise_level(version)
+        self.keyspace.raise_version(version)
         self.follower = KeySpace(limits)
         self.records = []
         self.last_seq = 0
         self.sliced_commands = 0
 
     def start(self, *args):
-        """Call a command's handler, and return its reply or its Reading."""
+        """Call a command's handler, and return its reply or its LongCommand."""
         command = words(*args)
         return resolve(command).evaluate(self.evaluation, command)
 
@@ -71,7 +71,7 @@ class Leader:
         try:
             reply = run_in_slices(store, command) if spec.is_wide(command) else spec.evaluate(store, command)
             if is_sliced := isinstance(reply, Generator):
-                assert len(store.effects) == first, "the handler changed something before it returned a Reading"
+                assert len(store.effects) == first, "the handler changed something before it returned a LongCommand"
                 self.sliced_commands += 1
                 reply = drain(run_in_slices(store, command) if spec.kind is WRITE else reply)
         except CommandError as error:

@@ -164,7 +164,7 @@ class Host(Machine):
         events, self.events = self.events, []
         outputs = self.outputs = self.up.turn(self.now_ms, self.wall_ms, events)
         self.ops += outputs.disk
-        self.reads += [*outputs.reads, *outputs.folds]
+        self.reads += [*outputs.reads, *outputs.checkpoint_jobs]
         self.log_events += outputs.log_events
         self.carry_out(outputs)
         if outputs.restart:
@@ -241,7 +241,7 @@ class Host(Machine):
     @records.setter
     def records(self, records: Sequence[Record]) -> None:
         with self.open_log() as log:
-            log.cut(0)
+            log.truncate(0)
             if log.hard_state.term < records[-1].term:
                 log.save_hard_state(records[-1].term, None)
             for start in range(0, len(records), RECORDS_AT_ONCE):

@@ -24,9 +24,9 @@ from kvnode.log.wal import LogOptions, WriteAheadLog
 from kvnode.node.disk.disk_ops import (
     AppendRecords,
     Event,
-    GrantRightToVote,
     ReadRecords,
     SaveHardState,
+    SaveVoter,
     TruncateDivergedLog,
     TruncateLog,
 )
@@ -261,14 +261,14 @@ def test_other_deeds_wait_for_the_reserve_too() -> None:
     records = chain(3)
     rig.perform(*appends(records))
     rig.fill()
-    assert rig.perform(GrantRightToVote(), TruncateLog(records[1].last_seq), SaveHardState(2, None)) == [
+    assert rig.perform(SaveVoter(), TruncateLog(records[1].last_seq), SaveHardState(2, None)) == [
         FULL,
         ("on_hard_state_saved", (2, None)),
     ]
     assert not rig.log.identity.may_vote
     assert rig.records() == raws(records)
     rig.make_room()
-    assert rig.pause() == [("on_right_granted", ()), ("on_cut", (records[1].last_seq,)), ROOM]
+    assert rig.pause() == [("on_voter_saved", ()), ("on_truncated", (records[1].last_seq,)), ROOM]
     assert rig.log.identity.may_vote
     assert rig.records() == raws(records[:2])
 
@@ -281,7 +281,7 @@ def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
     records += chain(4, after=records[-1], value=LARGE)
     rig.perform(*appends(records[:2]))
     rig.fill(10)
-    rig.perform(*appends(records[2:4]), GrantRightToVote(), *appends(records[4:]))
+    rig.perform(*appends(records[2:4]), SaveVoter(), *appends(records[4:]))
     cut_at = records[kept - 1].last_seq if kept else 0
     later = chain(2, term=2, after=records[kept - 1] if kept else None)
     assert rig.perform(TruncateLog(cut_at), SaveHardState(2, "B"), *appends(later)) == [
@@ -292,10 +292,10 @@ def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
     expected: list[Event] = []
     if kept > 2:
         expected.append(appended(records[min(kept, 4) - 1]))
-    expected.append(("on_right_granted", ()))
+    expected.append(("on_voter_saved", ()))
     if kept > 4:
         expected.append(appended(records[kept - 1]))
-    assert events == [*expected, ("on_cut", (cut_at,)), appended(later[-1]), ROOM]
+    assert events == [*expected, ("on_truncated", (cut_at,)), appended(later[-1]), ROOM]
     assert rig.records() == raws(records[:kept] + later)
 
 
@@ -309,7 +309,7 @@ def test_a_log_that_is_set_aside_while_the_disk_is_full() -> None:
     assert rig.perform(TruncateDivergedLog(records[0].last_seq, "why")) == []
     assert not rig.log.identity.set_aside, "it needs room too"
     rig.make_room()
-    assert rig.pause() == [("on_set_aside", (records[0].last_seq,)), ROOM]
+    assert rig.pause() == [("on_diverged_log_truncated", (records[0].last_seq,)), ROOM]
     assert rig.records() == raws(records[:1])
     assert rig.log.identity.set_aside == "why"
 
@@ -423,7 +423,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
         elif kind == "cut":
             del model[random.randint(max(0, len(model) - 4), len(model)) :]
             rig.writing.perform([TruncateLog(model[-1].last_seq if model else 0)])
-            asked.append(("on_cut", (model[-1].last_seq if model else 0,)))
+            asked.append(("on_truncated", (model[-1].last_seq if model else 0,)))
         elif kind == "ballot":
             term += 1
             rig.writing.perform([SaveHardState(term, "A")])
@@ -439,7 +439,10 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
         for name, what in rig.events[told:]:
             if name == "on_appended":
                 # Unless it was cut by a deed of the same retry, which tells of it.
-                assert what[0] <= on_disk or any(event[0] == "on_cut" for event in rig.events[told:]), (seed, step)
+                assert what[0] <= on_disk or any(event[0] == "on_truncated" for event in rig.events[told:]), (
+                    seed,
+                    step,
+                )
             elif name == "on_hard_state_saved":
                 assert rig.log.hard_state.term >= what[0], (seed, step)
         told = len(rig.events)
@@ -455,7 +458,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
     assert rig.records() == raws(model), seed
     assert rig.log.hard_state.term == term
     assert of("on_hard_state_saved", rig.events) == of("on_hard_state_saved", asked), "in order, none left out"
-    cuts = [(e[1][0], a[1][0]) for e, a in zip(of("on_cut", rig.events), of("on_cut", asked), strict=True)]
+    cuts = [(e[1][0], a[1][0]) for e, a in zip(of("on_truncated", rig.events), of("on_truncated", asked), strict=True)]
     assert all(told <= asked for told, asked in cuts), "a later cut may have been made at once"
     states = [name for name, _ in rig.events if name.startswith("on_disk")]
     assert states == ["on_disk_full", "on_disk_room"] * (len(states) // 2), "in turn"

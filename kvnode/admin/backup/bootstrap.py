@@ -5,8 +5,8 @@
 2. Write the checkpoint, `mark`, `ballot` and the first segment.
 3. Rename `restore.unfinished` to `identity`, which atomically makes the directory valid.
 
-Safety: A restored member starts as a non-voter (node/cluster/voter_admission.py). It may have been restored before, and have
-voted and acknowledged entries in the new cluster since.
+Safety: A restored member starts as a non-voter (node/cluster/voter_admission.py). It may have been restored before, and
+have voted and acknowledged entries in the new cluster since.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Written(Protocol):
 T = TypeVar("T", bound=Written)
 
 
-def found_member(files: Files, directory: Path, identity: Identity, write: Callable[[], T]) -> T:
+def create_member(files: Files, directory: Path, identity: Identity, write: Callable[[], T]) -> T:
     """Create the data directory. `write` must write the checkpoint into it, and its result is returned.
 
     Files left by an interrupted restore are replaced. Raises LogError if the directory holds anything else. OSError and

@@ -119,7 +119,7 @@ def verify_file(path: Path, *, as_json: bool) -> int:
     try:
         size = path.stat().st_size
         with tempfile.TemporaryDirectory(prefix="kvnode-verify-") as place, Bar("verifying", size) as report:
-            found = _judge(path, Path(place) / "log", report.add)
+            found = _check(path, Path(place) / "log", report.add)
     except LogError as error:
         raise Refusal(str(error)) from None
     except OSError as error:
@@ -128,7 +128,7 @@ def verify_file(path: Path, *, as_json: bool) -> int:
     return 0 if found["status"] == "OK" else 1
 
 
-def _judge(path: Path, place: Path, report: Callable[[int], None]) -> dict[str, Any]:
+def _check(path: Path, place: Path, report: Callable[[int], None]) -> dict[str, Any]:
     """Build the JSON report."""
     fields = ("cluster_id", "seq", "term", "time_ms", "keys", "bytes", "digest", "log", "damage")
     try:

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvclient.terminal import echo
-from kvnode.admin.backup.bootstrap import found_member, require_empty_directory
+from kvnode.admin.backup.bootstrap import create_member, require_empty_directory
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
 from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy
 from kvnode.admin.backup.file import read_backup
@@ -79,7 +79,7 @@ def restore_member(
         echo(_describe_copy(copy))
     try:
         with _remove_on_failure(config.data), Bar("restoring", best.size) as report:
-            summary = found_member(
+            summary = create_member(
                 REAL,
                 config.data,
                 identity,
@@ -107,7 +107,7 @@ def restore_member(
 def _remove_on_failure(directory: Path) -> Iterator[None]:
     """Remove `directory` if the block created it and then failed, unless another process has locked it.
 
-    `found_member` has already deleted the files that it wrote.
+    `create_member` has already deleted the files that it wrote.
     """
     was_there = directory.exists()
     try:

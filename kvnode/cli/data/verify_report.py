@@ -77,7 +77,7 @@ def _state(directory: Path) -> set[tuple[str, int, int, int]]:
 def build_report(survey: Survey, around: DirectoryInfo) -> dict[str, Any]:
     """Build the JSON report."""
     identity, mark, hard_state = survey.identity, survey.mark, survey.hard_state
-    checks = [_check(survey, around, *judged) for judged in _judge_all(survey, around)]
+    checks = [_check(survey, around, *judged) for judged in _check_all(survey, around)]
     outcome, text = _start(survey, around)
     subject = "`kvnode start`" if around.holder is None else "The node is running. The next `kvnode start`"
     return {
@@ -132,14 +132,14 @@ Judged = Iterator[tuple[str, str, str]]
 """A sequence of (check, status, summary)."""
 
 
-def _judge_all(survey: Survey, around: DirectoryInfo) -> Judged:
-    yield from _judge_identity(survey, around)
-    yield from _judge_metadata(survey)
+def _check_all(survey: Survey, around: DirectoryInfo) -> Judged:
+    yield from _check_identity(survey, around)
+    yield from _check_metadata(survey)
     yield "lock", OK, "not locked" if around.holder is None else f"locked by process {around.holder}"
     yield "files", WARNING if around.remarks else OK, named(list(around.remarks), "; ") or "no unexpected files"
-    yield from _judge_log(survey)
-    yield from _judge_checkpoints(survey)
-    yield "tail", *_judge_tail(survey, is_open=around.holder is not None)
+    yield from _check_log(survey)
+    yield from _check_checkpoints(survey)
+    yield "tail", *_check_tail(survey, is_open=around.holder is not None)
     files, size = around.discarded
     what = f"{count(files, 'file')}, {count(size, 'byte')} removed from the log; the node does not use them"
     yield "discarded", OK, what if files else "empty"
@@ -160,7 +160,7 @@ def _check(survey: Survey, around: DirectoryInfo, name: str, status: str, summar
     return {"check": name, "status": status, "summary": summary, "findings": places, "ranges": ranges}
 
 
-def _judge_identity(survey: Survey, around: DirectoryInfo) -> Judged:
+def _check_identity(survey: Survey, around: DirectoryInfo) -> Judged:
     identity = survey.identity
     if identity is None:
         owners = named(sorted({node_id for _, node_id in around.owners}))
@@ -177,7 +177,7 @@ def _judge_identity(survey: Survey, around: DirectoryInfo) -> Judged:
         yield "vote", WARNING, "non-voter until the cluster is bootstrapped or it has caught up with a leader"
 
 
-def _judge_metadata(survey: Survey) -> Judged:
+def _check_metadata(survey: Survey) -> Judged:
     ballot, mark, worst = survey.hard_state, survey.mark, _worst(survey)
     if "ballot" in worst:
         yield "ballot", worst["ballot"].severity, worst["ballot"].reason
@@ -198,7 +198,7 @@ def _worst(survey: Survey) -> dict[str, Damage]:
     return {finding.check: finding for finding in sorted(survey.findings, key=lambda each: each.severity == FAILURE)}
 
 
-def _judge_log(survey: Survey) -> Judged:
+def _check_log(survey: Survey) -> Judged:
     segments, kept = survey.segments, survey.layout.kept
     bad = Counter(finding.check for finding in survey.findings)
     bad["records"] = sum(place["status"] in ("damaged", "missing") for place in _ranges(survey))
@@ -219,7 +219,7 @@ def _judge_log(survey: Survey) -> Judged:
     )
 
 
-def _judge_checkpoints(survey: Survey) -> Judged:
+def _check_checkpoints(survey: Survey) -> Judged:
     """Check the checkpoints, and the retained log before the checkpoint that a start would load."""
     origin, directory = survey.origin, survey.directory
     seqs = checkpoint_seqs(REAL, directory)
@@ -241,10 +241,10 @@ def _judge_checkpoints(survey: Survey) -> Judged:
     damaged = "; ".join(f"{path.name} is corrupt: {reason}" for path, reason in bad.items())
     yield "checkpoint", WARNING if bad else OK, damaged or what
     if newest is not None and survey.identity is not None:
-        yield "history", *_judge_history(survey, (survey.identity.cluster_id, survey.identity.node_id))
+        yield "history", *_check_history(survey, (survey.identity.cluster_id, survey.identity.node_id))
 
 
-def _judge_history(survey: Survey, whose: tuple[str, str]) -> tuple[str, str]:
+def _check_history(survey: Survey, whose: tuple[str, str]) -> tuple[str, str]:
     base = survey.origin.base
     first_seq = base.seq + 1
     try:
@@ -257,7 +257,7 @@ def _judge_history(survey: Survey, whose: tuple[str, str]) -> tuple[str, str]:
     return OK, f"retained entries {first_seq} to {base.seq}, before the checkpoint, can be read"
 
 
-def _judge_tail(survey: Survey, *, is_open: bool) -> tuple[str, str]:
+def _check_tail(survey: Survey, *, is_open: bool) -> tuple[str, str]:
     size = count(_torn_bytes(survey), "byte")
     if survey.torn is not None and is_open:
         return OK, f"a record is being written, {size} so far"

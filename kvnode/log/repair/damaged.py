@@ -122,7 +122,7 @@ class DamagedLog:
         """The highest commit index stored in a valid record, capped at `last_seq`."""
         return self._layout.commit_seq
 
-    def heal(self, records: Sequence[Record], *, is_first: bool) -> bool:
+    def repair(self, records: Sequence[Record], *, is_first: bool) -> bool:
         """Write the next records of the first gap. Return True once the gap is durably filled.
 
         The records must have been validated by `select_missing_records`, and may be spread over any number of calls.

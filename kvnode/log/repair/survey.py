@@ -191,7 +191,7 @@ def build_survey(notes: MetadataFiles, origin: Origin, segments: list[SegmentRun
     """Check the metadata files and the segments against each other, and combine all findings into a Survey."""
     directory, mark, hard_state = notes.directory, notes.mark, notes.hard_state
     layout = resolve(segments, mark, origin.base)
-    tail = _judge_tail(directory, segments, layout, mark)
+    tail = _check_tail(directory, segments, layout, mark)
     if mark is not None and _contradicts_marker(mark, layout.kept):
         notes.find(marks.NAME, f"the durable marker does not match the log's record at seq {mark.seq}")
     # A term is saved in the hard state before any record of that term is appended to the log.
@@ -203,7 +203,7 @@ def build_survey(notes: MetadataFiles, origin: Origin, segments: list[SegmentRun
     return Survey(directory, notes.identity, hard_state, mark, origin, segments, layout, tail, findings)
 
 
-def _judge_tail(
+def _check_tail(
     directory: Path, segments: Sequence[SegmentRuns], layout: LogLayout, mark: RecordEnd | None
 ) -> Damage | None:
     next_seq = layout.end.seq + 1

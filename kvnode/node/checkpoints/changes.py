@@ -43,16 +43,16 @@ class Preamble:
     """The changes to the state that belongs to no key: the cluster version, its identity and the loaded scripts."""
 
     def __init__(self) -> None:
-        self._level = 0
+        self._version = 0
         self._identity = b""
         self._scripts: set[bytes] = set()
         self._flushed_scripts = False
 
     def add(self, entry: Entry) -> None:
         if entry[0] == "VERSION":
-            self._level = max(self._level, entry[1])
+            self._version = max(self._version, entry[1])
         elif entry[0] == "IDENTITY":
-            self._level = max(self._level, versions.IDENTITIES)
+            self._version = max(self._version, versions.IDENTITIES)
             self._identity = self._identity or entry[1]
         elif entry[0] == "SCRIPTLOAD":
             self._scripts.add(entry[1])
@@ -64,11 +64,11 @@ class Preamble:
         """Read the start of the previous checkpoint. Return the new preamble and that checkpoint's keys.
 
         Safety: below version 2 there is no preamble, because members compare checkpoint digests with release 0.2.0."""
-        level, identity, scripts = self._level, self._identity, set(self._scripts)
+        version, identity, scripts = self._version, self._identity, set(self._scripts)
         keys: Iterator[Entry] = iter(())
         for entry in before:
             if entry[0] == "VERSION":
-                level = max(level, entry[1])
+                version = max(version, entry[1])
             elif entry[0] == "IDENTITY":
                 identity = entry[1]
             elif entry[0] != "SCRIPTLOAD":
@@ -76,7 +76,7 @@ class Preamble:
                 break
             elif not self._flushed_scripts:
                 scripts.add(entry[1])
-        preamble: list[Entry] = [("VERSION", level)] if level else []
+        preamble: list[Entry] = [("VERSION", version)] if version else []
         if identity:
             preamble.append(("IDENTITY", identity))
         preamble += [("SCRIPTLOAD", source) for source in sorted(scripts)]

@@ -109,7 +109,7 @@ class Checkpoints:
             "on_first_restore_point": self.on_first_restore_point,
             "on_checkpoint": self.on_made,
             "on_no_checkpoint": self.on_not_made,
-            "on_forgotten": self.on_forgotten,
+            "on_compacted": self.on_compacted,
             "on_history": self.on_history,
         }
 
@@ -147,7 +147,7 @@ class Checkpoints:
             return self._applier.evaluation.why_not_version(versions.CHECKPOINTS) or None
         if self._raft.leader is None:
             return "there is no leader"
-        if self._peers.links.levels.get(self._raft.leader, 0) < versions.CHECKPOINTS:
+        if self._peers.links.versions.get(self._raft.leader, 0) < versions.CHECKPOINTS:
             return "the leader runs an older release without checkpoints, or has cluster_version_max at 0"
         self._peers.send(self._raft.leader, CheckpointWanted(self._raft.term))
         return None
@@ -235,7 +235,7 @@ class Checkpoints:
         # Safety: freeing space may leave a single checkpoint, so it needs a verification begun after the shortage.
         self._may_free_space = lacks_space or self._space.needs_checkpoint
         self.is_folding = True
-        self._turn.outputs.folds += (MakeCheckpoint(seq),)
+        self._turn.outputs.checkpoint_jobs += (MakeCheckpoint(seq),)
 
     def on_sealed(self) -> None:
         self._attempted_seq = 0
@@ -289,7 +289,7 @@ class Checkpoints:
             self._failed_seq = max(self._failed_seq, seq)
             self._check_due_ms = self._free_space_due_ms = now_ms + 2 * FOLD_AGAIN_MS
             if cause == job.CORRUPT and self._raft.peers:
-                self._records.receiving.begin(seq, "that of this node is damaged")
+                self._records.checkpoint_receiver.begin(seq, "that of this node is damaged")
         elif cause != job.UNSEALED:
             self._failed_seq, self._attempted_seq = seq, 0
             self._fold_due_ms = now_ms + FOLD_AGAIN_MS
@@ -319,7 +319,7 @@ class Checkpoints:
             self._turn.incidents.divergences["checkpoint"] += 1
             self._turn.log_event("error", "checkpoints differ: one of these members holds another state", fields)
         if others and max(Counter(others.values()).values()) >= self._raft.quorum:
-            self._records.receiving.begin(end.seq, "that of this node differs from a majority's")
+            self._records.checkpoint_receiver.begin(end.seq, "that of this node differs from a majority's")
 
     # Disk space
 
@@ -362,7 +362,7 @@ class Checkpoints:
         self._is_retained_log_busy = False
         self._restore_points = points
 
-    def on_forgotten(self, base: RecordEnd, points: list[RestorePoint]) -> None:
+    def on_compacted(self, base: RecordEnd, points: list[RestorePoint]) -> None:
         self._is_retained_log_busy = self._is_compacting = self._awaits_first_record = False
         if points != self._restore_points or base.seq > self._raft.index.base_seq:
             self._free_space_due_ms = -inf  # If nothing has changed, another attempt would be useless for now.

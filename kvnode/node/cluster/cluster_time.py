@@ -92,7 +92,7 @@ class ClusterTime:
         """Whether the cluster version allows the time to move backward.
 
         Safety: an older member keeps the highest time that it has seen, and would expire keys early if elected."""
-        return self._keyspace.level >= versions.TIME_CORRECTIONS
+        return self._keyspace.version >= versions.TIME_CORRECTIONS
 
     def begin_turn(self) -> None:
         turn = self._turn
@@ -135,7 +135,7 @@ class ClusterTime:
         started.readings[self._raft.id] = Reading(self._wall_offset_ms, self._wall_offset_ms)
         self._rounds = [*self._fresh_rounds(), started]
         for peer in self._raft.peers:
-            version = self._peers.links.levels.get(peer, 0)
+            version = self._peers.links.versions.get(peer, 0)
             if version >= versions.CLOCK_READINGS:
                 self._peers.send(peer, wire.ClockReading(int(turn.wall_ms)))
             # Without the peer's own connection, its version may date from before a rollback.
@@ -144,7 +144,7 @@ class ClusterTime:
         self._correct(started)
 
     def _answers_requests(self, peer: str) -> bool:
-        return self.may_decrease or self._peers.links.levels.get(peer, 0) >= versions.TIME_CORRECTIONS
+        return self.may_decrease or self._peers.links.versions.get(peer, 0) >= versions.TIME_CORRECTIONS
 
     def _is_fresh(self, since_ms: float) -> bool:
         """Safety: an old reading is ignored, because that clock may have been adjusted since."""
@@ -225,8 +225,8 @@ class ClusterTime:
 
     def _is_expiry_disabled(self) -> bool:
         """Release 0.1.0 sends no readings. While it is a member, no key has a TTL, so nothing has to wait for them."""
-        levels = self._peers.links.levels
-        return not self._keyspace.level and any(levels.get(peer) == 0 for peer in self._raft.peers)
+        advertised = self._peers.links.versions
+        return not self._keyspace.version and any(advertised.get(peer) == 0 for peer in self._raft.peers)
 
     def _allowed_lead_ms(self, lead_ms: float, clocks_agree: bool) -> float:
         """Return how much of its present lead over the quorum's wall clocks this node keeps.

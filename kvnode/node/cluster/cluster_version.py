@@ -43,7 +43,7 @@ class ClusterVersion:
         self._peers = peers
         self._raft = peers.raft
         self._keyspace = applier.keyspace
-        self._reported = self._keyspace.level
+        self._reported = self._keyspace.version
         self._target = 0  # the version that all members have advertised since `_target_since_ms`
         self._target_since_ms = turn.now_ms
         applier.evaluation.why_not_version = self.why_not_version
@@ -61,14 +61,14 @@ class ClusterVersion:
         advertised = {self._config.id: self._config.cluster_version_max}
         for peer in self._raft.peers:
             is_connected = (peer, CONTROL) in links.accepted and links.heard_ms(peer) >= silent_before_ms
-            advertised[peer] = links.levels.get(peer, 0) if is_connected else 0
+            advertised[peer] = links.versions.get(peer, 0) if is_connected else 0
         return advertised
 
     def why_not_version(self, needed: int) -> str:
         """Return why entries that need a version cannot be logged yet, or "" if they can.
 
         The first entry that needs version 1 raises the version. Later versions wait for their VERSION entry."""
-        if self._keyspace.level >= needed:
+        if self._keyspace.version >= needed:
             return ""
         text, held = f"this needs cluster version {needed}", self._config.cluster_version_max
         if held < needed:
@@ -83,14 +83,14 @@ class ClusterVersion:
         """Return the entry that opens a leader's term. A new cluster starts at the highest common version.
 
         It has no data to roll back, so a member that has disconnected since its handshake still counts."""
-        allowed = [self._peers.links.levels.get(peer, 0) for peer in self._raft.peers]
+        allowed = [self._peers.links.versions.get(peer, 0) for peer in self._raft.peers]
         version = 0 if self._raft.index.last_seq else min([self._config.cluster_version_max, *allowed])
         if version == versions.IDENTITIES or self._lacks_identity():
             return self._identity_entry()  # It implies its version.
         return _entry(version) if version else ("NOOP",)
 
     def _lacks_identity(self) -> bool:
-        return self._keyspace.level >= versions.IDENTITIES and not self._keyspace.identity
+        return self._keyspace.version >= versions.IDENTITIES and not self._keyspace.identity
 
     def _identity_entry(self) -> Entry:
         """A node whose log has lost the entry may still know the identity, and so may its peers."""
@@ -99,7 +99,7 @@ class ClusterVersion:
 
     def maybe_log(self, propose: Callable[[Entry], None]) -> None:
         """Report a new version and, on the leader, propose the next one when it is due. Call this periodically."""
-        version, leader, now_ms = self._keyspace.level, self._raft.leading, self._turn.now_ms
+        version, leader, now_ms = self._keyspace.version, self._raft.leading, self._turn.now_ms
         if version > self._reported:
             self._turn.log_event("info", "cluster version raised", {"previous": self._reported, "version": version})
             self._reported = version

@@ -22,7 +22,7 @@ from kvnode.reply import OK, CommandError, Members, Reply
 from kvnode.store.command_table import all_commands, find, find_full, resolve
 from kvnode.store.commands.sorted_sets.scores import score_reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable
-from kvnode.store.execution.spec import SESSION, Reading, command
+from kvnode.store.execution.spec import SESSION, LongCommand, command
 
 ENTRIES_SHOWN: Final = 10
 PASSWORD_BITS: Final = 256
@@ -54,18 +54,18 @@ def acl_whoami(host: Host, session: Session, args: Command) -> Reply:
     no_multi=True,
     complexity="O(N) for N users",
 )
-def acl_list(host: Host, session: Session, args: Command) -> Reading:
+def acl_list(host: Host, session: Session, args: Command) -> LongCommand:
     return _each_user(host.gate.access.users.by_name, describe)
 
 
 @command(
     "ACL|USERS", SESSION, "Return the names of all users", loading=True, no_multi=True, complexity="O(N) for N users"
 )
-def acl_users(host: Host, session: Session, args: Command) -> Reading:
+def acl_users(host: Host, session: Session, args: Command) -> LongCommand:
     return _each_user(host.gate.access.users.by_name, lambda user: user.name)
 
 
-def _each_user(users: dict[bytes, User], show: Callable[[User], bytes]) -> Reading:
+def _each_user(users: dict[bytes, User], show: Callable[[User], bytes]) -> LongCommand:
     """A reload replaces the dict instead of changing it, so all slices see the same users."""
     shown: list[Reply] = []
     for count, name in enumerate(sorted(users)):

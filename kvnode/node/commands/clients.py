@@ -9,7 +9,7 @@ from kvnode.node.sessions.description import describe
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.execution.spec import SESSION, Reading, command
+from kvnode.store.execution.spec import SESSION, LongCommand, command
 
 SESSIONS_PER_SLICE: Final = 500
 """Connections to process in one slice, which takes 1 to 2 ms."""
@@ -28,7 +28,7 @@ def client_info(host: Host, session: Session, args: Command) -> Reply:
     loading=True,
     complexity="O(N) for N connections",
 )
-def client_list(host: Host, session: Session, args: Command) -> Reading:
+def client_list(host: Host, session: Session, args: Command) -> LongCommand:
     """Redis 7.0 accepts only one of the two filters."""
     context, options = host.context(), args[2:]
     chosen = list(host.clients().values())
@@ -57,7 +57,7 @@ def client_list(host: Host, session: Session, args: Command) -> Reading:
     loading=True,
     complexity="O(N) for N connections",
 )
-def client_kill(host: Host, session: Session, args: Command) -> Reading:
+def client_kill(host: Host, session: Session, args: Command) -> LongCommand:
     """The argument is an address, or pairs of a filter and its value. A client must match every filter."""
     context, is_old = host.context(), len(args) == 3
     options = [b"ADDR", args[2], b"SKIPME", b"NO"] if is_old else args[2:]

@@ -11,7 +11,7 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest
 from kvnode.store.execution.arguments import parse_int64
-from kvnode.store.execution.spec import SESSION, Reading, command
+from kvnode.store.execution.spec import SESSION, LongCommand, command
 from kvnode.store.view import View
 
 ENTRIES_SHOWN: Final = 10
@@ -29,7 +29,7 @@ def monitor(host: NodeHost, session: Session, args: Command) -> Reply:
 
 
 @command("SLOWLOG|GET [count]", SESSION, "Return the newest slow commands, 10 by default")
-def slowlog_get(host: NodeHost, session: Session, args: Command) -> Reply | Reading:
+def slowlog_get(host: NodeHost, session: Session, args: Command) -> Reply | LongCommand:
     """A count of -1 returns all entries."""
     count = parse_int64(args[2]) if len(args) > 2 else ENTRIES_SHOWN
     if count < -1 or len(args) > 3:
@@ -38,8 +38,8 @@ def slowlog_get(host: NodeHost, session: Session, args: Command) -> Reply | Read
     return entries if len(entries) <= ENTRIES_AT_ONCE else _in_slices(entries)
 
 
-def _in_slices(reply: Reply) -> Reading:
-    """The node encodes the reply of a Reading in slices."""
+def _in_slices(reply: Reply) -> LongCommand:
+    """The node encodes the reply of a LongCommand in slices."""
     yield
     return reply
 
@@ -113,5 +113,5 @@ def memory_stats(host: NodeHost, session: Session, args: Command) -> Reply:
     no_multi=True,
     complexity="O(N) for N keys in the store",
 )
-def debug_digest(host: NodeHost, session: Session, args: Command) -> Reading:
+def debug_digest(host: NodeHost, session: Session, args: Command) -> LongCommand:
     return digest(View(host.store.keyspace))

@@ -10,7 +10,7 @@ from kvnode.node.pubsub.messages import CHANNEL, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.subscriptions import push
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.reply import CommandError, Encoded, Reply
-from kvnode.store.execution.spec import SESSION, CommandSpec, Reading, command
+from kvnode.store.execution.spec import SESSION, CommandSpec, LongCommand, command
 from kvnode.store.glob import Pattern
 
 NAMES_AT_ONCE: Final = 1_000
@@ -109,7 +109,7 @@ def _confirmation(session: Session, verb: bytes, kind: int, name: bytes | None) 
     "List the shard channels that have subscribers on any node",
     complexity="O(N) for N channels",
 )
-def channels(host: NodeHost, session: Session, args: Command) -> Reading:
+def channels(host: NodeHost, session: Session, args: Command) -> LongCommand:
     if len(args) > 3:
         subcommand = args[1].decode()
         raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try PUBSUB HELP.")

@@ -42,7 +42,7 @@ def replicated(
     """Return the internal command that replaces a session command, or None if this node answers it alone.
 
     `follows_flush`: an earlier command of the same transaction is SCRIPT FLUSH, which has not run yet."""
-    if store.keyspace.level < versions.SHARED_SCRIPTS:
+    if store.keyspace.version < versions.SHARED_SCRIPTS:
         return None
     if name == "SCRIPT|LOAD":
         return [scripts.LOAD, args[2]]

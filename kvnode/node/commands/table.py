@@ -20,7 +20,7 @@ from kvnode.node.commands.host import Host
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.store.command_table import all_commands, register
-from kvnode.store.execution.spec import SESSION, CommandSpec, Reading, declare, declared_in
+from kvnode.store.execution.spec import SESSION, CommandSpec, LongCommand, declare, declared_in
 
 WORDS_MAX: Final = 256
 """Maximum arguments of a session command. It exceeds the number of commands or settings that a client could ask for."""
@@ -75,10 +75,10 @@ COMMANDS: Final = all_commands()
 """The complete table, sorted by name."""
 
 
-def answer(host: Host, session: Session, spec: CommandSpec, command: Command) -> Reply | Reading:
+def answer(host: Host, session: Session, spec: CommandSpec, command: Command) -> Reply | LongCommand:
     """Run a session command and return its reply, `connection.NOTHING` or `connection.LATER`. Raises CommandError."""
     if len(command) > WORDS_MAX and not spec.name.endswith("SUBSCRIBE"):
         name = spec.name.lower()
         raise CommandError(f"ERR too many arguments for '{name}' command ({len(command)}, the limit is {WORDS_MAX})")
-    reply: Reply | Reading = spec.answer(host, session, command)
+    reply: Reply | LongCommand = spec.answer(host, session, command)
     return reply

@@ -53,8 +53,8 @@ class TruncateLog:
     after_seq: int
 
     def perform(self, log: WriteAheadLog) -> Event:
-        log.cut(self.after_seq)
-        return "on_cut", (self.after_seq,)
+        log.truncate(self.after_seq)
+        return "on_truncated", (self.after_seq,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +78,10 @@ class SaveOrigin:
 
 
 @dataclass(frozen=True, slots=True)
-class GrantRightToVote:
+class SaveVoter:
     def perform(self, log: WriteAheadLog) -> Event:
         log.save_identity(replace(log.identity, may_vote=True, set_aside=""))
-        return "on_right_granted", ()
+        return "on_voter_saved", ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +92,8 @@ class TruncateDivergedLog:
     reason: str
 
     def perform(self, log: WriteAheadLog) -> Event:
-        log.set_aside(self.after_seq, self.reason)
-        return "on_set_aside", (self.after_seq,)
+        log.truncate_diverged(self.after_seq, self.reason)
+        return "on_diverged_log_truncated", (self.after_seq,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,10 +134,10 @@ class RepairRecords:
 
     def perform(self, log: WriteAheadLog) -> Event:
         try:
-            log.heal(self.before, self.to_seq, self.data)
+            log.repair(self.before, self.to_seq, self.data)
         except (DoesNotFit, NoSpaceError) as error:  # Usually a full disk. Other operations need not wait for this.
-            return "on_not_healed", (self.before.seq, self.to_seq, str(error))
-        return "on_healed", (self.before.seq, self.to_seq)
+            return "on_not_repaired", (self.before.seq, self.to_seq, str(error))
+        return "on_repaired", (self.before.seq, self.to_seq)
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +183,7 @@ class RepairGap:
 
     def perform(self, log: DamagedLog) -> Event:
         try:
-            is_closed = log.heal(self.records, is_first=self.is_first)
+            is_closed = log.repair(self.records, is_first=self.is_first)
         except DoesNotFit as error:
             return "on_does_not_fit", (str(error), tuple(log.holes))
         return "on_hole_healed", (is_closed, tuple(log.holes))
@@ -196,7 +196,7 @@ class TruncateAtGap:
     reason: str
 
     def perform(self, log: DamagedLog) -> Event:
-        return "on_given_up", (str(log.truncate_at_gap(self.reason)),)
+        return "on_truncated_at_gap", (str(log.truncate_at_gap(self.reason)),)
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,7 +253,7 @@ class CompactLog:
         else:
             log.compact(self.verified, self.retain_bytes, 0, self.given_seq)
         points = restore_points(log.files, log.directory, self.verified[-1])
-        return "on_forgotten", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
+        return "on_compacted", (log.base, [point for point in points if not point.seq or point.seq in self.verified])
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,13 +331,13 @@ def add_append(ops: list[Any], record: Record, *, is_missed: bool) -> None:
         ops.append(AppendRecords([record], is_missed=is_missed))
 
 
-OfCheckpoints = FindPart | SavePiece
+CheckpointOp = FindPart | SavePiece
 Op = (
     AppendRecords
     | TruncateLog
     | SaveHardState
     | SaveOrigin
-    | GrantRightToVote
+    | SaveVoter
     | RepairRecords
     | TruncateDivergedLog
     | SealSegment
@@ -366,8 +366,8 @@ class Outputs:
         """The connections from which to resume (True) or pause (False) reading."""
         self.link_writes: list[tuple[int, bytes]] = []
         self.link_closes: list[int] = []
-        self.disk: list[Op | RepairGap | TruncateAtGap | OfCheckpoints] = []
-        self.folds: tuple[MakeCheckpoint, ...] = ()
+        self.disk: list[Op | RepairGap | TruncateAtGap | CheckpointOp] = []
+        self.checkpoint_jobs: tuple[MakeCheckpoint, ...] = ()
         self.reads: list[Read] = []
         self.log_events: list[tuple[str, str, dict[str, object]]] = []
         """(level, event, fields) for the server log."""

@@ -62,7 +62,7 @@ class Storage:
         self._disk.finished()
         self._catch_up.on_durable(self._raft.durable_seq)
 
-    def on_cut(self, after_seq: int) -> None:
+    def on_truncated(self, after_seq: int) -> None:
         self._raft.truncation_done()
         self._disk.finished()
         self._turn.log_event("warning", "records cut, kept in discarded/", {"after_seq": after_seq})

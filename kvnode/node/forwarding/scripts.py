@@ -48,7 +48,7 @@ class ForwardedScripts:
 
     def attach(self, session: Session, commands: list[Command]) -> tuple[list[Command], list[list[Any]]]:
         """Return the commands to forward and the list of their scripts."""
-        if self._store.keyspace.level < versions.SHARED_SCRIPTS:
+        if self._store.keyspace.version < versions.SHARED_SCRIPTS:
             return [self._inline(session, command) for command in commands], []
         if len(self._sent) > SENT_MAX:
             self._sent.clear()
@@ -69,7 +69,7 @@ class ForwardedScripts:
 
     def inlined_bytes(self, session: Session, command: Command) -> int:
         """Return by how much `attach` lengthens an EVALSHA."""
-        if self._store.keyspace.level >= versions.SHARED_SCRIPTS:
+        if self._store.keyspace.version >= versions.SHARED_SCRIPTS:
             return 0
         self._remember(session, command)
         return len(find_source(self._store, session.scripts, sha_in(command)) or b"")

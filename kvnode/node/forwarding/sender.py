@@ -114,7 +114,7 @@ class ForwardSender:
         user: list[bytes] = []
         if session.is_restricted and any(map(has_script, commands)):
             # Safety: Without the user's rules, the leader would allow every call of the script.
-            invariant(self._keyspace.level >= versions.SCRIPT_PERMISSIONS, "the leader may ignore a script's rules")
+            invariant(self._keyspace.version >= versions.SCRIPT_PERMISSIONS, "the leader may ignore a script's rules")
             user = [session.username, b"" if session.permissions is None else session.permissions.text]
             size += len(user[0]) + len(user[1]) + 2 * WORD_BYTES
         if size >= FORWARD_BYTES_MAX:
@@ -124,7 +124,7 @@ class ForwardSender:
             self._peers.links.on_large_frame()
             self.flush()
         if not self._unsent:
-            self._are_unsent_logged = self._keyspace.level >= versions.LOGGED_OUTCOMES
+            self._are_unsent_logged = self._keyspace.version >= versions.LOGGED_OUTCOMES
         pending.is_logged = True
         self._request_id += 1
         memory = 0 if pending.deadline_ms == inf else size + PARSED_WORD_BYTES * words  # A WAIT may never end.

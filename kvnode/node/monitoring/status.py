@@ -64,11 +64,11 @@ class NodeStatus:
     _clients: Clients
     _peers: Peers
     _admission: VoterAdmission
-    _scrubbing: Scrubber
+    _scrubber: Scrubber
     _divergence_detector: DivergenceDetector
     checkpoints: Checkpoints
     _catch_up: CatchUp
-    _receiving: CheckpointReceiver
+    _checkpoint_receiver: CheckpointReceiver
     _time: ClusterTime
     _log_counters: Callable[[], Fields]
 
@@ -126,7 +126,7 @@ class NodeStatus:
         yield "loaded_scripts_bytes", source_bytes(scripts)
 
     def _persistence(self) -> Fields:
-        has_disk_space, scrubbing = self._raft.has_disk_space, self._scrubbing
+        has_disk_space, scrubber = self._raft.has_disk_space, self._scrubber
         yield "loading", 0
         yield "aof_enabled", 1
         yield "aof_last_write_status", "ok" if has_disk_space else "err"
@@ -135,12 +135,12 @@ class NodeStatus:
         yield from self._log_counters()
         yield from self.checkpoints.fields()
         yield "log_bytes", self._raft.index.bytes
-        yield "scrub_passes", scrubbing.passes
-        yield "scrub_at_seq", scrubbing.at_seq
-        yield "scrub_bytes_read", scrubbing.bytes_read
-        yield "damage_found", scrubbing.found
-        yield "damage_healed", scrubbing.healed
-        yield "damaged_entries", scrubbing.damaged_entries
+        yield "scrub_passes", scrubber.passes
+        yield "scrub_at_seq", scrubber.at_seq
+        yield "scrub_bytes_read", scrubber.bytes_read
+        yield "damage_found", scrubber.found
+        yield "damage_healed", scrubber.healed
+        yield "damaged_entries", scrubber.damaged_entries
         yield "corruptions_found", sum(self.turn.incidents.found.values())
         yield "corruptions_repaired", sum(self.turn.incidents.repaired.values())
 
@@ -174,7 +174,7 @@ class NodeStatus:
         yield "may_vote", int(raft.may_vote)
         yield "newly_restored", int(self._admission.is_newly_restored())
         yield "kvnode_version", __version__
-        yield "cluster_version", self._applier.keyspace.level
+        yield "cluster_version", self._applier.keyspace.version
         yield "cluster_version_max", self.config.cluster_version_max
         yield "cluster_version_supported", versions.SUPPORTED
         yield "cluster_identity", self._peers.links.compatibility.identity
@@ -299,7 +299,7 @@ class NodeStatus:
         """A follower also counts as catching up until it has matched its log with the leader's."""
         raft = self._raft
         is_lagging = self._catch_up.is_lagging(raft.term, self._applier.applied_seq)
-        return is_lagging or self._receiving.is_active or not raft.acknowledged_seq
+        return is_lagging or self._checkpoint_receiver.is_active or not raft.acknowledged_seq
 
     # Diagnostics
 
@@ -335,7 +335,9 @@ class NodeStatus:
     def _check_checkpoint_overdue(self) -> None:
         """Followers check too, because a leader that runs release 0.1.0 reports nothing."""
         turn, checkpoints = self.turn, self.checkpoints
-        if self._applier.keyspace.level >= versions.CHECKPOINTS or not checkpoints.is_interval_reached(checkpoints.seq):
+        if self._applier.keyspace.version >= versions.CHECKPOINTS or not checkpoints.is_interval_reached(
+            checkpoints.seq
+        ):
             self._checkpoint_due_ms, self._is_checkpoint_overdue = turn.now_ms, False
         elif self._raft.leader is None or self.replication_info().is_syncing:
             self._checkpoint_due_ms = turn.now_ms  # This node may not know the current version yet.
@@ -354,7 +356,7 @@ class NodeStatus:
             "incompatible": raft.leader is None and bool(self._conflicts()),
             "disk full": not raft.has_disk_space,
             "slow disk": raft.is_disk_stalled,
-            "damage": self._scrubbing.damaged_entries > 0,
+            "damage": self._scrubber.damaged_entries > 0,
             "strays": raft.divergence is not None,
             "no vote": not raft.may_vote,
         }

@@ -140,9 +140,9 @@ class Links:
         name = config.cluster_name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")  # may be invalid UTF-8
         told = sum(len(text.encode()) + 5 for text in [name, *self._members])
         self._told = [self._members, name] if told <= HANDSHAKE_CONFIG_BYTES_MAX else [None, None]
-        self.levels: dict[str, int] = {}
+        self.versions: dict[str, int] = {}
         """The highest cluster version that each member allowed in its last handshake."""
-        self._level = config.cluster_version_max
+        self._version = config.cluster_version_max
         self._differences: dict[tuple[str, str], tuple[str, float]] = {}  # (host, id) -> (logged mismatch, when)
         self._node_id = config.id
         self._peers = [peer.id for peer in config.peers]
@@ -215,7 +215,7 @@ class Links:
             self.close(self._links[link_id], f"the certificate names {_describe_uris(uris)}, not member {peer}")
             return
         who = self._cluster_id, self._node_id, peer, channel
-        hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._level, int(self._turn.wall_ms)]
+        hello = [wire.MAGIC, wire.VERSION, *who, *self._told, self._version, int(self._turn.wall_ms)]
         self._links[link_id].sent_origin = self.compatibility.origin
         self._links[link_id].sent_identity = self.compatibility.identity
         self._turn.outputs.link_writes.append((link_id, frame([*hello, *self.compatibility.fields()])))
@@ -364,7 +364,7 @@ class Links:
         elif conflict := self.compatibility.check(link.peer, link.info):
             self._refuse(link, conflict, "debug")
         elif self._is_confirmed(link):
-            self.levels[link.peer] = hello[8] if len(hello) > 8 and type(hello[8]) is int else 0
+            self.versions[link.peer] = hello[8] if len(hello) > 8 and type(hello[8]) is int else 0
             if len(hello) > 9 and type(hello[9]) is int and 0 <= hello[9] < 2**wire.TERM_BITS:
                 self._clocks.on_told(link.peer, hello[9])
             return True

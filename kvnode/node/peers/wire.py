@@ -84,7 +84,7 @@ class CompareAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class StandAside:
+class Resync:
     """The leader of `term` tells a follower with a diverged log to truncate it and resync.
 
     The logs match up to `after_seq`, where both have `after_checksum`. At `seq` the leader has `checksum` and the
@@ -244,7 +244,7 @@ class Busy:
 
 
 # Do not pass these unions to isinstance: compiled code handles a tuple of classes much faster.
-ComparingMessage = CompareQuestion | CompareAnswer | StandAside
+ComparingMessage = CompareQuestion | CompareAnswer | Resync
 PeerMessage = (
     m.Message
     | AdmissionQuestion
@@ -303,7 +303,7 @@ _TYPES: Final[tuple[type[Any], ...]] = (
     Fetched,
     CompareQuestion,
     CompareAnswer,
-    StandAside,
+    Resync,
     Behind,
     CheckpointWanted,
     CheckpointMade,

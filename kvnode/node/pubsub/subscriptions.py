@@ -89,7 +89,7 @@ class Subscriptions:
         them on each new channel. With more patterns, one message would stall it until its watchdog ends it."""
         sessions, known = self._sessions, self._table(session, kind)
         limit = sessions.config.subscription_bytes_max
-        is_old = kind == PATTERN and sessions.applier.keyspace.level < versions.MANY_PATTERNS
+        is_old = kind == PATTERN and sessions.applier.keyspace.version < versions.MANY_PATTERNS
         if not is_old and self._bytes + NAME_BYTES_MIN * len(names) + PATTERN_WEIGHT * sum(map(len, names)) <= limit:
             return
         new = {name for name in names if name not in known}

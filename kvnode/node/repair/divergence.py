@@ -12,7 +12,7 @@ The leader then sends two kinds of message, and reports its verdict in the serve
 
     CompareQuestion   asks all members for their checksums at the mismatch and at earlier record ends, spaced
                       increasingly far apart. The logs diverge between two of these seqs.
-    StandAside        orders the follower to resync if a quorum agrees with the leader.
+    Resync        orders the follower to resync if a quorum agrees with the leader.
 
 If a quorum agrees with the follower, the leader resyncs instead. It does not transfer leadership, because its log is
 the wrong one. If neither has a quorum, nothing is truncated and the verdict names the members that are missing.
@@ -54,7 +54,7 @@ from kvnode.node.peers.wire import (
     CompareAnswer,
     CompareQuestion,
     ComparingMessage,
-    StandAside,
+    Resync,
 )
 from kvnode.node.turn import Turn
 
@@ -138,7 +138,7 @@ class DivergenceDetector:
             return 0
         return index.checksum_at(seq) if index.ends_at(seq) else None
 
-    def _on_order(self, order: StandAside) -> None:
+    def _on_order(self, order: Resync) -> None:
         """Resync if the leader's order applies to this log.
 
         Safety: The log must still be the one that was compared, because the truncation can remove entries that are
@@ -263,7 +263,7 @@ class DivergenceDetector:
         if not index.ends_at(seq):
             seq = difference.diverged_seq
         places = (after_seq, self._checksum_at(after_seq) or 0, seq, index.checksum_at(seq))
-        self._peers.send(difference.member, StandAside(self.raft.term, *places, reason))
+        self._peers.send(difference.member, Resync(self.raft.term, *places, reason))
 
     def _note(self, difference: Difference, verdict: str) -> None:
         """Write the verdict to the server log. An unchanged line is repeated at most every `REPEAT_MS`."""

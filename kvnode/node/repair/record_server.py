@@ -22,28 +22,28 @@ PIN_MS_MAX: Final = 3_600_000.0
 class RecordServer:
     """Answers fetch requests from peers, and routes their answers to this node's scrubber or checkpoint receiver."""
 
-    def __init__(self, turn: Turn, peers: Peers, scrubbing: Scrubber, receiving: CheckpointReceiver) -> None:
+    def __init__(self, turn: Turn, peers: Peers, scrubber: Scrubber, checkpoint_receiver: CheckpointReceiver) -> None:
         self._turn = turn
         self._raft = peers.raft
-        self._scrubbing = scrubbing
-        self.receiving = receiving
+        self._scrubber = scrubber
+        self.checkpoint_receiver = checkpoint_receiver
         self._links = peers.links
         self._given_seq = 0
         self._given_since_ms = self._given_ms = -inf
 
     def on_message(self, link: Link, message: Message) -> None:
         if isinstance(message, Fetched):
-            self._scrubbing.fetcher.on_fetched(link.peer, message)
+            self._scrubber.fetcher.on_fetched(link.peer, message)
         elif isinstance(message, CheckpointPiece):
-            self.receiving.fetcher.on_fetched(link.peer, message)
+            self.checkpoint_receiver.fetcher.on_fetched(link.peer, message)
         elif isinstance(message, Fetch):
             self._on_fetch(link, message)
         elif isinstance(message, FetchCheckpoint):
             self._turn.outputs.reads.append(read_op_for(link.id, message))
 
     def on_gone(self, link: Link) -> None:
-        self._scrubbing.fetcher.on_gone(link)
-        self.receiving.fetcher.on_gone(link)
+        self._scrubber.fetcher.on_gone(link)
+        self.checkpoint_receiver.fetcher.on_gone(link)
 
     def _on_fetch(self, link: Link, fetch: Fetch) -> None:
         index, after_seq = self._raft.index, fetch.after_seq
@@ -63,7 +63,7 @@ class RecordServer:
     def on_fetched(self, link_id: int, token: int, after_seq: int, records: bytes, why: str) -> None:
         """Send the result of a disk read to the peer that requested the records."""
         if why == DAMAGED:
-            self._scrubbing.suspect(after_seq)
+            self._scrubber.suspect(after_seq)
         elif why == ENDS and after_seq < self._raft.index.base_seq:
             why = BEHIND  # The log was compacted after the request arrived.
         self._give(link_id, token, records, why)

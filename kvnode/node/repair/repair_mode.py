@@ -99,7 +99,7 @@ class RepairMode:
         origin: str = "",
         cluster_identity: str = "",
     ) -> None:
-        self.present = turn = Turn(now_ms)
+        self.current_turn = turn = Turn(now_ms)
         self._holes = holes
         self._at = RecordEnd()
         self._is_writing = self._is_full = False
@@ -123,8 +123,11 @@ class RepairMode:
         self.on_dialed, self.on_accepted = self._links.on_dialed, self._links.on_accepted
         self.on_link_bytes, self.on_link_closed = self._links.on_bytes, self._links.on_closed
         self._fetcher = RecordFetcher(self, turn, self._links, self._peers, random.getrandbits(48))
-        self._receiving = CheckpointReceiver(turn, self._links, self._peers, random.getrandbits(48))
-        self.on_part_found, self.on_piece_saved = self._receiving.on_part_found, self._receiving.on_piece_saved
+        self._checkpoint_receiver = CheckpointReceiver(turn, self._links, self._peers, random.getrandbits(48))
+        self.on_part_found, self.on_piece_saved = (
+            self._checkpoint_receiver.on_part_found,
+            self._checkpoint_receiver.on_piece_saved,
+        )
         self._began_ms = now_ms
         self._repair_next_gap()
 
@@ -133,7 +136,7 @@ class RepairMode:
 
     def turn(self, now_ms: float, wall_ms: float, events: Iterable[Event]) -> Outputs:
         """Handle the events in order. The caller must execute all outputs. An exception is fatal to the node."""
-        turn = self.present
+        turn = self.current_turn
         turn.now_ms, turn.wall_ms = now_ms, wall_ms  # The wall clock is reported to peers.
         for handler, arguments in events:
             getattr(self, handler)(*arguments)
@@ -141,10 +144,12 @@ class RepairMode:
             self._begin_due_ms = inf
             self._begin_hole()
         self._fetcher.tick()
-        self._receiving.tick()
+        self._checkpoint_receiver.tick()
         self._links.expire()
         outputs, turn.outputs = turn.outputs, Outputs()
-        outputs.deadline_ms = min(self._fetcher.deadline_ms(), self._receiving.deadline_ms(), self._begin_due_ms)
+        outputs.deadline_ms = min(
+            self._fetcher.deadline_ms(), self._checkpoint_receiver.deadline_ms(), self._begin_due_ms
+        )
         outputs.deadline_ms = min(outputs.deadline_ms, now_ms + 1000)
         return outputs
 
@@ -159,7 +164,7 @@ class RepairMode:
 
     def on_shutdown(self) -> None:
         self._fetcher.stop()
-        self._receiving.stop()
+        self._checkpoint_receiver.stop()
 
     # Filling the gaps in order
 
@@ -167,8 +172,8 @@ class RepairMode:
         if not self._holes:
             fields: dict[str, object] = {"entries": self._entries, "bytes": self._bytes}
             fields["from_members"] = ",".join(sorted(self._given_by))
-            self.present.log_event("info", "healed: the log is whole again", fields)
-            self.present.outputs.restart = True
+            self.current_turn.log_event("info", "healed: the log is whole again", fields)
+            self.current_turn.outputs.restart = True
             return
         hole = self._holes[0]
         self._refusals = {}
@@ -196,7 +201,7 @@ class RepairMode:
         self._fetcher.stop()
         self._is_writing = True
         is_first = not records or records[0].first_seq == self._holes[0].first_seq
-        self.present.outputs.disk.append(RepairGap(records, is_first))
+        self.current_turn.outputs.disk.append(RepairGap(records, is_first))
 
     def on_records(self, peer: str, answer: Answer) -> str | None:
         before = self._at.seq
@@ -230,17 +235,17 @@ class RepairMode:
         if BEHIND in answers.values():
             self._fetcher.stop()
             # A peer has compacted the missing records. The reason is part of a server log event, so do not reword it.
-            self._receiving.begin(self._holes[0].before.seq + 1, "the logs of others begin later")
+            self._checkpoint_receiver.begin(self._holes[0].before.seq + 1, "the logs of others begin later")
             return
         self._excluded_peers = set()  # Their logs may have changed, so ask them again.
         hole = self._holes[0]
         self._refusals.update(answers)
         answers = self._refusals
-        is_early = not answers and self.present.now_ms - self._began_ms < FIRST_ANSWERS_MS
+        is_early = not answers and self.current_turn.now_ms - self._began_ms < FIRST_ANSWERS_MS
         if answers != self._told and not is_early:
             self._told = dict(answers)
             silent = [peer for peer in self._peers if peer not in answers]
-            self.present.log_event(
+            self.current_turn.log_event(
                 "warning",
                 "no member that answers has the missing records",
                 {
@@ -253,15 +258,15 @@ class RepairMode:
         if len(answers) < len(self._peers):
             self._lost_since_ms = None
         elif self._lost_since_ms is None:
-            self._lost_since_ms = self.present.now_ms
-        elif self.present.now_ms - self._lost_since_ms >= self._lost_ms_max:
+            self._lost_since_ms = self.current_turn.now_ms
+        elif self.current_turn.now_ms - self._lost_since_ms >= self._lost_ms_max:
             raise EntriesLost(hole, answers)
 
     def _give_up(self, reason: str) -> None:
         self._fetcher.stop()
         self._is_writing = True
-        self.present.log_event("warning", "records cut off: they are no committed history", {"reason": reason})
-        self.present.outputs.disk.append(TruncateAtGap(reason))
+        self.current_turn.log_event("warning", "records cut off: they are no committed history", {"reason": reason})
+        self.current_turn.outputs.disk.append(TruncateAtGap(reason))
 
     # Disk events
 
@@ -269,10 +274,10 @@ class RepairMode:
         self._is_writing = False
         self._holes = holes
         if is_closed:
-            self.present.incidents.repaired["log"] += 1
+            self.current_turn.incidents.repaired["log"] += 1
             if self._is_full:
                 self._is_full = False
-                self.present.log_event("info", "the disk has room again", {})
+                self.current_turn.log_event("info", "the disk has room again", {})
             self._repair_next_gap()
         else:
             self._ask()
@@ -283,9 +288,9 @@ class RepairMode:
         is_same = bool(holes) and holes[0] == self._holes[0]
         self._holes = holes
         if not self._is_full:
-            self.present.log_event("info", "what was fetched does not fit: beginning again", {"reason": reason})
+            self.current_turn.log_event("info", "what was fetched does not fit: beginning again", {"reason": reason})
         if is_same and self._is_full:
-            self._begin_due_ms = self.present.now_ms + FULL_PAUSE_MS
+            self._begin_due_ms = self.current_turn.now_ms + FULL_PAUSE_MS
         elif is_same:
             self._begin_hole()
         else:
@@ -299,23 +304,25 @@ class RepairMode:
         """
         if not self._is_full:
             self._is_full = True
-            self.present.log_event("error", "the disk is full: healing goes on when there is room", {"reason": text})
+            self.current_turn.log_event(
+                "error", "the disk is full: healing goes on when there is room", {"reason": text}
+            )
 
     def on_disk_room(self) -> None:
         """Do nothing. The pending write was completed or rejected, which does not prove that there is free space."""
 
-    def on_given_up(self, cut: str) -> None:
-        self.present.log_event("warning", "records cut, kept in discarded/", {"what": cut})
-        self.present.outputs.restart = True
+    def on_truncated_at_gap(self, cut: str) -> None:
+        self.current_turn.log_event("warning", "records cut, kept in discarded/", {"what": cut})
+        self.current_turn.outputs.restart = True
 
     def on_fetched(self, link_id: int, token: int, after_seq: int, records: bytes, why: str) -> None:
         self._links.answer(link_id, Fetched(token, records, why, leads=False))
 
     def on_received(self, seq: int) -> None:
         """Reopen the log, which installs the checkpoint that was received."""
-        self.present.incidents.checkpoints_received += 1
-        self._receiving.log_completion(seq)
-        self.present.outputs.restart = True
+        self.current_turn.incidents.checkpoints_received += 1
+        self._checkpoint_receiver.log_completion(seq)
+        self.current_turn.outputs.restart = True
 
     def on_checkpoint_read(self, link_id: int, token: int, seq: int, size: int, data: bytes) -> None:
         self._links.answer(link_id, piece_of(token, seq, size, data))
@@ -327,16 +334,16 @@ class RepairMode:
 
     def _link_lost(self, link: Link) -> None:
         self._fetcher.on_gone(link)
-        self._receiving.fetcher.on_gone(link)
+        self._checkpoint_receiver.fetcher.on_gone(link)
 
     def _take_message(self, link: Link, message: Message) -> None:
         if isinstance(message, Fetched):
             self._fetcher.on_fetched(link.peer, message)
         elif isinstance(message, CheckpointPiece):
-            self._receiving.fetcher.on_fetched(link.peer, message)
+            self._checkpoint_receiver.fetcher.on_fetched(link.peer, message)
         elif isinstance(message, FetchCheckpoint):
-            self.present.outputs.reads.append(read_op_for(link.id, message))
+            self.current_turn.outputs.reads.append(read_op_for(link.id, message))
         elif isinstance(message, Fetch):
             place = (message.after_seq, message.after_checksum)
             bytes_max = min(message.bytes_max, FETCH_BYTES_MAX)
-            self.present.outputs.reads.append(FetchFromDamaged(link.id, message.token, *place, bytes_max))
+            self.current_turn.outputs.reads.append(FetchFromDamaged(link.id, message.token, *place, bytes_max))

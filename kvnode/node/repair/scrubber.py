@@ -89,8 +89,8 @@ class Scrubber:
             "on_read": self.on_read,
             "on_scrubbed": self.on_scrubbed,
             "on_not_scrubbed": self.on_not_scrubbed,
-            "on_healed": self.on_healed,
-            "on_not_healed": self.on_not_healed,
+            "on_repaired": self.on_repaired,
+            "on_not_repaired": self.on_not_repaired,
         }
 
     def on_read(self, peer: str, token: int, data: bytes) -> None:
@@ -274,7 +274,7 @@ class Scrubber:
         self.fetcher.stop()
         self._is_healing = False
 
-    def on_healed(self, after_seq: int, to_seq: int) -> None:
+    def on_repaired(self, after_seq: int, to_seq: int) -> None:
         self._is_healing = False
         self._healing_parts = []
         self.healed += 1
@@ -285,7 +285,7 @@ class Scrubber:
             "info", "healed: the records can be read again", {"from_seq": after_seq + 1, "to_seq": to_seq}
         )
 
-    def on_not_healed(self, after_seq: int, to_seq: int, reason: str) -> None:
+    def on_not_repaired(self, after_seq: int, to_seq: int, reason: str) -> None:
         """Retry a failed repair later, and also check the records just before the range."""
         self._is_healing = False
         self._healing_parts = []

@@ -153,10 +153,10 @@ class FollowerService:
 
         Safety: Below version 2, the leader may run an older release. It would use database 0 instead of the session's,
         and would run a restricted user's script without checking its calls."""
-        level = self._sessions.applier.keyspace.level
-        if session.database and level < versions.DATABASES:
+        version = self._sessions.applier.keyspace.version
+        if session.database and version < versions.DATABASES:
             return versions.DATABASES
-        if level < versions.SCRIPT_PERMISSIONS and session.is_restricted:
+        if version < versions.SCRIPT_PERMISSIONS and session.is_restricted:
             return versions.SCRIPT_PERMISSIONS if has_script(command) else 0
         return 0
 

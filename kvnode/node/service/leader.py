@@ -37,7 +37,7 @@ from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.execution.databases import in_database
-from kvnode.store.execution.spec import READ, WRITE, CommandSpec, Reading
+from kvnode.store.execution.spec import READ, WRITE, CommandSpec, LongCommand
 from kvnode.store.journal import OPEN
 from kvnode.store.running import run_in_slices
 
@@ -79,7 +79,7 @@ class LeaderService:
         self._wide_ended_in = 0  # the turn in which the last large write finished
         self._has_freed = False
         self._expiry_rounds = 0
-        self.large_write: Reading | None = None
+        self.large_write: LongCommand | None = None
         """The large write in progress, if any. Safety: Until it ends, nothing else is evaluated, read or logged,
         because that would expose a partial write."""
 
@@ -108,8 +108,8 @@ class LeaderService:
     def free(self, session: Session, batch: RequestBatch, spec: CommandSpec) -> bool:
         """Run a command that frees space although the disk is full. Return False if it must wait.
 
-        Its record is small enough for the reserved disk space (see runtime/disk/log_writer.py). The internal commands are
-        those of receipts, which log whole elements and therefore have a budget."""
+        Its record is small enough for the reserved disk space (see runtime/disk/log_writer.py). The internal commands
+        are those of receipts, which log whole elements and therefore have a budget."""
         if isinstance(session, RemoteSession) and session.unlogged_bytes() > FREEING_REPLY_BYTES_MAX:
             self._sessions.cut_short(session)
             return True
@@ -327,7 +327,7 @@ class LeaderService:
                 evaluation.seen = min(evaluation.seen, self.raft.index.last_seq)
                 self._finish_wide(pending, error)
 
-    def _slices_of(self, pending: PendingReply) -> Reading:
+    def _slices_of(self, pending: PendingReply) -> LongCommand:
         slices = run_in_slices(self.evaluation, pending.commands[0])
         reply = yield from in_database(self.evaluation.keyspace, pending.session.database, slices)
         return Encoded((yield from encode_in_slices(reply, pending.session.protocol)))

@@ -20,7 +20,7 @@ from kvnode.node.sessions.session import RequestBatch, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.command_table import resolve
-from kvnode.store.execution.spec import CommandSpec, Reading
+from kvnode.store.execution.spec import CommandSpec, LongCommand
 
 COSTS: Final = {
     "CLIENT|KILL": 250,
@@ -87,7 +87,7 @@ class NodeCommands:
         self._turn.has_time()  # The cost of some commands grows with their arguments or with the number of clients.
         times_all = self._slow_log.times_all
         began = stats.clock() if cost or times_all else 0.0
-        reply: Reply | Reading
+        reply: Reply | LongCommand
         try:
             if turns_away(self.host, session, spec, command):
                 self.host.close_when_answered(session)

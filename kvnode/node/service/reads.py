@@ -37,7 +37,7 @@ from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.execution.databases import in_database
-from kvnode.store.execution.spec import CommandSpec, Reading, is_scalar
+from kvnode.store.execution.spec import CommandSpec, LongCommand, is_scalar
 from kvnode.store.journal import OPEN
 from kvnode.store.table import memory_of
 from kvnode.store.view import DETACHED, Snapshot, View
@@ -66,7 +66,12 @@ class Reads:
     """Queues waiting reads and evaluates the deferred ones."""
 
     def __init__(
-        self, sessions: Sessions, batches: Batches, late_applier: DeferredApplier, slow_log: SlowLog, time: ClusterTime
+        self,
+        sessions: Sessions,
+        batches: Batches,
+        deferred_applier: DeferredApplier,
+        slow_log: SlowLog,
+        time: ClusterTime,
     ) -> None:
         self._keyspace = sessions.applier.keyspace
         self._view = View(self._keyspace)
@@ -75,8 +80,8 @@ class Reads:
         self._sessions = sessions
         self._turn = sessions.turn
         self._stats = sessions.stats
-        self._late_applier = late_applier
-        self._applier = late_applier.applier
+        self._deferred_applier = deferred_applier
+        self._applier = deferred_applier.applier
         self._slow_log = slow_log
         self._time = time
         self._tickets: list[Ticket] = []  # in request order
@@ -180,13 +185,13 @@ class Reads:
     def read_locally(self, pending: PendingReply) -> None:
         """Serve READONLY reads from this node's data, without confirmation from the leader."""
         pending.is_deferred = True
-        self._late_applier.apply()
+        self._deferred_applier.apply()
         if self._may_evaluate():
             self._evaluate(pending)
         else:
             heappush(self._applying, (self._applier.applied_seq, next(self._order), pending))
 
-    def start_session_command(self, pending: PendingReply, reading: Reading, spec: CommandSpec) -> None:
+    def start_session_command(self, pending: PendingReply, reading: LongCommand, spec: CommandSpec) -> None:
         """Queue a session command that runs in slices, such as CLIENT LIST."""
         self._prepare_long(pending, reading, sees_keys=spec.name in READS_ANY_KEY)
         queue = self._queues.admit(pending, spec.name, self._memory_for(spec, pending.commands[0]))
@@ -203,7 +208,7 @@ class Reads:
             self._long.append(pending)
             self._turn.outputs.wants_turn = True
 
-    def _prepare_long(self, pending: PendingReply, reading: Reading, *, sees_keys: bool) -> None:
+    def _prepare_long(self, pending: PendingReply, reading: LongCommand, *, sees_keys: bool) -> None:
         """Set up the slices of the last command of `pending`."""
         command = pending.commands[-1]
         pending.is_deferred, pending.is_detached = sees_keys, not sees_keys
@@ -213,7 +218,7 @@ class Reads:
         pending.reading = self._slow_log.timed(pending.session, command, answering)
 
     def _answer_in_slices(
-        self, pending: PendingReply, reading: Reading, spec: CommandSpec
+        self, pending: PendingReply, reading: LongCommand, spec: CommandSpec
     ) -> Generator[Any, None, bytes]:
         """Run a long read and encode its reply, both in slices. Return the encoded reply."""
         session = pending.session
@@ -333,7 +338,7 @@ class Reads:
             queue.waiting.append(pending)
 
     def _read(self, view: View, spec: CommandSpec, command: Command) -> Any:
-        """Return the reply to a read, which may be an error, or a Reading if it takes long."""
+        """Return the reply to a read, which may be an error, or a LongCommand if it takes long."""
         stats = self._stats
         try:
             if spec is GET:
@@ -422,7 +427,7 @@ class Reads:
                     self._sessions.answer_refused(pending, pending.timeout_error or error)
 
 
-def _read_wide(view: View, spec: CommandSpec, command: Command) -> Reading:
+def _read_wide(view: View, spec: CommandSpec, command: Command) -> LongCommand:
     """Read very many keys or fields, all as of one moment."""
     with Snapshot(view, keys=spec.keys_of(command)) as snapshot:
         yield DETACHED

@@ -22,7 +22,7 @@ from kvnode.node.sessions.sessions import Sessions
 from kvnode.reply import CommandError
 from kvnode.store.commands.receipts import RECEIPTS, RETURN, protected
 from kvnode.store.execution.blocking import AnyElement, Wait
-from kvnode.store.execution.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.types.hashes import HASH
 
 HOLD_MS: Final = 1_000
@@ -39,7 +39,7 @@ SENDING_MS_MAX: Final = 2_000
 job, and a worker on a slow network would get it again and again."""
 SCANNED_MAX: Final = 50_000
 """The receipts of one database that a scan examines. There is about one for each worker connection."""
-IDS_AT_ONCE: Final = WORDS_AT_ONCE - 2
+IDS_AT_ONCE: Final = ARGUMENTS_PER_SLICE - 2
 """A wider HDEL would be refused on a full disk."""
 
 
@@ -85,7 +85,7 @@ class Receipts:
 
     def new_id(self) -> bytes:
         """Return the id for an attempt's receipt, or b"" if the cluster version has no receipts."""
-        if self._sessions.applier.keyspace.level < versions.RECEIPTS:
+        if self._sessions.applier.keyspace.version < versions.RECEIPTS:
             return b""
         self._last_number += 1
         return b"%b%010x" % (self._prefix, self._last_number)
@@ -176,7 +176,7 @@ class Receipts:
 
     def _scan(self) -> None:
         applier = self._sessions.applier
-        if applier.is_halfway or applier.keyspace.level < versions.RECEIPTS:
+        if applier.is_halfway or applier.keyspace.version < versions.RECEIPTS:
             return
         self._scan_due_ms = self._now_ms + SCAN_MS
         before, self._seen = self._seen, {}

@@ -40,7 +40,7 @@ class Services:
         peers: Peers,
         time: ClusterTime,
         status: NodeStatus,
-        late_applier: DeferredApplier,
+        deferred_applier: DeferredApplier,
         nonce: int,
     ) -> None:
         """`nonce` differs on every start, so that a late reply from before a restart cannot match a new request."""
@@ -50,7 +50,7 @@ class Services:
         self._status = status
         self.slow_log = slow_log = SlowLog(sessions.turn, sessions.stats)
         self.batches = batches = Batches(sessions, time, status.commit_latencies)
-        self.reads = Reads(sessions, batches, late_applier, slow_log, time)
+        self.reads = Reads(sessions, batches, deferred_applier, slow_log, time)
         self.waits = Waits(sessions)
         self._receipts = Receipts(sessions, nonce)
         self.waiters = Waiters(sessions, self._receipts)

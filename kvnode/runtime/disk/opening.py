@@ -143,7 +143,7 @@ async def _open_node(
         now_ms=time.monotonic() * 1000,
         wall_ms=time.time() * 1000,
     )
-    node.present.incidents = INCIDENTS
+    node.current_turn.incidents = INCIDENTS
     node.status.fsync_latencies = recovered.log.counters.fsync_latencies
     return node, recovered.log
 
@@ -218,7 +218,7 @@ async def _open_in_repair_mode(
         origin=origin,
         cluster_identity=log.identity.cluster_identity,
     )
-    machine.present.incidents = INCIDENTS
+    machine.current_turn.incidents = INCIDENTS
     return machine, log
 
 

@@ -171,7 +171,7 @@ def _replication(node: Node) -> Values:
 
 def _storage(node: Node) -> Values:
     checkpoints = node.checkpoints
-    yield "corrupt_entries", node.scrubbing.damaged_entries
+    yield "corrupt_entries", node.scrubber.damaged_entries
     yield "checkpoint_corrupt", checkpoints.is_corrupt
     if checkpoints.newest is not None:
         yield "checkpoint_timestamp_seconds", checkpoints.folded_wall_ms / 1000

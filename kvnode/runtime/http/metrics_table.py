@@ -1,4 +1,4 @@
-"""The name, help text and label of every metric except those of the process. docs/reference/METRICS.md lists the same metrics.
+"""The name, help text and label of every metric except those of the process. docs/reference/METRICS.md lists them too.
 
 Every name gets the prefix `kvnode_`. A name that ends in `_total` is a counter.
 """

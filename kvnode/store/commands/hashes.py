@@ -7,7 +7,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, parse_int64
 from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices, scan_elements
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
-from kvnode.store.execution.spec import READ, WRITE, Reading, command, finish
+from kvnode.store.execution.spec import READ, WRITE, LongCommand, command, finish
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.hashes import HASH
 from kvnode.store.view import View
@@ -163,21 +163,21 @@ def hincrbyfloat(store: Evaluation, args: list[bytes]) -> Reply:
 
 
 @command("HGETALL key", READ, "Read every field and value of a hash atomically", complexity="O(N) for N fields")
-def hgetall(view: View, args: list[bytes]) -> Reply | Reading:
+def hgetall(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _read_all(view, args, slice(None))
 
 
 @command("HKEYS key", READ, "List the field names of a hash", complexity="O(N) for N fields")
-def hkeys(view: View, args: list[bytes]) -> Reply | Reading:
+def hkeys(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _read_all(view, args, slice(0, None, 2))
 
 
 @command("HVALS key", READ, "List the values of a hash", complexity="O(N) for N fields")
-def hvals(view: View, args: list[bytes]) -> Reply | Reading:
+def hvals(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _read_all(view, args, slice(1, None, 2))
 
 
-def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | Reading:
+def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | LongCommand:
     """Return the `wanted` part of the alternating fields and values, sorted by field so that all members agree."""
     fields = _fields(view, args)
     if fields.count > SPREAD_MIN:
@@ -187,7 +187,7 @@ def _read_all(view: View, args: list[bytes], wanted: slice) -> Reply | Reading:
     return found if wanted.step else Pairs(found, is_map=True)
 
 
-def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> Reading:
+def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> LongCommand:
     found = yield from collect(view, _fields(view, args).sorted_slices(), wanted)
     return found if wanted.step else Pairs(found, is_map=True)
 
@@ -198,7 +198,7 @@ def _read_all_in_slices(view: View, args: list[bytes], wanted: slice) -> Reading
     "Return a batch of hash fields and values, and the next cursor; a scan starts and ends at 0",
     complexity="O(N) for N fields scanned (COUNT, default 10)",
 )
-def hscan(view: View, args: list[bytes]) -> Reply | Reading:
+def hscan(view: View, args: list[bytes]) -> Reply | LongCommand:
     return scan_elements(view, HASH, args)
 
 
@@ -208,7 +208,7 @@ def hscan(view: View, args: list[bytes]) -> Reply | Reading:
     "Return random fields of a hash; a negative count allows repeats",
     complexity="O(N) for N fields in the hash; O(1) for a small count",
 )
-def hrandfield(view: View, args: list[bytes]) -> Reply | Reading:
+def hrandfield(view: View, args: list[bytes]) -> Reply | LongCommand:
     if len(args) == 2:
         fields = _fields(view, args)
         return fields.pick(view.keyspace.random) if fields.count else None
@@ -218,7 +218,7 @@ def hrandfield(view: View, args: list[bytes]) -> Reply | Reading:
     return finish(reading) if is_quick else reading
 
 
-def _random_fields(view: View, args: list[bytes], count: int) -> Reading:
+def _random_fields(view: View, args: list[bytes], count: int) -> LongCommand:
     slices = random_slices(_fields(view, args), view.keyspace.random, count)
     if len(args) == 4:
         return Pairs((yield from collect(view, slices, slice(None))))

@@ -27,7 +27,7 @@ from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, printable
-from kvnode.store.execution.spec import WRITE, CommandSpec, Reading, command, declared_in
+from kvnode.store.execution.spec import WRITE, CommandSpec, LongCommand, command, declared_in
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score
@@ -74,13 +74,13 @@ def _keys(spec: CommandSpec, args: list[bytes]) -> list[bytes]:
 # Popping
 
 
-def _pop(spec: CommandSpec, store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def _pop(spec: CommandSpec, store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     store.require_version(versions.RECEIPTS)
     reply = spec.evaluate(store, _unwrapped(args))  # type: ignore[misc]
     return _after(reply, store, args) if isinstance(reply, Generator) else _leave_receipt(store, args, reply)
 
 
-def _pop_in_slices(spec: CommandSpec, store: Evaluation, args: list[bytes]) -> Reading:
+def _pop_in_slices(spec: CommandSpec, store: Evaluation, args: list[bytes]) -> LongCommand:
     pop = _unwrapped(args)
     if spec.is_wide(pop):
         store.require_version(versions.RECEIPTS)
@@ -89,7 +89,7 @@ def _pop_in_slices(spec: CommandSpec, store: Evaluation, args: list[bytes]) -> R
     return (yield from reply) if isinstance(reply, Generator) else reply
 
 
-def _after(popping: Reading, store: Evaluation, args: list[bytes]) -> Reading:
+def _after(popping: LongCommand, store: Evaluation, args: list[bytes]) -> LongCommand:
     return _leave_receipt(store, args, (yield from popping))
 
 

@@ -162,7 +162,7 @@ def source_bytes(loaded: Table) -> int:
 
 
 def _require_shared_scripts(store: Evaluation) -> None:
-    if store.keyspace.level < versions.SHARED_SCRIPTS:
+    if store.keyspace.version < versions.SHARED_SCRIPTS:
         raise CommandError(f"ERR replicated scripts need cluster version {versions.SHARED_SCRIPTS}")
 
 

@@ -28,7 +28,7 @@ from kvnode.reply import (
 )
 from kvnode.store.commands import scripts
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
-from kvnode.store.execution.spec import WRITE, Reading, Slices, command, is_scalar
+from kvnode.store.execution.spec import WRITE, LongCommand, Slices, command, is_scalar
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 
@@ -93,7 +93,7 @@ def remember_scripts(store: Evaluation, used: RecentScripts, command: list[bytes
             used.add(sha, store.scripts.source_of(sha) or each[1])
 
 
-def execute_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+def execute_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     """Nothing else runs between the slices. If this raises CommandError, the caller must roll back."""
     if args[1]:
         for number, key in store.watches.keys_of(args[1]):
@@ -171,7 +171,7 @@ class Pace:
         yield
         self._since_s = self._stopwatch()
 
-    def through(self, reading: Reading) -> Reading:
+    def through(self, reading: LongCommand) -> LongCommand:
         """Run a long command, yielding only when a pause is due."""
         with Slices(reading) as slices:
             while slices.run_next():

@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.keys.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import WORDS_AT_ONCE, Reading, Slices
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, LongCommand, Slices
 from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.tables import TableType
@@ -69,8 +69,8 @@ def random_slices(table: Table, random: Random, count: int) -> Iterator[list[byt
     table = table.copy()
     names = [name for dict_ in table.dicts for name in dict_]
     total = min(count, len(names)) if count > 0 or not names else -count
-    for begin in range(0, total, WORDS_AT_ONCE):
-        end = min(begin + WORDS_AT_ONCE, total)
+    for begin in range(0, total, ARGUMENTS_PER_SLICE):
+        end = min(begin + ARGUMENTS_PER_SLICE, total)
         if count < 0:
             yield table.items_of(random.choices(names, k=end - begin))
             continue
@@ -80,7 +80,7 @@ def random_slices(table: Table, random: Random, count: int) -> Iterator[list[byt
         yield table.items_of(names[begin:end])
 
 
-def scan_elements(view: View, type_: TableType, args: list[bytes], *, with_values: bool = True) -> Reply | Reading:
+def scan_elements(view: View, type_: TableType, args: list[bytes], *, with_values: bool = True) -> Reply | LongCommand:
     """Run a request of the form `HSCAN key cursor [options]`. A small value is returned in one page."""
     place = parse_cursor(args[2])
     if not type_.read(view.lookup(args[1])).count:

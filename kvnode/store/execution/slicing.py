@@ -8,7 +8,7 @@ from typing import Any, Final
 from kvnode.reply import Reply
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import Reading, Slices
+from kvnode.store.execution.spec import LongCommand, Slices
 from kvnode.store.view import DETACHED, Snapshot, View
 
 WORK_SLICE: Final = 5_000
@@ -32,15 +32,15 @@ def paced(work: Work) -> Generator[Any, None, Any]:
             yield DETACHED
 
 
-def at_once_or(attempt: Reading, otherwise: Callable[[], Reading]) -> Reply | Reading:
-    """Return the reply of `attempt` if it never yields. Otherwise abandon it, and return a Reading that starts over.
+def at_once_or(attempt: LongCommand, otherwise: Callable[[], LongCommand]) -> Reply | LongCommand:
+    """Return the reply of `attempt` if it never yields. Otherwise drop it, and return a LongCommand that starts over.
 
     Safety: an attempt that yields must not have changed anything before its first yield."""
     with Slices(attempt) as slices:
         return otherwise() if slices.run_next() else slices.reply
 
 
-def on_snapshot(view: View, keys: list[bytes] | None, read: Callable[[View], Reading]) -> Reading:
+def on_snapshot(view: View, keys: list[bytes] | None, read: Callable[[View], LongCommand]) -> LongCommand:
     """Run a long read of `keys`, or of any keys if that is None, all as of one moment."""
     view.see_all()  # A snapshot does not track what it reads.
     with Snapshot(view, keys=keys) as snapshot:
@@ -49,7 +49,7 @@ def on_snapshot(view: View, keys: list[bytes] | None, read: Callable[[View], Rea
 
 def store_result(
     store: Evaluation, verb: str, key: bytes, slices: Iterable[list[bytes]], count: int, size: int
-) -> Reading:
+) -> LongCommand:
     """Replace `key` with `count` elements of `size` bytes, which effects of type `verb` add. Return `count`.
 
     This yields only for a large result, and then before the first change."""

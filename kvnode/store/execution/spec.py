@@ -15,13 +15,13 @@ from kvnode.store.execution.blocking import Wait
 from kvnode.store.execution.syntax import Arg, count, key_positions, parse, without_types
 from kvnode.store.view import View
 
-Reading = Generator[Any, None, Reply]
+LongCommand = Generator[Any, None, Reply]
 """A long command. It yields after each slice of a few milliseconds and returns the reply."""
 
-Evaluate = Callable[[Any, list[bytes]], Reply | Reading]
-Handler = TypeVar("Handler", bound=Callable[..., Reply | Reading])
+Evaluate = Callable[[Any, list[bytes]], Reply | LongCommand]
+Handler = TypeVar("Handler", bound=Callable[..., Reply | LongCommand])
 
-WORDS_AT_ONCE: Final = 2_000
+ARGUMENTS_PER_SLICE: Final = 2_000
 """Arguments in one slice of a wide command, which takes 1 to 2 ms."""
 
 
@@ -31,9 +31,9 @@ def is_scalar(reply: object) -> bool:
 
 
 class Slices:
-    """Runs a Reading step by step. Use it in a `with` statement, which closes a Reading that has not ended."""
+    """Runs a LongCommand step by step. Use it in a `with` statement, which closes a LongCommand that has not ended."""
 
-    def __init__(self, reading: Reading) -> None:
+    def __init__(self, reading: LongCommand) -> None:
         self._reading = reading
         self.reply: Reply = None
 
@@ -53,7 +53,7 @@ class Slices:
         return True
 
 
-def finish(reading: Reading, between: Callable[[], None] = lambda: None) -> Reply:
+def finish(reading: LongCommand, between: Callable[[], None] = lambda: None) -> Reply:
     """Run all slices at once and return the reply. `between` is called after each slice and may raise."""
     with Slices(reading) as slices:
         while slices.run_next():
@@ -91,8 +91,9 @@ class CommandSpec:
     """The handler, or None for a session command. It takes a View (an Evaluation for a write) and arguments that match
     the arity. A handler that raises CommandError must not have changed anything.
 
-    A long read or write returns a Reading instead, without having changed anything. It may be called again before that
-    Reading runs. Nothing else runs between the slices of a write, and a CommandError in any slice rolls it back."""
+    A long read or write returns a LongCommand instead, without having changed anything. It may be called again before
+    that LongCommand runs. Nothing else runs between the slices of a write, and a CommandError in any slice rolls it
+    back."""
     answer: Any = None  # the handler of a session command (see node/commands/)
 
     # Options of any command
@@ -105,7 +106,7 @@ class CommandSpec:
     whole: bool = False  # It reads the whole key space.
     lists_keys: bool = False
     """Safety: It runs after expired keys have been deleted, because it may neither return nor hide one."""
-    splits: bool | Callable[[Any, list[bytes]], Reading] = False
+    splits: bool | Callable[[Any, list[bytes]], LongCommand] = False
     """How to run a wide request in slices. True calls the handler for each slice of the last, repeated argument and
     adds up the replies. Safety: This is opt-in, because it is wrong for commands that need all arguments at once."""
 
@@ -141,9 +142,9 @@ class CommandSpec:
 
     def is_wide(self, args: list[bytes]) -> bool:
         """Whether the request has so many arguments that it must run in slices."""
-        return len(args) > WORDS_AT_ONCE and self.splits is not False
+        return len(args) > ARGUMENTS_PER_SLICE and self.splits is not False
 
-    def in_slices(self, view: View, args: list[bytes]) -> Reading:
+    def in_slices(self, view: View, args: list[bytes]) -> LongCommand:
         """Run a wide request without blocking the node. The caller must keep `view` from changing meanwhile."""
         if not isinstance(self.splits, bool):
             return (yield from self.splits(view, args))
@@ -151,8 +152,8 @@ class CommandSpec:
         total: Any = None
         size = 0
         fixed = args[: len(self.arguments)]
-        for start in range(len(fixed), len(args), WORDS_AT_ONCE):
-            reply = evaluate(view, [*fixed, *args[start : start + WORDS_AT_ONCE]])
+        for start in range(len(fixed), len(args), ARGUMENTS_PER_SLICE):
+            reply = evaluate(view, [*fixed, *args[start : start + ARGUMENTS_PER_SLICE]])
             if isinstance(reply, list):
                 size += sum(len(value) for value in reply if value is not None)
                 view.limits.check_reply_bytes(size)

@@ -66,7 +66,7 @@ HASH: Final[HashType] = HashType(
     "hash",
     Hash,
     {
-        "HSET": Effect(_hset, "key fields", repeated=2, level=versions.HASHES_AND_EXPIRY),
-        "HDEL": Effect(_hdel, "key fields", repeated=1, level=versions.HASHES_AND_EXPIRY),
+        "HSET": Effect(_hset, "key fields", repeated=2, version=versions.HASHES_AND_EXPIRY),
+        "HDEL": Effect(_hdel, "key fields", repeated=1, version=versions.HASHES_AND_EXPIRY),
     },
 )

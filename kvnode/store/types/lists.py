@@ -110,18 +110,18 @@ class ListType(ValueType):
         return "quicklist"
 
 
-_LSPLICE: Final = Effect(_lsplice, "key index:int count:int elements", repeated=1, level=versions.COLLECTIONS)
+_LSPLICE: Final = Effect(_lsplice, "key index:int count:int elements", repeated=1, version=versions.COLLECTIONS)
 _LSPLICE.form = "bnn"  # A splice that only removes has no elements.
 
 LIST: Final[ListType] = ListType(
     "list",
     (Deque,),
     {
-        "LPUSH": Effect(_lpush, "key elements", repeated=1, level=versions.COLLECTIONS),
-        "RPUSH": Effect(_rpush, "key elements", repeated=1, level=versions.COLLECTIONS),
-        "LPOP": Effect(_lpop, "key count:int", level=versions.COLLECTIONS),
-        "RPOP": Effect(_rpop, "key count:int", level=versions.COLLECTIONS),
+        "LPUSH": Effect(_lpush, "key elements", repeated=1, version=versions.COLLECTIONS),
+        "RPUSH": Effect(_rpush, "key elements", repeated=1, version=versions.COLLECTIONS),
+        "LPOP": Effect(_lpop, "key count:int", version=versions.COLLECTIONS),
+        "RPOP": Effect(_rpop, "key count:int", version=versions.COLLECTIONS),
         "LSPLICE": _LSPLICE,
-        "LREM": Effect(_lrem, "key index:int count:int", level=versions.RANGE_REMOVALS),
+        "LREM": Effect(_lrem, "key index:int count:int", version=versions.RANGE_REMOVALS),
     },
 )

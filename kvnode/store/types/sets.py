@@ -64,7 +64,7 @@ SET: Final[SetType] = SetType(
     "set",
     Set,
     {
-        "SADD": Effect(_sadd, "key members", repeated=1, level=versions.COLLECTIONS),
-        "SREM": Effect(_srem, "key members", repeated=1, level=versions.COLLECTIONS),
+        "SADD": Effect(_sadd, "key members", repeated=1, version=versions.COLLECTIONS),
+        "SREM": Effect(_srem, "key members", repeated=1, version=versions.COLLECTIONS),
     },
 )

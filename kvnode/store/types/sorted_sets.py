@@ -310,8 +310,8 @@ SORTED_SET: Final[SortedSetType] = SortedSetType(
     "zset",
     (SortedSet,),
     {
-        "ZADD": Effect(_zadd, "key members", repeated=2, level=versions.COLLECTIONS),
-        "ZREM": Effect(_zrem, "key members", repeated=1, level=versions.COLLECTIONS),
-        "ZREMRANGE": Effect(_zremrange, "key index:int count:int", level=versions.RANGE_REMOVALS),
+        "ZADD": Effect(_zadd, "key members", repeated=2, version=versions.COLLECTIONS),
+        "ZREM": Effect(_zrem, "key members", repeated=1, version=versions.COLLECTIONS),
+        "ZREMRANGE": Effect(_zremrange, "key index:int count:int", version=versions.RANGE_REMOVALS),
     },
 )

@@ -174,7 +174,7 @@ class StreamType(ValueType):
 
 
 def _effect(apply: Callable[[Any, Entry], Any], operands: str, repeated: int = 0) -> Effect:
-    return Effect(apply, operands, repeated=repeated, level=versions.COLLECTIONS)
+    return Effect(apply, operands, repeated=repeated, version=versions.COLLECTIONS)
 
 
 STREAM: Final = StreamType(
@@ -191,7 +191,7 @@ STREAM: Final = StreamType(
         "XDELCONSUMER": _effect(_xdelconsumer, "key group consumer"),
         "XCLAIM": _effect(_xclaim, "key group consumer delivered_ms:int deliveries", 2),
         "XACK": _effect(_xack, "key group ids", 1),
-        "XACKFIRST": Effect(_xackfirst, "key group consumer count:int", level=versions.RANGE_REMOVALS),
+        "XACKFIRST": Effect(_xackfirst, "key group consumer count:int", version=versions.RANGE_REMOVALS),
         "XLOAD": _effect(_xload, "key table:int rows", 2),
     },
 )

@@ -97,6 +97,6 @@ STRING: Final = StringType(
         "SET": Effect(_set, "key value"),
         "UPD": Effect(_upd, "key value"),
         "APPEND": Effect(_append, "key value"),
-        "SETRANGE": Effect(_setrange, "key offset:int value", level=versions.HASHES_AND_EXPIRY),
+        "SETRANGE": Effect(_setrange, "key offset:int value", version=versions.HASHES_AND_EXPIRY),
     },
 )

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.admin.backup.bootstrap import found_member
+from kvnode.admin.backup.bootstrap import create_member
 from kvnode.cli.data import backing_up, restoring
 from kvnode.cli.inspect_log.entries import time_text
 from kvnode.cli.timestamps import parse_moment
@@ -132,10 +132,10 @@ def test_two_restores_into_one_directory(monkeypatch: pytest.MonkeyPatch) -> Non
     def begun(*_: object) -> Any:
         place.mkdir()
         held.append(lock(REAL, place))
-        return found_member(*_)  # type: ignore[arg-type]
+        return create_member(*_)  # type: ignore[arg-type]
 
     held: list[int] = []
-    monkeypatch.setattr(restoring, "found_member", begun)
+    monkeypatch.setattr(restoring, "create_member", begun)
     result = run("restore", "one", *NEW, "--data", "new")
     assert (result.exit_code, "in use by another process" in result.stderr) == (2, True)
     assert [path.name for path in place.iterdir()] == ["lock"]

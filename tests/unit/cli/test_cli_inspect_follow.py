@@ -63,12 +63,12 @@ def test_what_is_appended_is_shown_across_new_segments_and_a_cut(tmp_path: Path)
             append(log, ["SET", b"key %d" % number, b"v" * 1000])
         assert seqs(lines(process, 12)) == [str(seq) for seq in range(4, 16)]
         assert len(list((tmp_path / "A").glob("*.log"))) == 4
-        log.cut(5)
+        log.truncate(5)
         told = "# the log was truncated: the entries shown above after seq 5 were removed"
         assert lines(process, 1) == [told]
         append(log, ["SET", b"a", b"2"], term=2)
         assert lines(process, 1) == [f"       6    2  {SHOWN}  SET      a 2"]
-        log.cut(3)
+        log.truncate(3)
         append(log, ["SET", b"a", b"3"], ["SET", b"a", b"4"], ["SET", b"a", b"5"], ["SET", b"a", b"6"], term=3)
         assert lines(process, 5) == [
             "# the log was truncated: the entries shown above after seq 3 were removed",
@@ -85,7 +85,7 @@ def test_only_what_was_asked_for_as_json(tmp_path: Path) -> None:
         assert [json.loads(line)["seq"] for line in lines(process, 1)] == [1]
         append(log, ["SET", b"b", b"2"], ["DEL", b"a"], ["SET", b"a", b"2"])
         assert [json.loads(line)["seq"] for line in lines(process, 1)] == [5]
-        log.cut(2)
+        log.truncate(2)
         assert [json.loads(line) for line in lines(process, 1)] == [{"replaced_after_seq": 2}]
         append(log, ["SET", b"a", b"3"], term=2)
         assert [json.loads(line)["seq"] for line in lines(process, 1)] == [3]

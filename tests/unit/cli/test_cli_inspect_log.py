@@ -143,7 +143,7 @@ def test_an_empty_log_and_one_of_several_segments(tmp_path: Path) -> None:
 def test_what_was_cut_off_can_be_looked_at(tmp_path: Path) -> None:
     make_long(tmp_path / "A")
     log = open_or_make(tmp_path / "A")
-    cut = log.cut(2)
+    cut = log.truncate(2)
     log.close()
     assert cut is not None
     shown = [first_words(inspect(path)) for path in cut.copies]

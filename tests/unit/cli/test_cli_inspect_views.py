@@ -284,7 +284,7 @@ def test_segments_that_change_while_they_are_read_are_counted_again(
 def test_a_discarded_file_is_neither_sealed_nor_open(tmp_path: Path) -> None:
     make(tmp_path / "A")
     log = open_or_make(tmp_path / "A")
-    cut = log.cut(1)
+    cut = log.truncate(1)
     log.close()
     assert cut is not None
     result = inspect(cut.copy, "--segments")

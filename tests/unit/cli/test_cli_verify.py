@@ -414,7 +414,7 @@ def test_what_is_wrong_is_named(damage: Callable[[Path], None], text: str, data:
 
 def test_the_right_to_vote_was_taken_away(data: Path) -> None:
     log = open_one(data)
-    log.set_aside(78, "The records were not those of the others.")
+    log.truncate_diverged(78, "The records were not those of the others.")
     log.close()
     kept = sum(path.stat().st_size for path in (data / "discarded").iterdir())
     result = verify(data)
@@ -611,7 +611,7 @@ def churn(log: WriteAheadLog) -> None:
         for _ in range(30):
             entries = [["SET", b"key", b"v" * 90]]
             log.append([encode(log.last_checksum, log.last_seq + 1, term, 1, log.last_seq, entries)])
-        log.cut(first_seq + 10)
+        log.truncate(first_seq + 10)
 
 
 @pytest.mark.system

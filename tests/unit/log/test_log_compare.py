@@ -105,7 +105,7 @@ def test_few_segments_are_read(tmp_path: Path) -> None:
 
 def test_a_part_that_was_cut_off_is_compared_with_what_came_instead(tmp_path: Path) -> None:
     log = open_log(fill(tmp_path / "A", RECORDS, 100_000), cluster_id=cluster_id(MEMBERS), node_id="A", members=MEMBERS)
-    cut = log.log.cut(RECORDS[29].last_seq)
+    cut = log.log.truncate(RECORDS[29].last_seq)
     log.log.append(chain(5, term=2, after=RECORDS[29]))
     log.log.close()
     assert cut is not None
@@ -194,7 +194,7 @@ def test_a_log_that_is_cut_while_it_is_compared_is_never_called_different(
             nonlocal reads
             reads += 1
             if reads == moment:
-                log.cut(RECORDS[9].last_seq)
+                log.truncate(RECORDS[9].last_seq)
                 log.append(instead)
             return pread(files, fd, count, offset)
 
@@ -202,6 +202,6 @@ def test_a_log_that_is_cut_while_it_is_compared_is_never_called_different(
             patch.setattr(RealFiles, "pread", meddle)
             comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))
             assert (comparison.equal_seq, parted_at(comparison)) in [(20, [21, 21]), (80, [None, None])]
-        log.cut(RECORDS[9].last_seq)
+        log.truncate(RECORDS[9].last_seq)
         log.append(RECORDS[10:])
     log.close()

@@ -70,7 +70,7 @@ def test_a_start_takes_the_checkpoint_and_the_log_after_it(removed: int) -> None
     assert (recovered.findings, recovered.commit_seq) == ([], records[-1].commit_seq)
     log = recovered.log
     assert log.scrub(base.seq, base.checksum, [(record.last_seq, record.checksum) for record in kept])[0] == []
-    log.cut(base.seq)
+    log.truncate(base.seq)
     log.append(kept[:2])
     log.close()
     assert open_memory(disk).last_seq == kept[1].last_seq
@@ -110,7 +110,7 @@ def test_history_that_is_found_during_a_cut_takes_nothing_from_the_log(monkeypat
 
     monkeypatch.setattr(disk, "fdatasync", find_history)
     kept = records[records.index(last) + 1]
-    log.cut(kept.last_seq)
+    log.truncate(kept.last_seq)
     monkeypatch.undo()
     assert log.base.seq < last.last_seq
     log.close()
@@ -160,8 +160,8 @@ def test_a_header_that_has_gone_meanwhile_is_not_healed() -> None:
     log = open_memory(disk).log
     assert log.compact([ends[2].last_seq], 0, 1 << 30) == end_of(ends[2])
     with pytest.raises(DoesNotFit, match="removed by compaction"):
-        log.heal(end_of(ends[0]), ends[0].last_seq, b"")
-    log.heal(end_of(ends[2]), ends[2].last_seq, b"")
+        log.repair(end_of(ends[0]), ends[0].last_seq, b"")
+    log.repair(end_of(ends[2]), ends[2].last_seq, b"")
 
 
 def test_the_front_goes_with_what_checkpoints_cover() -> None:
@@ -195,13 +195,13 @@ def test_who_sets_itself_aside_forgets_what_checkpoints_hold_of_it() -> None:
     for end in ends[1:3]:
         cover(disk, end)
     log = open_memory(disk).log
-    log.set_aside(ends[1].last_seq, "its records differ")
+    log.truncate_diverged(ends[1].last_seq, "its records differ")
     log.close()
     recovered = open_memory(disk)
     assert recovered.checkpoint is not None
     assert recovered.checkpoint.end == end_of(ends[1])
     log = recovered.log
-    log.set_aside(0, "its records differ")
+    log.truncate_diverged(0, "its records differ")
     log.close()
     assert not disk.listdir(DIRECTORY / "checkpoints")
     recovered = open_memory(disk)

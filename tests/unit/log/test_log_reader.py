@@ -113,7 +113,7 @@ def test_a_single_segment_and_what_was_cut_off_can_be_read(tmp_path: Path) -> No
     log = fill(tmp_path / "A", RECORDS)
     second = segments(tmp_path / "A")[1]
     assert found(items(second.path))[0] == RECORDS[second.first_seq // 2].raw
-    cut = log.cut(RECORDS[5].last_seq)
+    cut = log.truncate(RECORDS[5].last_seq)
     log.close()
     assert cut is not None
     assert [raw for path in cut.copies for raw in found(items(path))] == raws(RECORDS[6:])
@@ -293,7 +293,7 @@ def test_files_that_go_away_while_their_sizes_are_looked_up_are_no_error(tmp_pat
             names = super().listdir(path)
             self.looks += 1
             if self.looks == 1:
-                log.cut(4)
+                log.truncate(4)
             return names
 
     listing = list_log(tmp_path / "A", Meddler())
@@ -502,7 +502,7 @@ def test_a_cut_at_any_moment_is_no_damage(tmp_path: Path, reads: int, kept: int,
     instead = chain(12 - kept, term=2, after=after, value=b"longer than before")
 
     def cut() -> None:
-        log.cut(after.last_seq if after else 0)
+        log.truncate(after.last_seq if after else 0)
         for record in instead if is_rewritten else []:
             log.append([record])
 
@@ -584,19 +584,19 @@ def test_reading_on_notices_a_cut_before_and_after_it_was_written_over(tmp_path:
     log = fill(tmp_path / "A", RECORDS)
     reader = Reader(list_log(tmp_path / "A"))
     list(reader)
-    log.cut(10)
+    log.truncate(10)
     assert list(reader.read_on(RecordEnd(10, 1, RECORDS[4].checksum))) == [Replaced(10)]
     instead = chain(9, term=2, after=RECORDS[4])
     for record in instead:
         log.append([record])
     assert found(list(reader.read_on(RecordEnd(28, 2, instead[-1].checksum)))) == raws(instead)
-    log.cut(12)
+    log.truncate(12)
     again = chain(2, term=2, after=instead[0], value=b"w")
     log.append(again)
     given = list(reader.read_on(RecordEnd(16, 2, again[-1].checksum)))
     assert given[0] == Replaced(12)
     assert found(given) == raws(again)
-    log.cut(0)
+    log.truncate(0)
     assert list(reader.read_on(RecordEnd())) == [Replaced(0)]
     assert list(reader.read_on(RecordEnd())) == []
     new = chain(3, term=2, value=b"new")
@@ -612,7 +612,7 @@ def test_after_a_cut_further_back_than_the_reader_remembers_all_is_given_anew(
     log = fill(tmp_path / "A", RECORDS)
     reader = Reader(list_log(tmp_path / "A"))
     list(reader)
-    log.cut(6)
+    log.truncate(6)
     instead = chain(10, term=2, after=RECORDS[2])
     log.append(instead)
     given = list(reader.read_on(RecordEnd(26, 2, instead[-1].checksum)))

@@ -490,7 +490,7 @@ def test_every_other_failure_is_final(error: int) -> None:
         with pytest.raises(DiskError, match="the disk says no"):
             fill(log)
         with pytest.raises(DiskError, match="the disk says no"):
-            log.heal([RECORDS[2]], is_first=True)
+            log.repair([RECORDS[2]], is_first=True)
         with pytest.raises(DiskError, match="the disk says no"):
             log.truncate_at_gap("never committed")
         log.close()
@@ -543,7 +543,7 @@ def test_what_can_not_be_read_of_the_rest_stays_bad() -> None:
 def test_giving_up() -> None:
     disk = holed(2, 8)
     log = open_damaged(disk)
-    assert not log.heal([], is_first=True)
+    assert not log.repair([], is_first=True)
     cut = log.truncate_at_gap("B leads and does not have it")
     assert (cut.first_seq, cut.path) == (5, FIRST)
     assert (log.holes, log.last_seq, log.identity) == ([], 4, identity_of(disk))

@@ -78,8 +78,8 @@ def test_each_fsync_is_counted_and_timed() -> None:
         log.refill_reserve,
         log.release_reserve,
         lambda: log.append(chain(1, term=2, after=chain(2)[1], value=bytes(400))),
-        lambda: log.heal(end_of(chain(2)[1]), 4, b""),
-        lambda: log.cut(2),
+        lambda: log.repair(end_of(chain(2)[1]), 4, b""),
+        lambda: log.truncate(2),
     ):
         op()
         assert log.counters.fsyncs == len([name for name, _ in disk.calls if "sync" in name])

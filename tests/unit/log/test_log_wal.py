@@ -70,7 +70,7 @@ def test_room_that_is_not_needed_any_more_is_given_back(ending: str) -> None:
     if ending == "close":
         log.close()
     elif ending == "cut":
-        log.cut(records[1].last_seq)
+        log.truncate(records[1].last_seq)
         records = records[:2]
     else:
         log.append(chain(1, after=records[-1], value=bytes(9000)))
@@ -147,7 +147,7 @@ def test_read_after_what_is_no_end_of_a_record_gives_nothing() -> None:
 def test_cut_anywhere_then_append_then_reopen(count: int) -> None:
     disk, log, records = filled()
     end = records[count - 1].last_seq if count else 0
-    cut = log.cut(end)
+    cut = log.truncate(end)
     assert cut is not None
     assert cut.first_seq == end + 1
     assert (log.last_seq, log.last_checksum) == (end, records[count - 1].checksum if count else 0)
@@ -171,7 +171,7 @@ COPYING = (f"{COPY}.tmp", f"{COPY}.tmp {COPY}", "discarded")
 
 def test_the_mark_is_lowered_durably_before_anything_is_cut() -> None:
     disk, log, records = filled()
-    log.cut(records[2].last_seq)
+    log.truncate(records[2].last_seq)
     first_change = next(i for i, (_, what) in enumerate(disk.calls) if what not in COPYING)
     lowered = disk.calls.index(("pwrite", "mark"))
     assert disk.calls[lowered + 1] == ("fdatasync", "mark")
@@ -185,15 +185,15 @@ def test_the_mark_is_lowered_durably_before_anything_is_cut() -> None:
 
 def test_a_cut_of_nothing_does_nothing() -> None:
     disk, log, records = filled()
-    assert log.cut(records[-1].last_seq) is None
+    assert log.truncate(records[-1].last_seq) is None
     assert disk.calls == []
 
 
 def test_the_same_cut_twice_keeps_both_copies() -> None:
     disk, log, records = filled(2)
-    log.cut(records[0].last_seq)
+    log.truncate(records[0].last_seq)
     log.append([records[1]])
-    log.cut(records[0].last_seq)
+    log.truncate(records[0].last_seq)
     assert disk.listdir(DIRECTORY / "discarded") == ["00000000000000000003.1.log", "00000000000000000003.log"]
 
 
@@ -201,7 +201,7 @@ def test_the_same_cut_twice_keeps_both_copies() -> None:
 def test_a_cut_within_a_record_or_past_the_end_is_a_bug(seq: int) -> None:
     disk, log, _ = filled()
     with pytest.raises(InvariantError):
-        log.cut(seq)
+        log.truncate(seq)
     assert disk.calls == []
 
 
@@ -283,7 +283,7 @@ def test_after_a_failed_write_or_sync_nothing_is_tried_again(call: int, number: 
     with pytest.raises(DiskError, match=r"append.*Broken"):
         log.append(more)
     calls = list(disk.calls)
-    for attempt in (lambda: log.append(more), lambda: log.save_hard_state(9, None), lambda: log.cut(0)):
+    for attempt in (lambda: log.append(more), lambda: log.save_hard_state(9, None), lambda: log.truncate(0)):
         with pytest.raises(DiskError, match="Broken"):
             attempt()
     log.close()
@@ -367,7 +367,7 @@ def test_reading_while_the_log_grows_and_is_cut(tmp_path: Path) -> None:
         for at in range(0, 12, 2):
             log.append(more[at : at + 2])
         last = more[4]
-        log.cut(last.last_seq)
+        log.truncate(last.last_seq)
     stop.set()
     reader.join()
     log.close()
@@ -424,6 +424,6 @@ def test_a_read_that_a_cut_overtakes_is_done_again() -> None:
     reader = threading.Thread(target=read, name="reader")
     reader.start()
     assert opened.wait(10)
-    log.cut(records[2].last_seq)
+    log.truncate(records[2].last_seq)
     reader.join()
     assert results == [(b"".join(raws(records[:3])), records[2].last_seq)]

@@ -26,7 +26,7 @@ RECORDS = 20
 
 
 def cut_three_segments(log: WriteAheadLog, records: list[Record]) -> None:
-    log.cut(records[1].last_seq)
+    log.truncate(records[1].last_seq)
 
 
 Op = Callable[[WriteAheadLog, list[Record]], object]
@@ -35,12 +35,12 @@ OPS: dict[str, Op] = {
     "append that begins a segment": lambda log, records: log.append(chain(4, after=records[-1])),
     "ballot": lambda log, records: log.save_hard_state(2, "B"),
     "identity": lambda log, records: log.save_identity(replace(log.identity, may_vote=True)),
-    "cut within the last segment": lambda log, records: log.cut(records[-2].last_seq),
-    "cut between segments": lambda log, records: log.cut(records[5].last_seq),
+    "cut within the last segment": lambda log, records: log.truncate(records[-2].last_seq),
+    "cut between segments": lambda log, records: log.truncate(records[5].last_seq),
     "cut of three segments": cut_three_segments,
-    "set aside": lambda log, records: log.set_aside(records[1].last_seq, "its records differ"),
-    "heal": lambda log, records: log.heal(end_of(records[2]), records[8].last_seq, b"".join(raws(records[3:9]))),
-    "heal a header": lambda log, records: log.heal(end_of(records[5]), records[5].last_seq, b""),
+    "set aside": lambda log, records: log.truncate_diverged(records[1].last_seq, "its records differ"),
+    "heal": lambda log, records: log.repair(end_of(records[2]), records[8].last_seq, b"".join(raws(records[3:9]))),
+    "heal a header": lambda log, records: log.repair(end_of(records[5]), records[5].last_seq, b""),
 }
 
 
@@ -103,7 +103,7 @@ def test_without_room_another_call_can_be_made_instead(op: str, n: int) -> None:
     other = chain(3, term=3, after=records[-1], value=b"other")
     log.append(other)
     cut_at = other[0].last_seq
-    log.cut(cut_at)
+    log.truncate(cut_at)
     log.close()
     seen: list[Record] = []
     assert open_memory(disk, seen=seen).cut is None
@@ -203,7 +203,7 @@ def test_a_cut_makes_its_directory_again() -> None:
     disk, log, records = filled(RECORDS)
     for names in (disk.cached, disk.synced):  # an operator may remove it at any time
         del names[str(DIRECTORY / "discarded")], names[str(DIRECTORY)]["discarded"]
-    log.cut(records[1].last_seq)
+    log.truncate(records[1].last_seq)
     assert len(disk.listdir(DIRECTORY / "discarded")) == 4
 
 

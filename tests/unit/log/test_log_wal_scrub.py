@@ -68,7 +68,7 @@ def scrub(log: WriteAheadLog, after_seq: int, records: list[Record], first: int 
 
 
 def heal(log: WriteAheadLog, records: list[Record], after_seq: int, to_seq: int, data: bytes = b"") -> None:
-    log.heal(end_at(records, after_seq), to_seq, data)
+    log.repair(end_at(records, after_seq), to_seq, data)
 
 
 # Scrub.
@@ -198,7 +198,7 @@ def test_a_lack_of_descriptors_is_no_damage() -> None:
 
 def test_what_was_cut_is_not_bad() -> None:
     disk, log, records = filled(COUNT)
-    log.cut(records[8].last_seq)
+    log.truncate(records[8].last_seq)
     assert scrub(log, 0, records)[0] == []
     assert scrub(log, records[9].last_seq, records, 10) == ([], 0)
     flip(disk, records[4])
@@ -472,7 +472,7 @@ def test_a_scrub_that_the_writer_overtakes_is_done_again(op: str) -> None:
     if op == "heal":
         heal(log, records, 8, 10, records[4].raw)
     else:
-        log.cut(records[2].last_seq)
+        log.truncate(records[2].last_seq)
     if op == "cut and append":
         log.append(chain(3, entries=3, after=records[2]))
     disk.op_is_done.set()
@@ -521,7 +521,7 @@ def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_pat
             joined(settled[term + 1 : term + 4]),
         )
         heal(log, settled + more, settled[50].last_seq, more[1].last_seq, joined(settled[51:] + more[:2]))
-        log.cut(settled[-1].last_seq)
+        log.truncate(settled[-1].last_seq)
     stop.set()
     reader.join()
     log.close()
@@ -536,7 +536,7 @@ def test_a_log_that_is_set_aside_gives_up_its_vote_before_anything_is_cut() -> N
     disk, log, records = filled(COUNT)
     log.save_identity(log.identity)
     disk.calls.clear()
-    cut = log.set_aside(records[7].last_seq, "its records differ from those of B and C")
+    cut = log.truncate_diverged(records[7].last_seq, "its records differ from those of B and C")
     assert cut is not None
     assert cut.reason == "its records differ from those of B and C"
     assert cut.first_seq == records[8].first_seq
@@ -552,7 +552,7 @@ def test_a_log_that_is_set_aside_gives_up_its_vote_before_anything_is_cut() -> N
 
 def test_a_log_without_anything_to_cut_is_set_aside_too() -> None:
     _, log, records = filled(COUNT)
-    assert log.set_aside(records[-1].last_seq, "why") is None
+    assert log.truncate_diverged(records[-1].last_seq, "why") is None
     assert log.identity.set_aside == "why"
     with pytest.raises(InvariantError):
-        log.set_aside(records[-1].last_seq + 2, "why")
+        log.truncate_diverged(records[-1].last_seq + 2, "why")

@@ -139,12 +139,12 @@ def test_a_cut_without_room_for_its_copy(small_disk: Path) -> None:
     before = sizes(small_disk)
     for _ in range(3):
         with pytest.raises(NoSpaceError):
-            log.cut(1)
+            log.truncate(1)
         assert sizes(small_disk) == before
         assert list((small_disk / "A" / "discarded").iterdir()) == []
         assert log.read(1, 1) == (large.raw, 2)
     (small_disk / "other").unlink()
-    assert log.cut(1) is not None
+    assert log.truncate(1) is not None
     log.close()
     seen: list[Record] = []
     open_on(small_disk, seen).log.close()

@@ -72,7 +72,7 @@ GOOD: list[tuple[str, Any]] = [
     ("answers", wire.Fetched(1, RECORD.raw, "", False)),
     ("control", wire.CompareQuestion(1, 1, [1])),
     ("control", wire.CompareAnswer(1, [1], True)),
-    ("control", wire.StandAside(1, 0, 0, 1, 1, "because")),
+    ("control", wire.Resync(1, 0, 0, 1, 1, "because")),
     ("control", wire.StatusQuery(1, "run", 1)),
     ("control", wire.StatusReport(1, "run", "0.3.0", "leader", "", *[1] * 14, [1], [True], [EVENT], False)),
 ]

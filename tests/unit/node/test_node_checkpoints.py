@@ -144,9 +144,9 @@ def test_what_is_committed_here_is_not_given_up_for_a_checkpoint() -> None:
     node.on_peer_message("A", wire.Behind(node.raft.term, commit_seq))
     node.on_peer_message("C", wire.Behind(node.raft.term, commit_seq + 10))
     node.on_peer_message("A", wire.Behind(node.raft.term - 1, commit_seq + 10))
-    assert not node.receiving.is_active
+    assert not node.checkpoint_receiver.is_active
     node.on_peer_message("A", wire.Behind(node.raft.term, commit_seq + 10))
-    assert node.receiving.is_active
+    assert node.checkpoint_receiver.is_active
 
 
 def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,12 +234,12 @@ def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
     checkpoints.on_sealed()
     outputs = checkpoints._turn.outputs
     checkpoints.sweep()
-    assert ([type(op) for op in outputs.disk], outputs.folds) == ([CompactLog], ())
+    assert ([type(op) for op in outputs.disk], outputs.checkpoint_jobs) == ([CompactLog], ())
     checkpoints.sweep()
-    assert outputs.folds == ()
-    checkpoints.on_forgotten(cluster.hosts["B"].log.base, [])
+    assert outputs.checkpoint_jobs == ()
+    checkpoints.on_compacted(cluster.hosts["B"].log.base, [])
     checkpoints.sweep()
-    assert [fold.seq for fold in outputs.folds] == [newest.end.seq]
+    assert [fold.seq for fold in outputs.checkpoint_jobs] == [newest.end.seq]
 
 
 def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
@@ -305,7 +305,7 @@ def half_way(monkeypatch: pytest.MonkeyPatch) -> Cluster:
         make_one(cluster, key)
     cluster.start("C")
     began_ms = cluster.now_ms
-    while cluster["C"].receiving.offset < 100_000:
+    while cluster["C"].checkpoint_receiver.offset < 100_000:
         assert cluster.now_ms < began_ms + 5000
         cluster.run(5)
     assert cluster.now_ms - began_ms >= 9 * transfer.PIECE_PAUSE_MS, "a sender is not asked beyond a rate"
@@ -335,7 +335,7 @@ def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeyp
 @pytest.mark.parametrize("why", ["silence", "no room"])
 def test_a_sender_keeps_what_is_fetched_but_not_for_ever(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = half_way(monkeypatch)
-    sender, seq = cluster.hosts["A"], cluster["C"].receiving.seq
+    sender, seq = cluster.hosts["A"], cluster["C"].checkpoint_receiver.seq
     cluster.crash("C")
     for key in b"a", b"b":
         make_one(cluster, key)

@@ -267,7 +267,7 @@ def test_a_reply_that_waited_for_a_paused_leader_does_not_count() -> None:
         cluster.hosts[member].wall_offset_ms = 0
     replies = [(member, cluster.messages(f"{member}>A", wire.ClockReply)[-1]) for member in "BC"]
     cluster.now_ms += 5000
-    cluster["A"].present.now_ms += 5000
+    cluster["A"].current_turn.now_ms += 5000
     for member, reply in replies:
         cluster["A"].on_peer_message(member, reply)
     assert info(cluster, "A")["clock_skew_ms"] == "0"
@@ -298,7 +298,7 @@ def test_a_follower_without_readings_forwards_reads_of_keys_with_a_ttl() -> None
 def test_a_leader_does_not_wait_for_members_that_send_no_readings() -> None:
     cluster = Cluster()
     drop_readings(cluster, "A")
-    cluster["A"].peers.links.levels.update(B=0, C=0)
+    cluster["A"].peers.links.versions.update(B=0, C=0)
     cluster.run(400)
     cluster.elect("A")
     assert error_ms(cluster) == 0

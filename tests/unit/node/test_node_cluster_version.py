@@ -17,7 +17,7 @@ def short_delay(monkeypatch):
 
 
 def versions(cluster, members="ABC"):
-    return {cluster[member].applier.keyspace.level for member in members}
+    return {cluster[member].applier.keyspace.version for member in members}
 
 
 def restart(cluster, members, version_max=SUPPORTED):

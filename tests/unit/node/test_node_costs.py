@@ -9,12 +9,12 @@ import pytest
 from kvnode.node import applying
 from kvnode.node.sessions import intake
 from kvnode.node.sessions.session import OUTCOMES_BYTES_MAX
-from kvnode.store.execution.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from tests.key_space import content
 from tests.support.forms import size
 from tests.support.small_cluster import Client, Cluster, led_by
 
-KEYS = [b"key:%06d" % number for number in range(10 * WORDS_AT_ONCE)]
+KEYS = [b"key:%06d" % number for number in range(10 * ARGUMENTS_PER_SLICE)]
 
 
 def pairs(value: bytes) -> list[bytes]:
@@ -26,7 +26,7 @@ def turns_until(client: Client, replies: int) -> Iterable[int]:
     host = client.host
     while len(client.replies) < replies:
         host.cluster._step()
-        yield host.up.present.number
+        yield host.up.current_turn.number
 
 
 @pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
@@ -58,7 +58,7 @@ def test_a_wide_write_takes_several_turns_and_other_commands_wait_for_it() -> No
     slow, reader, writer = (cluster.client("A") for _ in range(3))
     writer.ask("SET k 0")
     slow.send(pairs(b"v"))
-    before = cluster["A"].present.number
+    before = cluster["A"].current_turn.number
     while cluster["A"].leader_service.large_write is None:
         cluster._step()
     reader.send("PING", [b"EXISTS", KEYS[0], KEYS[-1]])
@@ -68,7 +68,7 @@ def test_a_wide_write_takes_several_turns_and_other_commands_wait_for_it() -> No
     cluster.run(10)
     assert reader.take() == [b"PONG", 2]
     assert (writer.take(), slow.take()) == ([b"OK"], [b"OK"])
-    assert cluster["A"].present.number - before >= len(KEYS) * 2 // WORDS_AT_ONCE // 5
+    assert cluster["A"].current_turn.number - before >= len(KEYS) * 2 // ARGUMENTS_PER_SLICE // 5
 
 
 def large_write() -> tuple[Cluster, Client]:
@@ -162,11 +162,11 @@ def test_a_request_that_does_not_arrive_ends_its_connection() -> None:
 def test_a_pipeline_of_commands_that_take_long_takes_many_turns(at: str, request_: str) -> None:
     cluster = led_by("A")
     cluster.hosts[at].work_ms = 10
-    before = cluster[at].present.number
+    before = cluster[at].current_turn.number
     client = cluster.client(at).send(*[request_] * 90)
     cluster.settle()
     assert len(client.take()) == 90
-    assert cluster[at].present.number - before >= 30
+    assert cluster[at].current_turn.number - before >= 30
 
 
 def test_replies_to_what_was_forwarded_come_in_messages_that_a_link_takes() -> None:

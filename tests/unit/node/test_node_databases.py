@@ -9,7 +9,7 @@ from kvnode.node.forwarding.messages import Forward, LoggedForward
 from kvnode.node.peers import wire
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
 from kvnode.store.commands import transactions
-from kvnode.store.execution.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from tests.key_space import content
 from tests.support.small_cluster import Cluster, led_by
 
@@ -65,7 +65,7 @@ def test_reads_of_all_keys_see_one_database(at, mode):
 @anywhere
 def test_sliced_commands_keep_their_database_while_other_sessions_run(at):
     cluster = led_by("A")
-    keys = [b"k%d" % number for number in range(3 * WORDS_AT_ONCE)]
+    keys = [b"k%d" % number for number in range(3 * ARGUMENTS_PER_SLICE)]
     client, other = client_in(cluster, at, 3), cluster.client(at)
     client.send([b"MSET", *[word for key in keys for word in (key, b"3")]], [b"EXISTS", *keys], "KEYS *")
     other.send(*["INCR k0", "DBSIZE"] * 20)
@@ -77,7 +77,7 @@ def test_sliced_commands_keep_their_database_while_other_sessions_run(at):
 
 def test_a_follower_applies_records_to_database_0_during_a_long_read_of_another():
     cluster = led_by("A")
-    keys = [b"k%d" % number for number in range(30 * WORDS_AT_ONCE)]
+    keys = [b"k%d" % number for number in range(30 * ARGUMENTS_PER_SLICE)]
     reader = client_in(cluster, "B", 3).send([b"EXISTS", *keys])
     while not cluster["B"].applier.keyspace.database(3).snapshots:
         assert cluster._step()

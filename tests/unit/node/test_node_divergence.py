@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from kvnode.log.record import Record, encode
-from kvnode.node.disk.disk_ops import GrantRightToVote, TruncateDivergedLog
-from kvnode.node.peers.wire import CompareAnswer, CompareQuestion, StandAside
+from kvnode.node.disk.disk_ops import SaveVoter, TruncateDivergedLog
+from kvnode.node.peers.wire import CompareAnswer, CompareQuestion, Resync
 from kvnode.node.repair.divergence import DivergenceDetector
 from kvnode.raft import messages as m
 from tests.support.forms import size
@@ -432,7 +432,7 @@ def test_an_order_is_given_once_in_a_while() -> None:
     cluster.hold("A>C")
     cluster.release("B>A")
     cluster.run(900)
-    assert len(cluster.messages("A>C", StandAside)) == 1
+    assert len(cluster.messages("A>C", Resync)) == 1
 
 
 def test_an_answer_to_a_question_that_was_asked_again_is_not_heard() -> None:
@@ -514,7 +514,7 @@ def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
     cluster.stop_disk("C")
     cluster.hold("A>C C>A")
     term, index = cluster["A"].raft.term, cluster["A"].raft.index
-    order = StandAside(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because")
+    order = Resync(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because")
     for message in (
         CompareQuestion(1, term, [1]),
         m.Heartbeat(term, 0, 98, True, 0),
@@ -562,7 +562,7 @@ def test_what_the_disk_would_release_is_not_said() -> None:
     cluster.hold("C>A C>B")
     before = said_by(cluster, "C")
     term, index = cluster["B"].raft.term, cluster["B"].raft.index
-    cluster.inject("B", "C", StandAside(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because"))
+    cluster.inject("B", "C", Resync(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because"))
     cluster.settle()
     assert cluster["C"].restart.is_over
     host = cluster.hosts["C"]
@@ -637,7 +637,7 @@ def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
     op = cluster.hosts["C"].ops[-1]
     cluster.crash("C")
     with cluster.hosts["C"].open_log() as log:
-        log.set_aside(log.last_seq, op.reason)
+        log.truncate_diverged(log.last_seq, op.reason)
     assert len(cluster.hosts["C"].records) == 20
     cluster.start("C")
     assert not cluster["C"].raft.may_vote
@@ -701,9 +701,9 @@ def test_nobody_is_set_aside_while_another_has_no_right() -> None:
     cluster.stop_disk("C")
     cluster.start("C")
     host = cluster.hosts["C"]
-    while not (host.ops and isinstance(host.ops[0], GrantRightToVote)):
+    while not (host.ops and isinstance(host.ops[0], SaveVoter)):
         cluster.run(10)
-        while host.ops and not isinstance(host.ops[0], GrantRightToVote):
+        while host.ops and not isinstance(host.ops[0], SaveVoter):
             host.work_on_disk(1)
     cluster.run(1500)
     assert cluster.leaders == ["A"]  # it has committed in its term
@@ -752,11 +752,11 @@ def test_an_order_that_is_not_meant_for_this_log_does_nothing(sender: str, chang
     wrong: dict[str, Any] = dict(good)
     for name, change in changes.items():
         wrong[name] = index.checksum_at(20) if change is None else good[name] + change  # type: ignore[operator]
-    cluster.inject(sender, "C", StandAside(**wrong))
+    cluster.inject(sender, "C", Resync(**wrong))
     cluster.run(500)
     assert not was_set_aside(cluster, "C")
     assert agree(cluster, "A", "B", "C")
-    cluster.inject("A", "C", StandAside(**good))  # type: ignore[arg-type]
+    cluster.inject("A", "C", Resync(**good))  # type: ignore[arg-type]
     cluster.settle()
     assert was_set_aside(cluster, "C")
 
@@ -766,7 +766,7 @@ def test_an_order_to_a_leader_does_nothing() -> None:
     cluster.start("A", "B", "C")
     cluster.elect("A")
     index = cluster["A"].raft.index
-    order = StandAside(cluster["A"].raft.term, 2, index.checksum_at(2), 20, index.checksum_at(20) ^ 1, "because")
+    order = Resync(cluster["A"].raft.term, 2, index.checksum_at(2), 20, index.checksum_at(20) ^ 1, "because")
     cluster.inject("B", "A", order)
     cluster.run(500)
     assert not was_set_aside(cluster, "A")

@@ -9,13 +9,13 @@ from kvnode.log.record import encode
 from kvnode.node.forwarding import outcomes
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies
 from kvnode.node.sessions.session import UNLOGGED_BYTES_MAX
-from kvnode.store.execution.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.script_sources import sha_of
 from tests.support.small_cluster import led_by
 from tests.unit.node.failovers import any_fault, break_replies, break_requests, crash
 
-LARGE_MSET = [b"MSET", *(word for number in range(6 * WORDS_AT_ONCE) for word in (b"key:%d" % number, b"v"))]
-LARGE_MGET = [b"MGET", b"large", *[b"none"] * 2 * WORDS_AT_ONCE]
+LARGE_MSET = [b"MSET", *(word for number in range(6 * ARGUMENTS_PER_SLICE) for word in (b"key:%d" % number, b"v"))]
+LARGE_MGET = [b"MGET", b"large", *[b"none"] * 2 * ARGUMENTS_PER_SLICE]
 LARGE_INCR = ["MULTI", "INCR n", LARGE_MSET, "EXEC"]
 """A transaction that the leader evaluates over several turns if its commands are slow."""
 
@@ -207,7 +207,7 @@ def test_a_leader_that_restarts_to_resync_leaves_the_answer_to_the_log():
     cluster.release("B>A")
     cluster.settle()
     cluster["A"].restart.on_received(0)
-    outputs = cluster["A"].present.outputs
+    outputs = cluster["A"].current_turn.outputs
     assert not outputs.link_writes
     cluster.start_disk("B", "C")
     cluster.settle()

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.node.peers import wire
 from kvnode.node.service.leader import EXPIRED_KEYS_MAX
-from kvnode.store.execution.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from tests.support.forms import size
 from tests.support.small_cluster import Cluster, led_by
 
@@ -111,7 +111,7 @@ def test_only_readonly_listings_work_while_an_expiry_cannot_be_logged() -> None:
 
 def with_c_at_version_0():
     cluster = Cluster()
-    cluster["A"].peers.links.levels["C"] = 0
+    cluster["A"].peers.links.versions["C"] = 0
     cluster.elect("A")
     return cluster
 
@@ -184,7 +184,7 @@ def test_a_member_that_has_not_greeted_yet_is_waited_for() -> None:
     client = cluster.client("A").send("SET k v EX 10")
     cluster.run(500)
     assert client.take() == []
-    cluster["A"].peers.links.levels["C"] = 1
+    cluster["A"].peers.links.versions["C"] = 1
     cluster.run(100)
     assert client.take() == [b"OK"]
 
@@ -200,7 +200,7 @@ def test_a_transaction_or_a_script_waits_whole_for_a_member_that_has_not_greeted
     other = cluster.client(at).send([b"EVAL", script, b"2", b"b", b"h"])
     cluster.run(500)
     assert (transaction.take(), other.take(), cluster.log("A")) == ([], [], [("NOOP",)])
-    cluster["A"].peers.links.levels["C"] = 1
+    cluster["A"].peers.links.versions["C"] = 1
     cluster.run(100)
     assert (transaction.take()[-1], other.take()) == ([b"OK", b"OK"], [1])
 
@@ -216,7 +216,7 @@ def test_nothing_new_is_logged_while_a_member_may_not_know_it() -> None:
     assert cluster.log("A")[1:] == [("SET", b"k", b"v")]
 
 
-MANY = [b"%d" % number for number in range(2 * WORDS_AT_ONCE)]
+MANY = [b"%d" % number for number in range(2 * ARGUMENTS_PER_SLICE)]
 
 
 @pytest.mark.parametrize("old", ["SET k v", "HSET k old 1"])
@@ -228,9 +228,9 @@ def test_a_write_of_very_many_fields_finds_that_its_key_has_gone(old: str) -> No
     cluster.settle()
     client.take()
     cluster.now_ms += 30
-    assert client.ask([b"HSET", b"k", *MANY]) == WORDS_AT_ONCE
+    assert client.ask([b"HSET", b"k", *MANY]) == ARGUMENTS_PER_SLICE
     cluster.run(100)
-    assert [cluster.client("B").ask(request) for request in ("HLEN k", "TTL k")] == [WORDS_AT_ONCE, -1]
+    assert [cluster.client("B").ask(request) for request in ("HLEN k", "TTL k")] == [ARGUMENTS_PER_SLICE, -1]
 
 
 def test_time_stands_still_within_a_transaction_of_many_turns() -> None:

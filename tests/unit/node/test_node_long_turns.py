@@ -273,7 +273,7 @@ def test_the_pulse_thread_covers_a_leader_that_sends_a_large_record_or_reply(com
     for _ in range(2):
         cluster.client("A").send([b"RPUSH", b"queue:q", value], [b"XADD", b"s", b"*", b"f", value])
         cluster.run(100)
-    before = cluster["A"].present.number
+    before = cluster["A"].current_turn.number
     cluster.client("B").ask(command)
     assert cluster["A"].long_turns._timed_turn > before
 

@@ -11,7 +11,7 @@ from kvnode.node.disk.disk_health import FREE_SPACE_STABLE_MS
 from kvnode.node.sessions.session import SLICE_COST
 from kvnode.raft import messages as m
 from kvnode.store.commands.keys.keys import RENAME_COPIES_BYTES_MAX
-from kvnode.store.execution.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.strings import IN_PLACE_BYTES
 from tests.support.small_cluster import Client, Cluster, led_by
@@ -296,7 +296,7 @@ def test_a_rewound_leader_evaluates_again_only_after_applying_its_whole_log() ->
 def test_nothing_reads_a_half_evaluated_command(read: str) -> None:
     cluster = led_by("A")
     reader = connect(cluster, "READONLY")
-    keys = [b"k%d" % number for number in range(10 * WORDS_AT_ONCE)]
+    keys = [b"k%d" % number for number in range(10 * ARGUMENTS_PER_SLICE)]
     writer = cluster.client("A").send([b"MSET", *(word for key in keys for word in (key, b""))])
     node = cluster["A"]
     turn_until(cluster, lambda: len(node.applier.keyspace))
@@ -310,7 +310,7 @@ def test_nothing_reads_a_half_evaluated_command(read: str) -> None:
 def test_a_long_read_takes_no_snapshot_of_a_half_evaluated_command() -> None:
     cluster = led_by("A")
     reader = connect(cluster)
-    cluster.client("A").send([b"HSET", b"h", *(b"%d" % number for number in range(20 * WORDS_AT_ONCE))])
+    cluster.client("A").send([b"HSET", b"h", *(b"%d" % number for number in range(20 * ARGUMENTS_PER_SLICE))])
     turn_until(cluster, lambda: len(cluster["A"].applier.keyspace))
     assert cluster["A"].leader_service.large_write is not None
     reader.send("DEBUG DIGEST")
@@ -396,5 +396,5 @@ def test_rename_is_logged_only_from_cluster_version_2(version: int) -> None:
     assert client.ask([b"SET", b"a", value]) == client.ask("RENAME a b") == b"OK"
     cluster.run(100)
     assert (cluster.log("B")[-1][0] == "RENAME") == (version == 2)
-    assert cluster["B"].applier.keyspace.level == version
+    assert cluster["B"].applier.keyspace.version == version
     assert (cluster.local("B", "a"), cluster.local("B", "b")) == (None, value)

@@ -5,7 +5,7 @@ from functools import cache
 
 import pytest
 
-from kvnode.admin.backup.bootstrap import found_member
+from kvnode.admin.backup.bootstrap import create_member
 from kvnode.admin.backup.build import write_initial_checkpoint
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.admin.backup.source import identity_of
@@ -30,7 +30,7 @@ def restore(cluster, member, seq):
     cluster.wipe(member)
     disk, cluster_id = cluster.hosts[member].disk, cluster.cluster_id
     identity = Identity(cluster_id, member, tuple(cluster.hosts), may_vote=True)
-    found_member(
+    create_member(
         disk, DIRECTORY, identity, lambda: write_initial_checkpoint(disk, DIRECTORY, cluster_id, old_history(), seq)
     )
 

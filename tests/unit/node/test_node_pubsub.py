@@ -119,7 +119,7 @@ def test_a_node_that_restarts_closes_its_subscriptions_and_waiters():
     client, waiter = subscriber(cluster, "B"), cluster.client("B").send("BLPOP k 0")
     cluster.settle()
     cluster["B"].restart.on_received(1)
-    assert set(cluster["B"].present.outputs.client_closes) == {client.id, waiter.id}
+    assert set(cluster["B"].current_turn.outputs.client_closes) == {client.id, waiter.id}
 
 
 def test_subscribers_are_disconnected_if_delivery_falls_too_far_behind(monkeypatch):
@@ -133,10 +133,10 @@ def test_subscribers_are_disconnected_if_delivery_falls_too_far_behind(monkeypat
 def test_a_large_fan_out_is_spread_over_turns(monkeypatch):
     monkeypatch.setattr(subscriptions, "DELIVERY_BYTES_PER_TURN", 1)
     cluster = led_by("A")
-    client, turns = subscriber(cluster, "A"), cluster["A"].present.number
+    client, turns = subscriber(cluster, "A"), cluster["A"].current_turn.number
     cluster.client("A").send(*(f"PUBLISH c {n}" for n in range(100)))
     assert payloads(client) == [b"%d" % n for n in range(100)]
-    assert cluster["A"].present.number >= turns + 100
+    assert cluster["A"].current_turn.number >= turns + 100
 
 
 def test_every_node_counts_the_subscribers_of_the_cluster():
@@ -249,8 +249,8 @@ def test_a_message_for_many_patterns_is_spread_over_turns(monkeypatch):
     client = cluster.client("A").send([b"PSUBSCRIBE", *patterns])
     cluster.settle()
     client.take()
-    turns = cluster["A"].present.number
+    turns = cluster["A"].current_turn.number
     cluster.client("A").send("PUBLISH c 1", "PUBLISH c 2")
     cluster.settle()
     assert client.take() == [[b"pmessage", pattern, b"c", number] for number in (b"1", b"2") for pattern in patterns]
-    assert cluster["A"].present.number >= turns + 2 * len(patterns)
+    assert cluster["A"].current_turn.number >= turns + 2 * len(patterns)

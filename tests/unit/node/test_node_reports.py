@@ -104,7 +104,7 @@ def test_a_report_does_not_wait_behind_records(cluster: Cluster) -> None:
 def test_neither_message_is_sent_to_an_older_member(cluster: Cluster, older: str) -> None:
     links = cluster["B"].peers.links
     if older == "handshake":
-        links.levels["C"] = 1
+        links.versions["C"] = 1
     else:
         links.dialed["C", wire.CONTROL].info = PeerInfo(supported=1)
     cluster.hold("B>C")

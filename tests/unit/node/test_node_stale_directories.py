@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvnode.log.directory import segment_paths
-from kvnode.node.peers.wire import StandAside
+from kvnode.node.peers.wire import Resync
 from kvnode.raft import messages as m
 from tests.support.forms import size
 from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
@@ -239,8 +239,8 @@ def test_released_members_understand_the_order(comes: str) -> None:
     cluster.start(*("ABC" if comes == "before the election" else "AB"))
     cluster.elect("A")
     cluster.start(*("" if comes == "before the election" else "C"))
-    orders: list[StandAside] = []
-    cluster["C"]._message_handlers[StandAside] = lambda peer, order: orders.append(order)
+    orders: list[Resync] = []
+    cluster["C"]._message_handlers[Resync] = lambda peer, order: orders.append(order)
     cluster.run(3000)
     for order in orders:
         assert has[order.after_seq] == order.after_checksum

@@ -9,7 +9,7 @@ import pytest
 from kvnode.node import applying
 from kvnode.store import evaluation
 from kvnode.store.commands.transactions import ANSWERED, pack
-from kvnode.store.execution.spec import WORDS_AT_ONCE
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from tests.support.small_cluster import Client, led_by
 
 
@@ -337,6 +337,6 @@ def test_a_command_of_very_many_words_that_fails_within_one_is_taken_back_alone(
     cluster = led_by("A")
     cluster.hosts["A"].work_ms = 11
     cluster.client("A").send("SET earlier 1")
-    odd = "MSET " + " ".join(map(str, range(10 * WORDS_AT_ONCE + 1)))
+    odd = "MSET " + " ".join(map(str, range(10 * ARGUMENTS_PER_SLICE + 1)))
     replies = execute(cluster.client("A"), "SET a 1", odd, "DBSIZE")
     assert replies == [b"OK", "-ERR wrong number of arguments for 'mset' command", 2]

@@ -242,12 +242,12 @@ def test_the_ballot_is_on_disk_before_the_right_is() -> None:
     for _ in range(400):
         cluster.stop_disk("C")
         cluster.run(5)
-        if [type(op).__name__ for op in host.ops][-1:] == ["GrantRightToVote"]:
+        if [type(op).__name__ for op in host.ops][-1:] == ["SaveVoter"]:
             break
         cluster.start_disk("C")
         cluster.settle()
     kinds = [type(op).__name__ for op in host.ops]
-    assert "GrantRightToVote" in kinds
+    assert "SaveVoter" in kinds
     while host.log.identity.may_vote is False:
         host.work_on_disk(1)
     assert host.log.hard_state == HardState(1, "C")

@@ -143,9 +143,9 @@ def test_an_unknown_kind_is_refused(code: Any) -> None:
     [
         *([wire.CompareQuestion, 1, 2, seqs] for seqs in ([], [-1], [None], [True], ["1"], [1.0], [2**63], [1] * 65)),
         *([wire.CompareAnswer, 1, sums, True] for sums in ([], [-1], [False], ["1"], [1.0], [2**32], [None] * 65)),
-        [wire.StandAside, 1, 2, 2**32, 3, 0, ""],
-        [wire.StandAside, 1, 2, 0, 3, 2**32, ""],
-        [wire.StandAside, 1, 2, 0, 3, 0, "x" * 501],
+        [wire.Resync, 1, 2, 2**32, 3, 0, ""],
+        [wire.Resync, 1, 2, 0, 3, 2**32, ""],
+        [wire.Resync, 1, 2, 0, 3, 0, "x" * 501],
     ],
 )
 def test_what_members_say_of_checksums_is_bounded(bad: list[Any]) -> None:

@@ -237,7 +237,7 @@ def test_nothing_committed_is_ever_cut() -> None:
     """Pitfall 13: it is better to stop."""
     raft = make(terms=(1, 1, 1), commit_seq=2)
     with pytest.raises(InvariantError, match="2 is committed"):
-        raft.cut(1)
+        raft.truncate(1)
 
 
 def test_a_second_vote_of_one_term_is_refused() -> None:

@@ -35,7 +35,7 @@ def words(fields: dict[bytes, bytes]) -> list[bytes]:
 
 
 def evaluate(view: Any, *args: bytes) -> Any:
-    """What it returns, which may be a Reading."""
+    """What it returns, which may be a LongCommand."""
     command = resolve(list(args))
     assert command.evaluate is not None
     return command.evaluate(view, list(args))

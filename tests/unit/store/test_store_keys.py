@@ -317,7 +317,7 @@ def test_members_that_may_not_know_an_effect_get_none(request_: str) -> None:
     leader.ask("MSET", "s", "1", "goes", "2")
     leader.ask("PEXPIREAT", "goes", "100")
     leader.commit()
-    leader.keyspace.level = 0
+    leader.keyspace.version = 0
     leader.evaluation.why_not_version = lambda version: "B is of an older version"
     words = [leader.ask("DUMP", word[1:]) if word[0] == "$" else word for word in request_.split()]
     assert leader.ask(*words).startswith("-CLUSTERDOWN B is of an older version")

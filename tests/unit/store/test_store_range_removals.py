@@ -80,7 +80,7 @@ def test_a_range_has_the_same_result_as_its_elements_and_can_be_undone(fill, req
     expected = encode(old.execute(*command), 2)
     entries = old.commit()
     assert len(msgpack.packb(entries)) > LIMIT
-    assert max(EFFECTS[effect[0]].level for effect in effects_in(entries)) == versions.COLLECTIONS
+    assert max(EFFECTS[effect[0]].version for effect in effects_in(entries)) == versions.COLLECTIONS
 
     new.keyspace.limits.transaction_bytes_max = LIMIT
     assert encode(new.execute(*command), 2) == expected

@@ -12,7 +12,7 @@ from kvnode.node.commands.table import COMMANDS
 from kvnode.reply import CommandError, Reply, Status
 from kvnode.store import commands
 from kvnode.store.command_table import find, find_full, resolve
-from kvnode.store.execution.spec import _DECLARED, WORDS_AT_ONCE, CommandSpec, Kind
+from kvnode.store.execution.spec import _DECLARED, ARGUMENTS_PER_SLICE, CommandSpec, Kind
 from kvnode.store.execution.syntax import Arg
 from tests.support.small_cluster import led_by
 
@@ -133,11 +133,11 @@ def test_slices_of_a_split_command_hold_whole_repetitions(row: CommandSpec) -> N
     *fixed, repeated = row.arguments
     assert count_arguments(tuple(fixed)) == (len(fixed), False)
     assert repeated.multiple
-    assert WORDS_AT_ONCE % (len(repeated.arguments) or 1) == 0
+    assert ARGUMENTS_PER_SLICE % (len(repeated.arguments) or 1) == 0
 
 
 def test_only_commands_that_opt_in_are_split() -> None:
-    keys = [b"key"] * WORDS_AT_ONCE
+    keys = [b"key"] * ARGUMENTS_PER_SLICE
     requests = [[b"DEL", *keys], [b"MSETNX", *keys], [b"BITOP", b"OR", *keys], [b"EVAL", b"return 1", b"0", *keys]]
     assert [resolve(request).is_wide(request) for request in requests] == [True, True, False, False]
 

@@ -58,13 +58,13 @@ class Reporter:
     def can_exchange(self, peer: str) -> bool:
         """Whether there is a link to the peer on which both sides allow these messages.
 
-        `levels` comes from a link that the peer dialed, so it may still describe the process before a downgrade."""
+        `versions` comes from a link that the peer dialed, so it may still describe the process before a downgrade."""
         links = self._peers.links
         link = links.dialed.get((peer, CONTROL))
         if link is None:
             return False
-        level = min(link.info.supported, links.levels.get(peer, 0), self._status.config.cluster_version_max)
-        return level >= versions.STATUS_REPORTS
+        version = min(link.info.supported, links.versions.get(peer, 0), self._status.config.cluster_version_max)
+        return version >= versions.STATUS_REPORTS
 
     def ask(self, peer: str, query: StatusQuery) -> None:
         if self.can_exchange(peer):

@@ -41,7 +41,7 @@ def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int
     """Replace whatever `key` holds with the value that `effects` create."""
     is_string = effects[0][0] == "SET"
     if expires_ms or not is_string:
-        store.require_version(max(versions.HASHES_AND_EXPIRY, EFFECTS[effects[0][0]].level))
+        store.require_version(max(versions.HASHES_AND_EXPIRY, EFFECTS[effects[0][0]].version))
     if not is_string and store.lookup(key) is not None:
         store.do("DEL", key)
     for effect in effects:

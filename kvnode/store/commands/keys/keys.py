@@ -85,7 +85,7 @@ def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) 
     if source == target or not (replaces or store.lookup(target) is None):
         return False
     store.limits.check(target, b"")
-    if store.keyspace.level >= versions.RENAME_EFFECT and memory_of(value) > RENAME_COPIES_BYTES_MAX:
+    if store.keyspace.version >= versions.RENAME_EFFECT and memory_of(value) > RENAME_COPIES_BYTES_MAX:
         store.do("RENAME", source, target)
     else:
         _copy(store, source, target, value)

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.execution.arguments import INT64_MAX, each_option, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, Reading, command
+from kvnode.store.execution.spec import READ, LongCommand, command
 from kvnode.store.glob import Pattern
 from kvnode.store.limits import Limits
 from kvnode.store.scan_order import PLACES
@@ -40,12 +40,12 @@ def dbsize(view: View, args: list[bytes]) -> Reply:
     lists_keys=True,
     complexity="O(N) for N keys in the store",
 )
-def keys(view: View, args: list[bytes]) -> Reading:
+def keys(view: View, args: list[bytes]) -> LongCommand:
     view.limits.check_pattern(args[1])
     return _keys(view, Pattern(args[1]))
 
 
-def _keys(view: View, pattern: Pattern) -> Reading:
+def _keys(view: View, pattern: Pattern) -> LongCommand:
     found: list[Reply] = []
     size = 0
     with (yield from indexed(view, copied=())) as snapshot:
@@ -66,7 +66,7 @@ def _keys(view: View, pattern: Pattern) -> Reading:
     lists_keys=True,
     complexity="O(log(M)+N) for M keys in the store and N in the reply",
 )
-def range_(view: View, args: list[bytes]) -> Reading:
+def range_(view: View, args: list[bytes]) -> LongCommand:
     limit = INT64_MAX
     if len(args) == 5 and keyword(args[3]) == b"LIMIT":
         limit = parse_int64(args[4])
@@ -80,7 +80,7 @@ def range_(view: View, args: list[bytes]) -> Reading:
     return _range(view, None if start == b"-" else start, None if end == b"+" else end, limit)
 
 
-def _range(view: View, start: bytes | None, end: bytes | None, limit: int) -> Reading:
+def _range(view: View, start: bytes | None, end: bytes | None, limit: int) -> LongCommand:
     pairs: list[Reply] = []
     size = 0
     with (yield from indexed(view, copied=(bytearray,))) as snapshot:
@@ -98,7 +98,7 @@ def _range(view: View, start: bytes | None, end: bytes | None, limit: int) -> Re
 
 
 @command("RANDOMKEY", READ, "Return an arbitrary key, or null if there are no keys", whole=True, lists_keys=True)
-def randomkey(view: View, args: list[bytes]) -> Reading:
+def randomkey(view: View, args: list[bytes]) -> LongCommand:
     db = view.keyspace.db
     for _ in range(DRAWS_MAX if db.count else 0):  # A READONLY view hides expired keys.
         key = db.pick(view.keyspace.random)
@@ -116,7 +116,7 @@ def randomkey(view: View, args: list[bytes]) -> Reading:
     lists_keys=True,
     complexity="O(N) for N keys scanned (COUNT, default 10)",
 )
-def scan(view: View, args: list[bytes]) -> Reading:
+def scan(view: View, args: list[bytes]) -> LongCommand:
     place = parse_cursor(args[1])
     pattern, count, type_ = parse_scan_options(view.limits, args[2:])
     types = [name for name in TYPES if type_ in (b"", name.encode())]
@@ -172,7 +172,7 @@ class Page(NamedTuple):
 
 def scan_pages(
     view: View, read_page: Callable[[int, int, int], Page | None], place: int, count: int, pattern: Pattern
-) -> Reading:
+) -> LongCommand:
     """Visit `count` names from `place` on. `read_page` is called like `Table.page`, and may also return None."""
     found: list[Reply] = []
     size = 0

@@ -18,7 +18,7 @@ from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.evaluation import Evaluation, TakesLong
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
 from kvnode.store.execution.slicing import WORK_SLICE, Work, at_once_or, on_snapshot, paced, store_result
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.sets import SET
@@ -50,8 +50,8 @@ class Options:
     """A parsed request. `count` is negative if there is no limit."""
 
     def __init__(self, args: list[bytes]) -> None:
-        if len(args) > WORDS_AT_ONCE:
-            raise CommandError(f"ERR too many arguments for SORT ({len(args)}, the limit is {WORDS_AT_ONCE})")
+        if len(args) > ARGUMENTS_PER_SLICE:
+            raise CommandError(f"ERR too many arguments for SORT ({len(args)}, the limit is {ARGUMENTS_PER_SLICE})")
         self.key = args[1]
         self.is_descending = self.is_alpha = self.keeps_order = False
         self.offset, self.count = 0, -1
@@ -84,7 +84,7 @@ class Options:
 def _each_option(args: list[bytes]) -> Iterator[tuple[bytes, list[bytes]]]:
     """Yield each option with its values. The last option may have too few."""
     at = 2
-    while at < min(len(args), WORDS_AT_ONCE):
+    while at < min(len(args), ARGUMENTS_PER_SLICE):
         name = keyword(args[at])
         count = 2 if name == b"LIMIT" else 1 if name in (b"BY", b"GET", b"STORE") else 0
         yield name, args[at + 1 : at + 1 + count]
@@ -210,7 +210,7 @@ class Sorter:
         return value if type(value) is bytes else None
 
 
-def _sort(view: View, args: list[bytes], prepare: Callable[[bytes], None]) -> Reading:
+def _sort(view: View, args: list[bytes], prepare: Callable[[bytes], None]) -> LongCommand:
     options = Options(args)
     sorter = Sorter(view, options, prepare)
     found = yield from paced(sorter.run())
@@ -221,8 +221,8 @@ def _sort(view: View, args: list[bytes], prepare: Callable[[bytes], None]) -> Re
 
 
 def _at_once_or(
-    view: View, args: list[bytes], may_have_expired: Callable[[bytes], object], otherwise: Callable[[], Reading]
-) -> Reply | Reading:
+    view: View, args: list[bytes], may_have_expired: Callable[[bytes], object], otherwise: Callable[[], LongCommand]
+) -> Reply | LongCommand:
     def prepare(key: bytes) -> None:
         if may_have_expired(key):
             raise TakesLong("ERR a key that a pattern names may have expired")
@@ -245,7 +245,7 @@ COMPLEXITY: Final = "O(N*log(N)) for N elements, or O(M) for M returned elements
     more_keys=_target_keys,
     complexity=COMPLEXITY,
 )
-def sort(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def sort(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     def delete_if_expired(key: bytes) -> None:
         store.expire([key])
 
@@ -262,8 +262,8 @@ def sort(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     lists_keys=True,
     complexity=COMPLEXITY,
 )
-def sort_ro(view: View, args: list[bytes]) -> Reply | Reading:
-    def read(snapshot: View) -> Reading:
+def sort_ro(view: View, args: list[bytes]) -> Reply | LongCommand:
+    def read(snapshot: View) -> LongCommand:
         return _sort(snapshot, args, lambda key: None)
 
     # This may be a follower, whose time is not authoritative. Any key with an expiry time may thus have expired.

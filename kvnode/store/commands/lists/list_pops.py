@@ -10,7 +10,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import check_key_count, keyword, syntax_error
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.elements import NOT_POSITIVE, parse_at_least
-from kvnode.store.execution.spec import WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, LongCommand, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.lists import LIST_SLICE, list_of
 
@@ -43,7 +43,7 @@ def _pop_slice(store: Evaluation, verb: str, key: bytes, count: int, size: int =
     return found
 
 
-def _pop_in_slices(store: Evaluation, verb: str, key: bytes, count: int) -> Reading:
+def _pop_in_slices(store: Evaluation, verb: str, key: bytes, count: int) -> LongCommand:
     found: list[Any] = []
     size = 0
     for left in range(count, 0, -LIST_SLICE):
@@ -57,7 +57,7 @@ def _pop_in_slices(store: Evaluation, verb: str, key: bytes, count: int) -> Read
 # One key
 
 
-def _pop(store: Evaluation, args: list[bytes], verb: str) -> Reply | Reading:
+def _pop(store: Evaluation, args: list[bytes], verb: str) -> Reply | LongCommand:
     if len(args) == 2:
         return None if list_of(store.lookup(args[1])) is None else _pop_one(store, verb, args[1])
     if len(args) > 3:
@@ -67,7 +67,7 @@ def _pop(store: Evaluation, args: list[bytes], verb: str) -> Reply | Reading:
     if list_ is None:
         return NullArray()
     count = min(count, list_.count)
-    if count > WORDS_AT_ONCE:
+    if count > ARGUMENTS_PER_SLICE:
         return _pop_in_slices(store, verb, args[1], count)
     return _pop_slice(store, verb, args[1], count)
 
@@ -75,14 +75,14 @@ def _pop(store: Evaluation, args: list[bytes], verb: str) -> Reply | Reading:
 @command(
     "LPOP key [count:int]", WRITE, "Remove and return the first elements of a list", frees=True, complexity=FOR_COUNT
 )
-def lpop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def lpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _pop(store, args, "LPOP")
 
 
 @command(
     "RPOP key [count:int]", WRITE, "Remove and return the last elements of a list", frees=True, complexity=FOR_COUNT
 )
-def rpop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def rpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _pop(store, args, "RPOP")
 
 
@@ -97,8 +97,8 @@ def _first_list(store: Evaluation, keys: list[bytes]) -> bytes | None:
 
 
 def _first_list_in_slices(store: Evaluation, keys: list[bytes]) -> Generator[None, None, bytes | None]:
-    for start in range(0, len(keys), WORDS_AT_ONCE):
-        key = _first_list(store, keys[start : start + WORDS_AT_ONCE])
+    for start in range(0, len(keys), ARGUMENTS_PER_SLICE):
+        key = _first_list(store, keys[start : start + ARGUMENTS_PER_SLICE])
         if key is not None:
             return key
         yield
@@ -111,7 +111,7 @@ def _pop_first(store: Evaluation, args: list[bytes], verb: str) -> Reply:
     return NullArray() if key is None else [key, _pop_one(store, verb, key)]
 
 
-def _pop_first_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+def _pop_first_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     check_key_count(len(args) - 2)
     parse_timeout(args[-1])
     key = yield from _first_list_in_slices(store, args[1:-1])
@@ -168,7 +168,7 @@ def _parse_mpop(args: list[bytes]) -> tuple[list[bytes], str, int]:
     return args[first:end], verb, count
 
 
-def _mpop_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+def _mpop_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     keys, verb, count = _parse_mpop(args)
     key = yield from _first_list_in_slices(store, keys)
     if key is None:
@@ -198,13 +198,13 @@ def _wait_to_mpop(args: list[bytes]) -> Wait:
     splits=_mpop_in_slices,
     complexity=FOR_KEYS_AND_COUNT,
 )
-def lmpop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def lmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     keys, verb, count = _parse_mpop(args)
     key = _first_list(store, keys)
     if key is None:
         return NullArray()
     count = min(count, store.lookup(key).count)
-    return _mpop_in_slices(store, args) if count > WORDS_AT_ONCE else [key, _pop_slice(store, verb, key, count)]
+    return _mpop_in_slices(store, args) if count > ARGUMENTS_PER_SLICE else [key, _pop_slice(store, verb, key, count)]
 
 
 # Moves

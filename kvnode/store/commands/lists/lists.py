@@ -15,7 +15,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.execution.elements import collect, parse_at_least
 from kvnode.store.execution.slicing import at_once_or
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.lists import LIST_SLICE, list_of
 from kvnode.store.view import DETACHED, View
@@ -51,10 +51,10 @@ def _push(store: Evaluation, args: list[bytes], verb: str, creates: bool) -> int
     return length
 
 
-def _push_in_slices(verb: str, creates: bool, store: Evaluation, args: list[bytes]) -> Reading:
+def _push_in_slices(verb: str, creates: bool, store: Evaluation, args: list[bytes]) -> LongCommand:
     length = 0
-    for start in range(2, len(args), WORDS_AT_ONCE):
-        length = _push(store, args[:2] + args[start : start + WORDS_AT_ONCE], verb, creates)
+    for start in range(2, len(args), ARGUMENTS_PER_SLICE):
+        length = _push(store, args[:2] + args[start : start + ARGUMENTS_PER_SLICE], verb, creates)
         yield
     return length
 
@@ -167,16 +167,16 @@ def lset(store: Evaluation, args: list[bytes]) -> Reply:
     "Return a list's elements from one index through another; a negative index counts from the tail",
     complexity="O(S+N) for S elements between the range and the nearer end, and N in the range",
 )
-def lrange(view: View, args: list[bytes]) -> Reply | Reading:
+def lrange(view: View, args: list[bytes]) -> Reply | LongCommand:
     list_, start, stop = _range(view, args)
-    if stop - start > WORDS_AT_ONCE:
+    if stop - start > ARGUMENTS_PER_SLICE:
         return _read_in_slices(view, args)
     found: list[Any] = [] if list_ is None else list_.read(start, stop)
     view.limits.check_reply_bytes(sum(map(len, found)))
     return found
 
 
-def _read_in_slices(view: View, args: list[bytes]) -> Reading:
+def _read_in_slices(view: View, args: list[bytes]) -> LongCommand:
     list_, start, stop = _range(view, args)
     if list_ is None:
         return []
@@ -190,7 +190,7 @@ def _read_in_slices(view: View, args: list[bytes]) -> Reading:
     frees=True,
     complexity="O(N) for N removed elements",
 )
-def ltrim(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def ltrim(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     list_, start, stop = _range(store, args)
     if list_ is None:
         return OK
@@ -207,7 +207,7 @@ def ltrim(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     return OK
 
 
-def _trim_in_slices(store: Evaluation, key: bytes, before: int, after: int) -> Reading:
+def _trim_in_slices(store: Evaluation, key: bytes, before: int, after: int) -> LongCommand:
     for verb, count in (("LPOP", before), ("RPOP", after)):
         for left in range(count, 0, -LIST_SLICE):
             store.take((verb, key, min(left, LIST_SLICE)))
@@ -257,11 +257,11 @@ def _search(
     "Return the index of an element in a list, or with COUNT of several matches; a negative rank starts at the tail",
     complexity="O(N) for N elements searched",
 )
-def lpos(view: View, args: list[bytes]) -> Reply | Reading:
+def lpos(view: View, args: list[bytes]) -> Reply | LongCommand:
     return at_once_or(_positions(view, args, False), lambda: _positions(view, args, True))
 
 
-def _positions(view: View, args: list[bytes], copies: bool) -> Reading:
+def _positions(view: View, args: list[bytes], copies: bool) -> LongCommand:
     """Safety: a search that takes several turns reads a copy, because the list may change between them."""
     rank, count, length_max = 1, None, INT64_MAX
     for option, value in each_option(args[3:], [], [b"RANK", b"COUNT", b"MAXLEN"]):
@@ -289,11 +289,11 @@ def _positions(view: View, args: list[bytes], copies: bool) -> Reading:
     grows=True,
     complexity="O(N) for N elements before the pivot",
 )
-def linsert(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def linsert(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return at_once_or(_insert(store, args), lambda: _insert(store, args))
 
 
-def _insert(store: Evaluation, args: list[bytes]) -> Reading:
+def _insert(store: Evaluation, args: list[bytes]) -> LongCommand:
     _, key, where, pivot, element = args
     if keyword(where) not in (b"BEFORE", b"AFTER"):
         raise syntax_error()
@@ -315,11 +315,11 @@ def _insert(store: Evaluation, args: list[bytes]) -> Reading:
     frees=True,
     complexity="O(N) for N elements searched",
 )
-def lrem(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def lrem(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return at_once_or(_remove(store, args), lambda: _remove(store, args))
 
 
-def _remove(store: Evaluation, args: list[bytes]) -> Reading:
+def _remove(store: Evaluation, args: list[bytes]) -> LongCommand:
     count = parse_int64(args[2])
     list_ = list_of(store.lookup(args[1]))
     if list_ is None:
@@ -327,12 +327,12 @@ def _remove(store: Evaluation, args: list[bytes]) -> Reading:
     found = yield from _search(list_, args[3], abs(count) or INT64_MAX, count < 0)
     if count >= 0:
         found.reverse()  # Removing from the tail first keeps the other positions valid.
-    if len(found) > 1 and store.keyspace.level >= versions.RANGE_REMOVALS:
+    if len(found) > 1 and store.keyspace.version >= versions.RANGE_REMOVALS:
         return (yield from _remove_in_ranges(store, args[1], args[3], found))
     adjacent = 0
     for i, position in enumerate(found):
         # A search with this many matches has already yielded, so a command that runs at once never yields here.
-        is_slice_end = (i + 1) % WORDS_AT_ONCE == 0
+        is_slice_end = (i + 1) % ARGUMENTS_PER_SLICE == 0
         adjacent += 1
         if is_slice_end or i + 1 == len(found) or found[i + 1] != position - 1:
             store.take(("LSPLICE", args[1], position, adjacent))
@@ -342,11 +342,11 @@ def _remove(store: Evaluation, args: list[bytes]) -> Reading:
     return len(found)
 
 
-def _remove_in_ranges(store: Evaluation, key: bytes, element: bytes, found: list[int]) -> Reading:
+def _remove_in_ranges(store: Evaluation, key: bytes, element: bytes, found: list[int]) -> LongCommand:
     """Remove the matches at these descending positions, with one effect for those that are near each other.
 
     Safety: this yields only if the search has yielded, because `at_once_or` may abandon it at its first yield."""
-    is_long = len(found) >= WORDS_AT_ONCE or found[0] - found[-1] > _per_slice(SEARCH_SLICE, element)
+    is_long = len(found) >= ARGUMENTS_PER_SLICE or found[0] - found[-1] > _per_slice(SEARCH_SLICE, element)
     length_max = _per_slice(LIST_SLICE, element)
     last = found[0]
     for i, position in enumerate(found):

@@ -16,7 +16,7 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, each_option
 from kvnode.store.execution.elements import parse_at_least
 from kvnode.store.execution.slicing import Work, at_once_or, on_snapshot, paced, store_result
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
 from kvnode.store.table import Table
 from kvnode.store.view import View
 
@@ -31,8 +31,8 @@ Operation = Callable[[View, list[bytes]], Work]
 def _slices(dicts: Iterable[dict[bytes, Any]]) -> Iterator[list[bytes]]:
     for dict_ in dicts:
         members = list(dict_)
-        for start in range(0, len(members), WORDS_AT_ONCE):
-            yield members[start : start + WORDS_AT_ONCE]
+        for start in range(0, len(members), ARGUMENTS_PER_SLICE):
+            yield members[start : start + ARGUMENTS_PER_SLICE]
 
 
 def _smallest(view: View, keys: list[bytes]) -> Work:
@@ -97,18 +97,18 @@ def _difference(view: View, keys: list[bytes]) -> Work:
     return result
 
 
-def _read(operation: Operation, view: View, args: list[bytes]) -> Reading:
+def _read(operation: Operation, view: View, args: list[bytes]) -> LongCommand:
     result = yield from paced(operation(view, args[1:]))
     return (yield from list_members(view, result, result.dicts))
 
 
-def _write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reading:
+def _write(operation: Operation, store: Evaluation, args: list[bytes]) -> LongCommand:
     result: Table = yield from paced(operation(store, args[2:]))
     slices = _slices(result.dicts)
     return (yield from store_result(store, "SADD", args[1], slices, result.count, result.size))
 
 
-def _count(view: View, args: list[bytes]) -> Reading:
+def _count(view: View, args: list[bytes]) -> LongCommand:
     end = 2 + parse_at_least(args[1], 1, "ERR numkeys should be greater than 0")
     if end > len(args):
         raise CommandError("ERR Number of keys can't be greater than number of args")
@@ -119,11 +119,11 @@ def _count(view: View, args: list[bytes]) -> Reading:
     return min(result.count, limit)
 
 
-def _run_read(read: Callable[[View, list[bytes]], Reading], view: View, args: list[bytes]) -> Reply | Reading:
+def _run_read(read: Callable[[View, list[bytes]], LongCommand], view: View, args: list[bytes]) -> Reply | LongCommand:
     return at_once_or(read(view, args), lambda: on_snapshot(view, args[1:], lambda snapshot: read(snapshot, args)))
 
 
-def _run_write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def _run_write(operation: Operation, store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return at_once_or(_write(operation, store, args), lambda: _write(operation, store, args))
 
 
@@ -134,7 +134,7 @@ def _run_write(operation: Operation, store: Evaluation, args: list[bytes]) -> Re
     splits=partial(_read, _union),
     complexity=FOR_ALL,
 )
-def sunion(view: View, args: list[bytes]) -> Reply | Reading:
+def sunion(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _run_read(partial(_read, _union), view, args)
 
 
@@ -145,7 +145,7 @@ def sunion(view: View, args: list[bytes]) -> Reply | Reading:
     splits=partial(_read, _intersection),
     complexity=FOR_SMALLEST,
 )
-def sinter(view: View, args: list[bytes]) -> Reply | Reading:
+def sinter(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _run_read(partial(_read, _intersection), view, args)
 
 
@@ -156,7 +156,7 @@ def sinter(view: View, args: list[bytes]) -> Reply | Reading:
     splits=partial(_read, _difference),
     complexity=FOR_ALL,
 )
-def sdiff(view: View, args: list[bytes]) -> Reply | Reading:
+def sdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _run_read(partial(_read, _difference), view, args)
 
 
@@ -167,7 +167,7 @@ def sdiff(view: View, args: list[bytes]) -> Reply | Reading:
     splits=_count,
     complexity=FOR_SMALLEST,
 )
-def sintercard(view: View, args: list[bytes]) -> Reply | Reading:
+def sintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _run_read(_count, view, args)
 
 
@@ -179,7 +179,7 @@ def sintercard(view: View, args: list[bytes]) -> Reply | Reading:
     splits=partial(_write, _union),
     complexity=FOR_ALL,
 )
-def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _run_write(_union, store, args)
 
 
@@ -191,7 +191,7 @@ def sunionstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     splits=partial(_write, _intersection),
     complexity=FOR_SMALLEST,
 )
-def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _run_write(_intersection, store, args)
 
 
@@ -203,5 +203,5 @@ def sinterstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     splits=partial(_write, _difference),
     complexity=FOR_ALL,
 )
-def sdiffstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def sdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _run_write(_difference, store, args)

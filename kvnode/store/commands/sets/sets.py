@@ -19,7 +19,7 @@ from kvnode.store.execution.elements import (
     scan_elements,
 )
 from kvnode.store.execution.slicing import on_snapshot
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command, finish
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command, finish
 from kvnode.store.table import SPREAD_MIN, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
 from kvnode.store.view import View
@@ -114,10 +114,10 @@ def _have(view: View, key: bytes, wanted: list[bytes]) -> list[Reply]:
     return [0 if members.get(member) is None else 1 for member in wanted]
 
 
-def _have_in_slices(view: View, args: list[bytes]) -> Reading:
+def _have_in_slices(view: View, args: list[bytes]) -> LongCommand:
     found: list[Reply] = []
-    for start in range(2, len(args), WORDS_AT_ONCE):
-        found += _have(view, args[1], args[start : start + WORDS_AT_ONCE])
+    for start in range(2, len(args), ARGUMENTS_PER_SLICE):
+        found += _have(view, args[1], args[start : start + ARGUMENTS_PER_SLICE])
         yield
     return found
 
@@ -133,14 +133,14 @@ def smismember(view: View, args: list[bytes]) -> Reply:
 
 
 @command("SMEMBERS key", READ, "List the members of a set in sorted order", complexity="O(N) for N members")
-def smembers(view: View, args: list[bytes]) -> Reply | Reading:
+def smembers(view: View, args: list[bytes]) -> Reply | LongCommand:
     members = members_of(view, args[1])
     if members.count <= SPREAD_MIN:
         return _list_at_once(view, members)
     return on_snapshot(view, args[1:2], lambda snapshot: _list_stable(snapshot, args[1]))
 
 
-def _list_stable(view: View, key: bytes) -> Reading:
+def _list_stable(view: View, key: bytes) -> LongCommand:
     return list_members(view, members_of(view, key), dicts_of(view, key))
 
 
@@ -151,7 +151,7 @@ def _list_at_once(view: View, members: Table) -> Members:
     return Members(found)
 
 
-def list_members(view: View, members: Table, dicts: Iterable[dict[bytes, Any]]) -> Reading:
+def list_members(view: View, members: Table, dicts: Iterable[dict[bytes, Any]]) -> LongCommand:
     """Return the members in an order that depends on them alone: by bytes, or by number where Redis does that too.
 
     This yields only for a large set, which it reads through `dicts`."""
@@ -167,7 +167,7 @@ def list_members(view: View, members: Table, dicts: Iterable[dict[bytes, Any]]) 
     "Return a batch of a set's members and the next cursor; a scan starts and ends at 0",
     complexity="O(N) for N members scanned (COUNT, default 10)",
 )
-def sscan(view: View, args: list[bytes]) -> Reply | Reading:
+def sscan(view: View, args: list[bytes]) -> Reply | LongCommand:
     return scan_elements(view, SET, args, with_values=False)
 
 
@@ -177,7 +177,7 @@ def sscan(view: View, args: list[bytes]) -> Reply | Reading:
     "Return random members of a set; a negative count allows repeats",
     complexity="O(N) for N returned members",
 )
-def srandmember(view: View, args: list[bytes]) -> Reply | Reading:
+def srandmember(view: View, args: list[bytes]) -> Reply | LongCommand:
     if len(args) > 3:
         raise syntax_error()
     if len(args) == 2:
@@ -189,7 +189,7 @@ def srandmember(view: View, args: list[bytes]) -> Reply | Reading:
     return on_snapshot(view, args[1:2], lambda snapshot: _random_members(snapshot, args[1], count))
 
 
-def _random_members(view: View, key: bytes, count: int) -> Reading:
+def _random_members(view: View, key: bytes, count: int) -> LongCommand:
     members = members_of(view, key)
     if PICKS_MAX < abs(count) < members.count // 2:
         return (yield from collect(view, _picked_slices(view, key, count), slice(None)))
@@ -216,7 +216,7 @@ def _picked_slices(view: View, key: bytes, count: int) -> Iterator[list[bytes]]:
     frees=True,
     complexity="O(N) for N popped members",
 )
-def spop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def spop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     if len(args) > 3:
         raise syntax_error()
     count = parse_at_least(args[2], 0, NOT_POSITIVE) if len(args) == 3 else 1
@@ -231,7 +231,7 @@ def spop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     return member
 
 
-def _pop(store: Evaluation, key: bytes, count: int) -> Reading:
+def _pop(store: Evaluation, key: bytes, count: int) -> LongCommand:
     members = members_of(store, key)
     if count < members.count:
         found = yield from collect(store, _pop_slices(store, key, count), slice(None))

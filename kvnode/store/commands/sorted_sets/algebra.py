@@ -16,7 +16,7 @@ from kvnode.store.commands.sorted_sets.scored import (
 from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, check_key_count, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command, finish
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command, finish
 from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sets import SET
 from kvnode.store.types.sorted_sets import Scored, SortedSet
@@ -134,7 +134,7 @@ class Operation:
     def _union(self, garbage: Garbage) -> Iterator[Scored]:
         totals = Table(garbage)
         for table, weight in self._inputs():
-            for part in _parts(table, WORDS_AT_ONCE):
+            for part in _parts(table, ARGUMENTS_PER_SLICE):
                 for member, value in part:
                     score, total = _or_zero(weight * _score_of(value)), totals.get(member)
                     totals.put(member, score if total is None else self.aggregate(total, score))
@@ -144,7 +144,7 @@ class Operation:
 
     def _intersection(self) -> Iterator[Scored]:
         (first, first_weight), *others = self._inputs()
-        for part in _parts(first, 1 + WORDS_AT_ONCE // len(self.tables)):
+        for part in _parts(first, 1 + ARGUMENTS_PER_SLICE // len(self.tables)):
             scored = [(_or_zero(first_weight * _score_of(value)), member) for member, value in part]
             for table, weight in others:
                 scored = [
@@ -156,29 +156,29 @@ class Operation:
 
     def _difference(self) -> Iterator[Scored]:
         first, *others = self.tables
-        for part in _parts(first, 1 + WORDS_AT_ONCE // len(self.tables)):
+        for part in _parts(first, 1 + ARGUMENTS_PER_SLICE // len(self.tables)):
             scored = [(_score_of(value), member) for member, value in part]
             for table in others:
                 scored = [pair for pair in scored if table.get(pair[1]) is None]
             yield scored
 
 
-def _read(view: View, operation: Operation, reading: Reading) -> Reply | Reading:
+def _read(view: View, operation: Operation, reading: LongCommand) -> Reply | LongCommand:
     return finish(reading) if operation.is_quick() else _read_copies(view, operation, reading)
 
 
-def _read_copies(view: View, operation: Operation, reading: Reading) -> Reading:
+def _read_copies(view: View, operation: Operation, reading: LongCommand) -> LongCommand:
     operation.detach(view)
     yield DETACHED
     return (yield from reading)
 
 
-def _list(view: View, args: list[bytes], kind: str) -> Reply | Reading:
+def _list(view: View, args: list[bytes], kind: str) -> Reply | LongCommand:
     operation = Operation(view, args, kind, 1, b"WITHSCORES")
     return _read(view, operation, _sort_and_list(view, operation))
 
 
-def _sort_and_list(view: View, operation: Operation) -> Reading:
+def _sort_and_list(view: View, operation: Operation) -> LongCommand:
     result = SortedSet(view.keyspace.garbage)
     for scored in operation.slices(view.keyspace.garbage):
         for score, member in scored:
@@ -188,19 +188,19 @@ def _sort_and_list(view: View, operation: Operation) -> Reading:
     return (yield from list_in_slices(view, result.slices(0, result.count), operation.with_scores))
 
 
-def _store(store: Evaluation, args: list[bytes], kind: str) -> Reply | Reading:
+def _store(store: Evaluation, args: list[bytes], kind: str) -> Reply | LongCommand:
     operation = Operation(store, args, kind, 2)
     writing = store_members(store, args[1], operation.slices(store.keyspace.garbage))
     return finish(writing) if operation.is_quick() else writing
 
 
 @command(f"ZUNION {KEYS} {SCORING} [WITHSCORES]", READ, "List the union of sorted sets", complexity=UNION_COST)
-def zunion(view: View, args: list[bytes]) -> Reply | Reading:
+def zunion(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, UNION)
 
 
 @command(f"ZINTER {KEYS} {SCORING} [WITHSCORES]", READ, "List the intersection of sorted sets", complexity=INTER_COST)
-def zinter(view: View, args: list[bytes]) -> Reply | Reading:
+def zinter(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, INTER)
 
 
@@ -210,7 +210,7 @@ def zinter(view: View, args: list[bytes]) -> Reply | Reading:
     "List the members of the first sorted set that are in none of the others",
     complexity=DIFF_COST,
 )
-def zdiff(view: View, args: list[bytes]) -> Reply | Reading:
+def zdiff(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, DIFF)
 
 
@@ -221,7 +221,7 @@ def zdiff(view: View, args: list[bytes]) -> Reply | Reading:
     grows=True,
     complexity=UNION_COST,
 )
-def zunionstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zunionstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _store(store, args, UNION)
 
 
@@ -232,7 +232,7 @@ def zunionstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     grows=True,
     complexity=INTER_COST,
 )
-def zinterstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zinterstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _store(store, args, INTER)
 
 
@@ -243,7 +243,7 @@ def zinterstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     grows=True,
     complexity=DIFF_COST,
 )
-def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _store(store, args, DIFF)
 
 
@@ -253,12 +253,12 @@ def zdiffstore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     "Count the members in the intersection of sorted sets, up to a limit",
     complexity="O(N*K) for K inputs and N members in the smallest",
 )
-def zintercard(view: View, args: list[bytes]) -> Reply | Reading:
+def zintercard(view: View, args: list[bytes]) -> Reply | LongCommand:
     operation = Operation(view, args, INTER, 1, b"LIMIT")
     return _read(view, operation, _count(view, operation))
 
 
-def _count(view: View, operation: Operation) -> Reading:
+def _count(view: View, operation: Operation) -> LongCommand:
     count = 0
     for scored in operation.slices(view.keyspace.garbage):
         count += len(scored)

@@ -18,7 +18,7 @@ from kvnode.store.execution.arguments import check_key_count, keyword, syntax_er
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.elements import NOT_POSITIVE, parse_at_least
 from kvnode.store.execution.long_list import LongList
-from kvnode.store.execution.spec import WRITE, Reading, command, finish
+from kvnode.store.execution.spec import WRITE, LongCommand, command, finish
 from kvnode.store.types.sorted_sets import SortedSet
 
 POP: Final = "O(N*log(M)) for M members in the set and N popped"
@@ -34,7 +34,7 @@ def _pop_one(store: Evaluation, key: bytes, is_max: bool) -> list[Reply]:
     return [pair[1], score_reply(pair[0])]
 
 
-def _pop_many(store: Evaluation, key: bytes, is_max: bool, count: int, names_key: bool) -> Reply | Reading:
+def _pop_many(store: Evaluation, key: bytes, is_max: bool, count: int, names_key: bool) -> Reply | LongCommand:
     """Return the reply of ZMPOP if `names_key` is set, and otherwise that of ZPOPMIN with a count."""
     zset = sorted_set(store, key)
     count = min(count, zset.count)
@@ -43,7 +43,7 @@ def _pop_many(store: Evaluation, key: bytes, is_max: bool, count: int, names_key
     return finish(popping) if is_quick_write(zset, start, start + count) else popping
 
 
-def _pop_ranks(store: Evaluation, key: bytes, start: int, stop: int, is_max: bool, names_key: bool) -> Reading:
+def _pop_ranks(store: Evaluation, key: bytes, start: int, stop: int, is_max: bool, names_key: bool) -> LongCommand:
     listing, popped = Listing(store, True), LongList(store.keyspace.garbage)
     # Safety: the reply is built first, so that one that is too large is refused before anything is removed.
     for scored in sorted_set(store, key).slices(start, stop, is_max):
@@ -54,7 +54,7 @@ def _pop_ranks(store: Evaluation, key: bytes, start: int, stop: int, is_max: boo
     return [key, popped] if names_key else Pairs(popped)
 
 
-def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | Reading:
+def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | LongCommand:
     if len(args) == 2:
         return _pop_one(store, args[1], is_max)
     if len(args) > 3:
@@ -66,7 +66,7 @@ def _pop(store: Evaluation, args: list[bytes], is_max: bool) -> Reply | Reading:
 @command(
     "ZPOPMIN key [count:int]", WRITE, "Remove and return the members with the lowest scores", frees=True, complexity=POP
 )
-def zpopmin(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zpopmin(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _pop(store, args, False)
 
 
@@ -77,7 +77,7 @@ def zpopmin(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     frees=True,
     complexity=POP,
 )
-def zpopmax(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zpopmax(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _pop(store, args, True)
 
 
@@ -133,7 +133,7 @@ def _parse_multi_pop(args: list[bytes], at: int) -> tuple[list[bytes], bool, int
     return args[at + 1 : end], keyword(args[end]) == b"MAX", count
 
 
-def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int) -> Reply | Reading:
+def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int) -> Reply | LongCommand:
     for key in keys:
         if sorted_set(store, key).count:
             return _pop_many(store, key, is_max, count, True)
@@ -147,7 +147,7 @@ def _pop_many_of(store: Evaluation, keys: list[bytes], is_max: bool, count: int)
     frees=True,
     complexity=POP,
 )
-def zmpop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     keys, is_max, count = _parse_multi_pop(args, 1)
     return _pop_many_of(store, keys, is_max, count)
 
@@ -164,7 +164,7 @@ def _wait_for_many(args: list[bytes]) -> Wait:
     blocks=_wait_for_many,
     complexity=POP,
 )
-def bzmpop(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def bzmpop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     keys, is_max, count = _parse_multi_pop(args, 2)
     parse_timeout(args[1])
     return _pop_many_of(store, keys, is_max, count)

@@ -18,7 +18,7 @@ from kvnode.store.commands.sorted_sets.scored import (
 from kvnode.store.commands.sorted_sets.scores import parse_score_bound
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WRITE, Reading, command, finish
+from kvnode.store.execution.spec import READ, WRITE, LongCommand, command, finish
 from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet
 from kvnode.store.view import View
 
@@ -141,7 +141,7 @@ def _rank_of_bound(zset: SortedSet, bound: bytes, after: bytes) -> int:
     return zset.rank_of_name(bound[1:], bound.startswith(after))
 
 
-def _list(view: View, args: list[bytes], by: bytes, is_reversed: bool, may_choose: bool = False) -> Reply | Reading:
+def _list(view: View, args: list[bytes], by: bytes, is_reversed: bool, may_choose: bool = False) -> Reply | LongCommand:
     range_ = Range(args[1], args[2], args[3], by, is_reversed)
     range_.parse_options(args[4:], may_choose=may_choose)
     zset, start, stop = range_.find(view)
@@ -150,7 +150,7 @@ def _list(view: View, args: list[bytes], by: bytes, is_reversed: bool, may_choos
     return list_at_once(view, zset.between(start, stop, range_.is_reversed), range_.with_scores)
 
 
-def _list_in_slices(view: View, range_: Range) -> Reading:
+def _list_in_slices(view: View, range_: Range) -> LongCommand:
     zset, start, stop = range_.find(view)  # The set may have changed since the handler ran.
     return (yield from list_in_slices(view, zset.slices(start, stop, range_.is_reversed), range_.with_scores))
 
@@ -161,7 +161,7 @@ def _list_in_slices(view: View, range_: Range) -> Reading:
     "List the members of a sorted set in a range of positions, scores or names",
     complexity=LISTING,
 )
-def zrange(view: View, args: list[bytes]) -> Reply | Reading:
+def zrange(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, BY_RANK, False, True)
 
 
@@ -171,7 +171,7 @@ def zrange(view: View, args: list[bytes]) -> Reply | Reading:
     "List the members in a range of positions, counted from the highest score",
     complexity=LISTING,
 )
-def zrevrange(view: View, args: list[bytes]) -> Reply | Reading:
+def zrevrange(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, BY_RANK, True)
 
 
@@ -181,7 +181,7 @@ def zrevrange(view: View, args: list[bytes]) -> Reply | Reading:
     "List the members in a range of scores; ( excludes an end",
     complexity=LISTING,
 )
-def zrangebyscore(view: View, args: list[bytes]) -> Reply | Reading:
+def zrangebyscore(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, BY_SCORE, False)
 
 
@@ -191,7 +191,7 @@ def zrangebyscore(view: View, args: list[bytes]) -> Reply | Reading:
     "List the members in a range of scores, highest first",
     complexity=LISTING,
 )
-def zrevrangebyscore(view: View, args: list[bytes]) -> Reply | Reading:
+def zrevrangebyscore(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, BY_SCORE, True)
 
 
@@ -201,7 +201,7 @@ def zrevrangebyscore(view: View, args: list[bytes]) -> Reply | Reading:
     "List the members in a range of names, if all scores are equal; an end is [name, (name, - or +",
     complexity=LISTING,
 )
-def zrangebylex(view: View, args: list[bytes]) -> Reply | Reading:
+def zrangebylex(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, BY_LEX, False)
 
 
@@ -211,7 +211,7 @@ def zrangebylex(view: View, args: list[bytes]) -> Reply | Reading:
     "List the members in a range of names in reverse, if all scores are equal",
     complexity=LISTING,
 )
-def zrevrangebylex(view: View, args: list[bytes]) -> Reply | Reading:
+def zrevrangebylex(view: View, args: list[bytes]) -> Reply | LongCommand:
     return _list(view, args, BY_LEX, True)
 
 
@@ -222,7 +222,7 @@ def zrevrangebylex(view: View, args: list[bytes]) -> Reply | Reading:
     grows=True,
     complexity=CHANGE,
 )
-def zrangestore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zrangestore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     range_ = Range(args[2], args[3], args[4], BY_RANK)
     range_.parse_options(args[5:], may_choose=True, may_list_scores=False)
     zset, start, stop = range_.find(store)
@@ -245,7 +245,7 @@ def zlexcount(view: View, args: list[bytes]) -> Reply:
     return _count(view, args, BY_LEX)
 
 
-def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | Reading:
+def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | LongCommand:
     zset, start, stop = Range(args[1], args[2], args[3], by).find(store)
     if start == stop:
         return 0
@@ -260,7 +260,7 @@ def _remove(store: Evaluation, args: list[bytes], by: bytes) -> Reply | Reading:
     frees=True,
     complexity=CHANGE,
 )
-def zremrangebyrank(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zremrangebyrank(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _remove(store, args, BY_RANK)
 
 
@@ -271,7 +271,7 @@ def zremrangebyrank(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     frees=True,
     complexity=CHANGE,
 )
-def zremrangebyscore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zremrangebyscore(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _remove(store, args, BY_SCORE)
 
 
@@ -282,5 +282,5 @@ def zremrangebyscore(store: Evaluation, args: list[bytes]) -> Reply | Reading:
     frees=True,
     complexity=CHANGE,
 )
-def zremrangebylex(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def zremrangebylex(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return _remove(store, args, BY_LEX)

@@ -11,7 +11,7 @@ from kvnode.store.commands.sorted_sets.scores import score_reply
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.long_list import LongList
-from kvnode.store.execution.spec import Reading
+from kvnode.store.execution.spec import LongCommand
 from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet, fields_of
 from kvnode.store.view import DETACHED, View
 
@@ -59,7 +59,7 @@ def list_at_once(view: View, scored: Scored, with_scores: bool) -> Reply:
     return Pairs(flat) if with_scores else flat
 
 
-def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> Reading:
+def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> LongCommand:
     """`slices` must have made its copy when it yields the first one."""
     listing, flat = Listing(view, with_scores), LongList(view.keyspace.garbage)
     for scored in slices:
@@ -78,7 +78,7 @@ def remove_members(store: Evaluation, key: bytes, members: list[bytes]) -> None:
 
 def is_quick_removal(store: Evaluation, zset: SortedSet, start: int, stop: int) -> bool:
     """Whether `remove_ranks` can run in one step. The size of the members matters only if they are logged."""
-    if store.keyspace.level >= versions.RANGE_REMOVALS and stop - start <= RANK_SLICE:
+    if store.keyspace.version >= versions.RANGE_REMOVALS and stop - start <= RANK_SLICE:
         return True
     return stop - start == zset.count or is_quick_write(zset, start, stop)
 
@@ -88,7 +88,7 @@ def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Genera
     zset = sorted_set(store, key)
     if 0 < zset.count == stop - start:
         store.do("DEL", key)
-    elif store.keyspace.level >= versions.RANGE_REMOVALS:
+    elif store.keyspace.version >= versions.RANGE_REMOVALS:
         for left in range(stop - start, 0, -RANK_SLICE):
             store.take(("ZREMRANGE", key, start, min(left, RANK_SLICE)))
             yield
@@ -100,7 +100,7 @@ def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Genera
     return stop - start
 
 
-def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> Reading:
+def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> LongCommand:
     """Replace whatever `key` holds, and return the number of members. `slices` may have been read from that key."""
     count = 0
     for scored in slices:

@@ -13,7 +13,7 @@ from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error
 from kvnode.store.execution.elements import ONE_PAGE_BYTES_MAX, parse_random_count
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, Slices, command, finish
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, Slices, command, finish
 from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of, logged_score
@@ -102,11 +102,11 @@ def _add_many(store: Evaluation, args: list[bytes], flags: int, start: int, scor
     return count
 
 
-def _add_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+def _add_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     flags, start = _parse_flags(args, 0)
     parts: list[tuple[int, list[float]]] = []
-    for at in range(start, len(args), WORDS_AT_ONCE):  # All scores are checked before the first change.
-        parts.append((at, _parse_scores(store, args, at, min(at + WORDS_AT_ONCE, len(args)))))
+    for at in range(start, len(args), ARGUMENTS_PER_SLICE):  # All scores are checked before the first change.
+        parts.append((at, _parse_scores(store, args, at, min(at + ARGUMENTS_PER_SLICE, len(args)))))
         yield
     count = 0
     for at, scores in parts:
@@ -170,10 +170,10 @@ def _scores(view: View, key: bytes, members: list[bytes]) -> list[Reply]:
     return [None if score is None else score_reply(score) for score in scores]
 
 
-def _scores_in_slices(view: View, args: list[bytes]) -> Reading:
+def _scores_in_slices(view: View, args: list[bytes]) -> LongCommand:
     found: list[Reply] = []
-    for at in range(2, len(args), WORDS_AT_ONCE):
-        found += _scores(view, args[1], args[at : at + WORDS_AT_ONCE])
+    for at in range(2, len(args), ARGUMENTS_PER_SLICE):
+        found += _scores(view, args[1], args[at : at + ARGUMENTS_PER_SLICE])
         yield
     return found
 
@@ -223,7 +223,7 @@ def _rank(view: View, args: list[bytes], is_reversed: bool) -> int | None:
     "Return random members of a sorted set; a negative count allows repeats",
     complexity="O(N*log(M)) for M members in the set and N in the reply",
 )
-def zrandmember(view: View, args: list[bytes]) -> Reply | Reading:
+def zrandmember(view: View, args: list[bytes]) -> Reply | LongCommand:
     if len(args) == 2:
         zset = sorted_set(view, args[1])
         return zset.order[view.keyspace.random.randrange(zset.count)][1] if zset.count else None
@@ -233,7 +233,7 @@ def zrandmember(view: View, args: list[bytes]) -> Reply | Reading:
     return finish(reading) if max(-count, min(count, size)) <= QUICK_MEMBERS_MAX else reading
 
 
-def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> Reading:
+def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> LongCommand:
     slices = sorted_set(view, key).random_slices(view.keyspace.random, count)
     return (yield from list_in_slices(view, slices, with_scores))
 
@@ -244,7 +244,7 @@ def _random_members(view: View, key: bytes, count: int, with_scores: bool) -> Re
     "Return a batch of members and scores, and the next cursor; a scan starts and ends at 0",
     complexity="O(N) for N members scanned (COUNT, default 10)",
 )
-def zscan(view: View, args: list[bytes]) -> Reply | Reading:
+def zscan(view: View, args: list[bytes]) -> Reply | LongCommand:
     place = parse_cursor(args[2])
     if not sorted_set(view, args[1]).count:
         return [b"0", []]

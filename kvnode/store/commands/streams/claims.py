@@ -18,7 +18,7 @@ from kvnode.store.execution.arguments import (
     printable,
     syntax_error,
 )
-from kvnode.store.execution.spec import WRITE, Reading, command
+from kvnode.store.execution.spec import WRITE, LongCommand, command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import DELIVERY, END, ID_BYTES, NUMBER_MAX, ZERO_ID, format_id, scope
 
@@ -99,11 +99,11 @@ class Claim:
     "Move pending entries that have been idle long enough to a consumer, and return them",
     complexity="O(N) for N ids",
 )
-def xclaim(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def xclaim(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return run_write(store, args, _claim)
 
 
-def _claim(store: Evaluation, args: list[bytes]) -> Reading:
+def _claim(store: Evaluation, args: list[bytes]) -> LongCommand:
     claim = Claim(store, args)
     claim.idle_min_ms = parse_int64(args[4], "ERR Invalid min-idle-time argument for XCLAIM")
     ids: list[bytes] = []
@@ -157,11 +157,11 @@ def _parse_options(claim: Claim, options: list[bytes], now_ms: int) -> bytes:
     "Scan a group's pending entries and claim the idle ones; return the next start, the entries and the deleted ids",
     complexity="O(N) for N entries (COUNT, default 100)",
 )
-def xautoclaim(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def xautoclaim(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return run_write(store, args, _scan_and_claim)
 
 
-def _scan_and_claim(store: Evaluation, args: list[bytes]) -> Reading:
+def _scan_and_claim(store: Evaluation, args: list[bytes]) -> LongCommand:
     idle_min_ms = parse_int64(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")
     start, count, decode = parse_start(args[5]), DEFAULT_COUNT, entry_reply
     for option, value in each_option(args[6:], (b"JUSTID",), (b"COUNT",)):

@@ -18,7 +18,7 @@ from kvnode.store.commands.streams.arguments import (
 from kvnode.store.commands.streams.stream_slices import Work, run_write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64
-from kvnode.store.execution.spec import WRITE, Reading, command
+from kvnode.store.execution.spec import WRITE, LongCommand, command
 from kvnode.store.types.stream_value import END, ID_BYTES, SEEN, UNKNOWN, ZERO_ID, Stream, format_id, scope
 
 SEEN_STEP_MS: Final = 10_000
@@ -127,11 +127,11 @@ def create_consumer(store: Evaluation, args: list[bytes]) -> Reply:
     frees=True,
     complexity="O(N) for N pending entries of the consumer",
 )
-def delete_consumer(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def delete_consumer(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return run_write(store, args, _delete_consumer)
 
 
-def _delete_consumer(store: Evaluation, args: list[bytes]) -> Reading:
+def _delete_consumer(store: Evaluation, args: list[bytes]) -> LongCommand:
     stream = _with_group(store, args)
     if stream.consumers.get(scope(args[3]) + args[4]) is None:
         return 0
@@ -146,7 +146,7 @@ def _remove(
     prefix = scope(group) + scope(consumer)
     count = 0
     for page in stream.owned.pages(prefix, prefix + END, INT64_MAX):
-        if store.keyspace.level >= versions.RANGE_REMOVALS:
+        if store.keyspace.version >= versions.RANGE_REMOVALS:
             store.take(("XACKFIRST", key, group, consumer, len(page) // 2))
         else:
             store.take(("XACK", key, group, *[format_id(name[-ID_BYTES:]) for name in page[::2]]))
@@ -166,11 +166,11 @@ def _remove(
     frees=True,
     complexity="O(N) for N consumers and pending entries of the group",
 )
-def destroy(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def destroy(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return run_write(store, args, _destroy)
 
 
-def _destroy(store: Evaluation, args: list[bytes]) -> Reading:
+def _destroy(store: Evaluation, args: list[bytes]) -> LongCommand:
     stream = _existing(store, args)
     if stream.groups.get(args[3]) is None:
         return 0

@@ -18,7 +18,7 @@ from kvnode.store.commands.streams.arguments import (
 from kvnode.store.commands.streams.stream_slices import Lookup, Work, entry_reply, run_read
 from kvnode.store.commands.streams.streams import BATCH_ENTRIES
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, Reading, command
+from kvnode.store.execution.spec import READ, LongCommand, command
 from kvnode.store.types.sorted_table import SortedTable
 from kvnode.store.types.stream_value import (
     DELIVERY,
@@ -80,11 +80,11 @@ def _progress(stream: Stream, group: bytes) -> list[Reply]:
     "Describe a stream; FULL adds its groups and consumers, and up to count entries in each list (default 10)",
     complexity="O(1); O(N) for N items returned with FULL",
 )
-def stream_info(view: View, args: list[bytes]) -> Reply | Reading:
+def stream_info(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, args[2:3], _describe_stream)
 
 
-def _describe_stream(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
+def _describe_stream(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     stream, work = _existing(lookup, args[2]), Work(view)
     entries = stream.entries
     nodes = -(-entries.count // BATCH_ENTRIES)  # There is no radix tree. This is about what Redis would report.
@@ -112,7 +112,7 @@ def _describe_stream(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
     return info
 
 
-def _describe_group_fully(work: Work, stream: Stream, group: bytes, count: int) -> Reading:
+def _describe_group_fully(work: Work, stream: Stream, group: bytes, count: int) -> LongCommand:
     prefix = scope(group)
     rows = yield from work.collect(stream.pending.pages(prefix, prefix + END, count), _delivery_with_consumer)
     info = _map(b"name", group, *_progress(stream, group), b"pel-count", _count(stream.pending, prefix))
@@ -137,11 +137,11 @@ def _delivery_with_consumer(name: bytes, delivery: bytes) -> Reply:
 
 
 @command("XINFO|GROUPS key", READ, "Describe a stream's consumer groups", complexity="O(N) for N groups")
-def groups_info(view: View, args: list[bytes]) -> Reply | Reading:
+def groups_info(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, args[2:3], _describe_groups)
 
 
-def _describe_groups(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
+def _describe_groups(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     stream, work = _existing(lookup, args[2]), Work(view)
     groups: list[Reply] = []
     for group, _ in _each(stream.groups, b""):
@@ -153,11 +153,11 @@ def _describe_groups(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
 
 
 @command("XINFO|CONSUMERS key group", READ, "Describe a group's consumers", complexity="O(N) for N consumers")
-def consumers_info(view: View, args: list[bytes]) -> Reply | Reading:
+def consumers_info(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, args[2:3], _describe_consumers)
 
 
-def _describe_consumers(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
+def _describe_consumers(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     stream, work, now_ms = _existing(lookup, args[2]), Work(view), view.now_ms
     require_group(stream, args[2], args[3])
     prefix = scope(args[3])
@@ -176,11 +176,11 @@ def _describe_consumers(view: View, lookup: Lookup, args: list[bytes]) -> Readin
     "Summarize a group's pending entries, or list those in a range of ids",
     complexity="O(N) for N consumers, or for N pending entries examined",
 )
-def xpending(view: View, args: list[bytes]) -> Reply | Reading:
+def xpending(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, args[1:2], _summarize_pending if len(args) == 3 else _list_pending)
 
 
-def _summarize_pending(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
+def _summarize_pending(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     stream, work = stream_with_group(lookup(args[1]), args[1], args[2]), Work(view)
     prefix = scope(args[2])
     count = _count(stream.pending, prefix)
@@ -196,7 +196,7 @@ def _summarize_pending(view: View, lookup: Lookup, args: list[bytes]) -> Reading
     return [count, format_id(first[-ID_BYTES:]), format_id(last[-ID_BYTES:]), owners]
 
 
-def _list_pending(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
+def _list_pending(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     if not 6 <= len(args) <= 9:
         raise syntax_error()
     idle_min_ms, rest = 0, args[3:]

@@ -21,7 +21,7 @@ from kvnode.store.commands.streams.stream_slices import (
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.blocking import EVERYONE, Demand, Wait
-from kvnode.store.execution.spec import READ, WRITE, Reading, command
+from kvnode.store.execution.spec import READ, WRITE, LongCommand, command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import (
     DELIVERY,
@@ -187,11 +187,11 @@ def last_ids(view: View, args: list[bytes]) -> Reply:
     blocks=_wait_for_entries,
     complexity="O(N) for N streams and entries returned",
 )
-def xread(view: View, args: list[bytes]) -> Reply | Reading:
+def xread(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, Request(args).keys, _read)
 
 
-def _read(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
+def _read(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     request = Request(args)
     ready: list[Source] = []
     for key, text in zip(request.keys, request.ids, strict=True):
@@ -245,11 +245,11 @@ def _wait_for_delivery(args: list[bytes]) -> Wait | None:
     blocks=_wait_for_delivery,
     complexity="O(N) for N streams and entries returned",
 )
-def xreadgroup(store: Evaluation, args: list[bytes]) -> Reply | Reading:
+def xreadgroup(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     return run_write(store, args, _read_group)
 
 
-def _read_group(store: Evaluation, args: list[bytes]) -> Reading:
+def _read_group(store: Evaluation, args: list[bytes]) -> LongCommand:
     request = Request(args)
     sources: list[Source] = []
     for key, text in zip(request.keys, request.ids, strict=True):

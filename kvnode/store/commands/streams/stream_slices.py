@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kvnode.reply import CommandError, NullArray, Reply, Rows
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import Reading, Slices
+from kvnode.store.execution.spec import LongCommand, Slices
 from kvnode.store.types.stream_value import Stream, format_id, unpack_fields
 from kvnode.store.view import DETACHED, View
 
@@ -121,8 +121,8 @@ def id_reply(id_: bytes, fields: bytes) -> Reply:
 
 
 def run_read(
-    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], Reading]
-) -> Reply | Reading:
+    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], LongCommand]
+) -> Reply | LongCommand:
     """`read` must find its keys through the Lookup, and must not use the view's time after it has yielded."""
     with Slices(read(view, view.lookup, args)) as slices:
         if not slices.run_next():
@@ -131,8 +131,8 @@ def run_read(
 
 
 def _read_copies(
-    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], Reading]
-) -> Reading:
+    view: View, args: list[bytes], keys: list[bytes], read: Callable[[View, Lookup, list[bytes]], LongCommand]
+) -> LongCommand:
     """Safety: a long read works on copies, because the streams may change between its slices."""
     values: dict[bytes, Any] = {}
     for key in keys:
@@ -146,8 +146,8 @@ def _read_copies(
 
 
 def run_write(
-    store: Evaluation, args: list[bytes], write: Callable[[Evaluation, list[bytes]], Reading]
-) -> Reply | Reading:
+    store: Evaluation, args: list[bytes], write: Callable[[Evaluation, list[bytes]], LongCommand]
+) -> Reply | LongCommand:
     """Safety: the first slice is rolled back unless it completes the command."""
     savepoint = store.savepoint()
     try:

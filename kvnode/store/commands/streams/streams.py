@@ -9,7 +9,7 @@ from kvnode.store.commands.streams.arguments import UINT64_MAX, parse_end, parse
 from kvnode.store.commands.streams.stream_slices import Lookup, Work, entry_reply, run_read
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, each_option, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WRITE, Reading, command
+from kvnode.store.execution.spec import READ, WRITE, LongCommand, command
 from kvnode.store.types.stream_value import FIELDS_MAX, ID, ID_BYTES, MAX_ID, ZERO_ID, Stream, format_id
 from kvnode.store.view import View
 
@@ -189,11 +189,11 @@ def xlen(view: View, args: list[bytes]) -> Reply:
     "Return the stream entries in a range of ids, newest first",
     complexity="O(N) for N entries returned",
 )
-def xrange(view: View, args: list[bytes]) -> Reply | Reading:
+def xrange(view: View, args: list[bytes]) -> Reply | LongCommand:
     return run_read(view, args, args[1:2], _range)
 
 
-def _range(view: View, lookup: Lookup, args: list[bytes]) -> Reading:
+def _range(view: View, lookup: Lookup, args: list[bytes]) -> LongCommand:
     reverse = keyword(args[0]) == b"XREVRANGE"
     start, end = parse_start(args[3 if reverse else 2]), parse_end(args[2 if reverse else 3])
     count = INT64_MAX

@@ -9,7 +9,7 @@ from kvnode.store.commands.strings.bits import OFFSET_MAX, offset_of
 from kvnode.store.commands.strings.ranges import allow, read, size_of, string_at, write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.view import View
 
 _OPERANDS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
@@ -61,14 +61,14 @@ def bitfield_ro(view: View, args: list[bytes]) -> Reply:
 def only_reads(args: list[bytes]) -> bool:
     """Whether a BITFIELD request has no operation other than GET and OVERFLOW. The operands are not checked."""
     at = 2
-    while at < len(args) <= WORDS_AT_ONCE and (name := keyword(args[at])) in (b"GET", b"OVERFLOW"):
+    while at < len(args) <= ARGUMENTS_PER_SLICE and (name := keyword(args[at])) in (b"GET", b"OVERFLOW"):
         at += 1 + _OPERANDS[name]
     return at == len(args)
 
 
 def _parse_operations(args: list[bytes]) -> list[Operation]:
-    if len(args) > WORDS_AT_ONCE:
-        raise CommandError(f"ERR too many operations ({len(args)} arguments, the limit is {WORDS_AT_ONCE})")
+    if len(args) > ARGUMENTS_PER_SLICE:
+        raise CommandError(f"ERR too many operations ({len(args)} arguments, the limit is {ARGUMENTS_PER_SLICE})")
     found = []
     overflow = b"WRAP"
     at = 2

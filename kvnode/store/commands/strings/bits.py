@@ -12,7 +12,7 @@ from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.strings.ranges import is_backward, positions, read, size_of, string_at, write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.limits import MIB
 from kvnode.store.view import View
 
@@ -154,8 +154,8 @@ def bitop(store: Evaluation, args: list[bytes]) -> Reply:
         raise syntax_error()
     if operation == b"NOT" and len(args) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    if len(args) > WORDS_AT_ONCE:
-        raise CommandError(f"ERR too many keys (the limit is {WORDS_AT_ONCE - 3} source keys)")
+    if len(args) > ARGUMENTS_PER_SLICE:
+        raise CommandError(f"ERR too many keys (the limit is {ARGUMENTS_PER_SLICE - 3} source keys)")
     values = [string_at(store, key) for key in args[3:]]
     total = sum(map(size_of, values))
     if total > BITOP_BYTES_MAX:

@@ -10,7 +10,7 @@ from kvnode.store.commands.strings.ranges import string_at
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
-from kvnode.store.execution.spec import READ, WORDS_AT_ONCE, WRITE, Reading, command
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
 from kvnode.store.view import View
 
 _TIMES: Final = "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"
@@ -234,15 +234,15 @@ def _set_pairs(store: Evaluation, args: list[bytes], name: str) -> None:
         store.set(key, value)
 
 
-def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> Reading:
+def msetnx_in_slices(store: Evaluation, args: list[bytes]) -> LongCommand:
     """Check all keys before setting the first one."""
-    starts = range(1, len(args), WORDS_AT_ONCE)
+    starts = range(1, len(args), ARGUMENTS_PER_SLICE)
     for start in starts if len(args) % 2 else ():
-        if any(store.lookup(key) is not None for key in args[start : start + WORDS_AT_ONCE : 2]):
+        if any(store.lookup(key) is not None for key in args[start : start + ARGUMENTS_PER_SLICE : 2]):
             return 0
         yield
     for start in starts:
-        _set_pairs(store, [args[0], *args[start : start + WORDS_AT_ONCE]], "msetnx")
+        _set_pairs(store, [args[0], *args[start : start + ARGUMENTS_PER_SLICE]], "msetnx")
         yield
     return 1
 
