@@ -26,8 +26,8 @@ PYTEST = ("-m", "pytest", "--full", "--hypothesis-seed=0", "-rfEs")
 
 EXCLUDED_TESTS = (
     # Each of these takes so long that it would use up most of the sample.
-    "tests/cluster/test_exactly_once.py::test_clients_of_surviving_nodes_",
-    "tests/cluster/test_security_manual.py",
+    "tests/cluster/node/test_exactly_once.py::test_clients_of_surviving_nodes_",
+    "tests/cluster/manual/test_security_manual.py",
     "tests/fault_matrix/test_network.py::test_n03_",
     "tests/fault_matrix/test_one_fault.py",
     "tests/torture/test_torture.py::test_every_fault_happens_and_heals",

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.load import LoadError, build
-from tests.cluster.conftest import _reused_cluster, cluster, pytest_runtest_makereport
+from tests.support.cluster.fixtures import _reused_cluster, cluster, pytest_runtest_makereport
 
 __all__ = ["_reused_cluster", "cluster", "pytest_runtest_makereport"]
 

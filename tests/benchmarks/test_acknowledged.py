@@ -13,7 +13,7 @@ from benchmarks.keys import key_name, value_length
 from benchmarks.load import Answer, Load, LoadError, Running
 from benchmarks.load.scripts import SCRIPTS
 from benchmarks.proof import Proof, prove
-from tests.cluster.harness import Cluster, eventually
+from tests.support.cluster.harness import Cluster, eventually
 
 LOADS = (
     Load("set", clients=3, seconds=0.3),

@@ -14,7 +14,7 @@ from benchmarks.systems.processes import HOST, free_ports
 from benchmarks.systems.proxy import Proxy
 from benchmarks.systems.sentinel import PROXY_HOSTS, ProxiedKvnode, RedisWithSentinels
 from benchmarks.writers import Writer, direct_client, summarize
-from tests.cluster.harness import Cluster, eventually
+from tests.support.cluster.harness import Cluster, eventually
 
 
 def test_missing_and_changed_values_count_as_lost(cluster: Cluster) -> None:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.cluster.harness import ROOT, is_installed_as_it_stands
+from tests.support.cluster.harness import ROOT, is_installed_as_it_stands
 
 PROGRAM = """
 import inspect

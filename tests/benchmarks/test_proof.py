@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.proof import LostWrites, Proof, prove
-from tests.unit.cli.small_logs import append, flip, open_or_make
+from tests.support.cli.small_logs import append, flip, open_or_make
 
 RUN = "00000000000000aa"
 OTHER = "00000000000000bb"

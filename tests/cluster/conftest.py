@@ -1,127 +1,25 @@
-"""Fixtures for real clusters. When a test fails, its report includes the nodes' server logs."""
+"""Provides the fixtures for real clusters."""
 
-from __future__ import annotations
+from tests.support.cluster.fixtures import (
+    _reused_cluster,
+    cluster,
+    clusters,
+    follower,
+    is_timed,
+    leader,
+    make_cluster,
+    pytest_runtest_makereport,
+    shared,
+)
 
-from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
-from pathlib import Path
-from typing import Any
-
-import pytest
-
-from tests.cluster.harness import Cluster
-
-MakeCluster = Callable[..., Cluster]
-CLUSTERS = pytest.StashKey[list[Cluster]]()
-HAS_FAILED = pytest.StashKey[bool]()
-
-
-@pytest.fixture
-def clusters(request: pytest.FixtureRequest) -> Iterator[list[Cluster]]:
-    """What is put there ends with the test, and is shown when it fails."""
-    found: list[Cluster] = []
-    request.node.stash[CLUSTERS] = found
-    yield found
-    for cluster in found:
-        cluster.close()
-
-
-@pytest.fixture
-def make_cluster(tmp_path: Path, clusters: list[Cluster]) -> MakeCluster:
-    """`make_cluster(ids, options)`: a cluster that is not started. It ends with the test."""
-
-    def make(ids: str = "ABC", options: dict[str, object] | None = None) -> Cluster:
-        cluster = Cluster(tmp_path / f"cluster{len(clusters)}", ids, options)
-        clusters.append(cluster)
-        return cluster
-
-    return make
-
-
-class ReusedCluster:
-    """One cluster for one test after the other. Whom a test has stopped, killed, wiped or changed comes back before the
-    next one. A test that fails leaves its cluster to nobody, and so does one that has written very much."""
-
-    def __init__(self, make: Callable[[], Cluster], log_bytes_max: int = 32 * 1024 * 1024) -> None:
-        """`log_bytes_max`: each start of a node reads its log."""
-        self._make = make
-        self._log_bytes_max = log_bytes_max
-        self._cluster: Cluster | None = None
-
-    @contextmanager
-    def borrow(self, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-        """All nodes run, one leads, and there is no key."""
-        cluster, self._cluster = self._cluster or self._make(), None
-        request.node.stash[CLUSTERS] = [cluster]
-        try:
-            cluster.recover()
-            started(cluster)
-            cluster.client(cluster.wait_for_leader()).flushall()
-            yield cluster
-            if not request.node.stash.get(HAS_FAILED, False) and cluster.log_bytes < self._log_bytes_max:
-                self._cluster = cluster
-        finally:
-            if self._cluster is None:
-                cluster.close()
-
-    def close(self) -> None:
-        if self._cluster is not None:
-            self._cluster.close()
-
-
-@pytest.fixture(scope="session")
-def _reused_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReusedCluster]:
-    reused = ReusedCluster(lambda: Cluster(tmp_path_factory.mktemp("reused") / "cluster"))
-    yield reused
-    reused.close()
-
-
-@pytest.fixture
-def cluster(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three nodes with a leader, for a test that may do with them what they recover from. Others have used them."""
-    with _reused_cluster.borrow(request) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def shared(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """The same for a test that disturbs nobody: the nodes must all have lived on when it ends."""
-    with _reused_cluster.borrow(request) as cluster:
-        pids = {id: cluster.pid(id) for id in cluster.ids}
-        yield cluster
-        assert cluster.running == list(cluster.ids), "a node has ended"
-        assert {id: cluster.pid(id) for id in cluster.ids} == pids
-
-
-@pytest.fixture
-def leader(shared: Cluster) -> str:
-    return shared.wait_for_leader()
-
-
-@pytest.fixture
-def follower(shared: Cluster) -> str:
-    return shared.followers()[0]
-
-
-@pytest.fixture(params=[pytest.param(False, id="untimed"), pytest.param(True, id="timed", marks=pytest.mark.timing)])
-def is_timed(request: pytest.FixtureRequest) -> bool:
-    """Runs a test twice: in its own suite, and in `timing`. Only the second run may assert a time or a rate."""
-    return bool(request.param)
-
-
-def started(cluster: Cluster) -> Cluster:
-    cluster.start()
-    cluster.wait_until_all_vote()
-    cluster.wait_for_leader()
-    return cluster
-
-
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-    outcome = yield
-    report = outcome.get_result()
-    if report.failed:
-        item.stash[HAS_FAILED] = True
-        for cluster in item.stash.get(CLUSTERS, []):
-            report.sections += [(f"node {id} of {cluster.directory}", text) for id, text in cluster.logs().items()]
-            report.sections += [(f"INFO raft of {id}", str(cluster.maybe_info(id))) for id in cluster.running]
+__all__ = [
+    "_reused_cluster",
+    "cluster",
+    "clusters",
+    "follower",
+    "is_timed",
+    "leader",
+    "make_cluster",
+    "pytest_runtest_makereport",
+    "shared",
+]

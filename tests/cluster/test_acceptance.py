@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 import redis
 
-from tests.cluster.harness import Cluster
+from tests.support.cluster.harness import Cluster
 
 
 def read_from_all(cluster: Cluster, key: str) -> dict[str, bytes | None]:

@@ -14,9 +14,9 @@ import re
 
 import pytest
 
-from tests.cluster.harness import Cluster, eventually
-from tests.cluster.load import Told, load
-from tests.cluster.recovery import check_everywhere, recovered_seq
+from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.load import Told, load
+from tests.support.cluster.recovery import check_everywhere, recovered_seq
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_KILL_ROUNDS", "3"))
 

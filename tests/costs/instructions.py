@@ -26,9 +26,9 @@ from pathlib import Path
 import click
 
 from benchmarks.load.scripts import SCRIPTS, script_sha
-from tests.cluster.harness import Cluster, eventually
-from tests.cluster.wire import Wire
 from tests.costs.counting import get_pipeline, key, request, set_pipeline, value
+from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.wire import Wire
 
 OPTIONS = {"log_level": "warning", "huge_pages": 0, "cpu_stay_ms": 0}
 """Without the two threads and calls that go by the clock alone."""

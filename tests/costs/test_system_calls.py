@@ -11,10 +11,10 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.conftest import started
-from tests.cluster.wire import Wire
 from tests.costs.counting import set_pipeline
 from tests.faults.disks import FaultyCluster
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.wire import Wire
 
 RECORDS = 50
 COMMANDS = 16

@@ -11,9 +11,9 @@ from hiredis import pack_command
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.script_sources import sha_of
-from tests.cluster.wire import Wire
 from tests.differential.commands import Command, Speaker
 from tests.differential.replies import Typed, are_same, read, shown
+from tests.support.cluster.wire import Wire
 
 COMMANDS = 30
 """The number of commands in a sequence."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.cluster.wire import Wire
+from tests.support.cluster.wire import Wire
 
 Typed = tuple[str, Any]
 

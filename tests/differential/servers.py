@@ -11,8 +11,8 @@ from typing import Any
 
 from kvnode.store.execution.spec import CommandSpec, Kind
 from kvnode.store.execution.syntax import Arg
-from tests.cluster.harness import HOST, LOG_CHARACTERS_SHOWN, Cluster, eventually, free_ports
-from tests.cluster.wire import Wire
+from tests.support.cluster.harness import HOST, LOG_CHARACTERS_SHOWN, Cluster, eventually, free_ports
+from tests.support.cluster.wire import Wire
 
 
 @contextmanager

@@ -6,9 +6,9 @@ from random import Random
 import pytest
 from hiredis import pack_command
 
-from tests.cluster.wire import Wire
 from tests.differential.replies import read
 from tests.differential.servers import kvnode_server, redis_server
+from tests.support.cluster.wire import Wire
 
 CHANNELS = (b"a", b"ab", b"b", b"*")
 PATTERNS = (b"a*", b"?", b"[^a]*", b"*")

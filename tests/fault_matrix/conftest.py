@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import clusters, pytest_runtest_makereport, started
-from tests.cluster.harness import Cluster
 from tests.fault_matrix.rounds import options_for
 from tests.faults.conftest import MakeFaulty, library, make_faulty
 from tests.faults.disks import QUICK, FaultyCluster
+from tests.support.cluster.fixtures import clusters, pytest_runtest_makereport, started
+from tests.support.cluster.harness import Cluster
 from tests.torture.cluster import TorturedCluster
 
 __all__ = ["clusters", "library", "make_faulty", "pytest_runtest_makereport"]

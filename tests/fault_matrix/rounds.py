@@ -36,7 +36,7 @@ import hiredis
 
 from tests.checker.history import OK, History, Recorder, write
 from tests.checker.models import words
-from tests.cluster.harness import Cluster, eventually
+from tests.support.cluster.harness import Cluster, eventually
 from tests.torture import judge
 from tests.torture.clients import all_workloads
 from tests.torture.fleet import Fleet

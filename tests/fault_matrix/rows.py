@@ -129,8 +129,8 @@ ROWS = (
         "Writes usually resume within 2 s, and always within 5 s",
         (
             PROCESSES + "test_p01_leader_killed",
-            "cluster/test_failover.py::test_the_leader_is_killed",
-            "cluster/test_failover.py::test_writes_resume_within_3_s_after_the_leader_is_killed",
+            "cluster/node/test_failover.py::test_the_leader_is_killed",
+            "cluster/node/test_failover.py::test_writes_resume_within_3_s_after_the_leader_is_killed",
         ),
     ),
     Row(
@@ -198,8 +198,8 @@ ROWS = (
         "Two processes use the same data directory",
         "The second one refuses to start",
         (
-            "cluster/test_startup_errors.py::test_a_second_process_on_a_directory",
-            "cluster/test_startup_errors.py::test_the_same_command_twice",
+            "cluster/runtime/test_startup_errors.py::test_a_second_process_on_a_directory",
+            "cluster/runtime/test_startup_errors.py::test_the_same_command_twice",
         ),
     ),
     Row(
@@ -208,9 +208,9 @@ ROWS = (
         "It answers the requests that it has read, syncs its log and exits with code 0 within 5 s",
         (
             PROCESSES + "test_p11_sigterm_under_load",
-            "cluster/test_failover.py::test_sigterm_under_load",
-            "cluster/test_failover.py::test_sigterm_without_a_majority",
-            "cluster/test_failover.py::test_a_leader_without_a_quorum_exits_within_5_s_of_sigterm",
+            "cluster/node/test_failover.py::test_sigterm_under_load",
+            "cluster/node/test_failover.py::test_sigterm_without_a_majority",
+            "cluster/node/test_failover.py::test_a_leader_without_a_quorum_exits_within_5_s_of_sigterm",
         ),
     ),
     Row(
@@ -223,7 +223,7 @@ ROWS = (
         "P13",
         "20 rolling restarts under load",
         "No request to a running node fails or has an unknown outcome",
-        (PROCESSES + "test_p13_rolling_restarts", "cluster/test_failover.py::test_rolling_restart_under_load"),
+        (PROCESSES + "test_p13_rolling_restarts", "cluster/node/test_failover.py::test_rolling_restart_under_load"),
     ),
     Row(
         "D1",
@@ -240,7 +240,7 @@ ROWS = (
             WAL_CRASHES + "test_acknowledged_writes_survive_a_second_crash_during_recovery",
             "crash/test_repair_crashes.py::test_gap_repair_survives_a_crash_at_any_point",
             CHECKPOINT_CRASHES + "test_checkpoint_transfer_completes_or_resumes_after_a_crash",
-            "unit/log/test_log_checkpoint.py::test_after_a_crash_it_is_whole_or_not_there",
+            "unit/log/test_checkpoint.py::test_after_a_crash_it_is_whole_or_not_there",
         ),
     ),
     Row(
@@ -255,8 +255,8 @@ ROWS = (
         "The fault is classified as a torn write, a gap or a corrupt tail, and no corrupt entry is returned",
         (
             BIT_FLIPS + "test_corruption_of_any_byte_is_detected",
-            "unit/log/test_log_record.py::test_every_bit_changed_and_every_length_is_bad",
-            "unit/log/test_log_reader.py::"
+            "unit/log/test_record.py::test_every_bit_changed_and_every_length_is_bad",
+            "unit/log/viewing/test_reader.py::"
             "test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_told",
         ),
     ),
@@ -345,8 +345,8 @@ ROWS = (
         "The node repairs or ignores the problem, or exits with code 2 and a one-line error",
         (
             DIRECTORIES + "test_d15_d16_strange_directories",
-            "unit/log/test_log_recovery.py::test_something_else_in_place_of_a_file_is_refused",
-            "cluster/test_startup_errors.py::test_links_in_the_directory",
+            "unit/log/test_recovery.py::test_something_else_in_place_of_a_file_is_refused",
+            "cluster/runtime/test_startup_errors.py::test_links_in_the_directory",
         ),
     ),
     Row(
@@ -355,9 +355,9 @@ ROWS = (
         "The node exits with code 2. A single segment from another node is repaired like a missing one",
         (
             DIRECTORIES + "test_d15_d16_strange_directories",
-            "cluster/test_startup_errors.py::test_the_id_of_another_member",
-            "cluster/test_startup_errors.py::test_another_cluster",
-            "cluster/test_startup_errors.py::test_another_set_of_members",
+            "cluster/runtime/test_startup_errors.py::test_the_id_of_another_member",
+            "cluster/runtime/test_startup_errors.py::test_another_cluster",
+            "cluster/runtime/test_startup_errors.py::test_another_set_of_members",
         ),
     ),
     Row(
@@ -371,9 +371,9 @@ ROWS = (
         "A checkpoint is corrupt, truncated, missing or newer than the log",
         "The node recovers from an older checkpoint or from a peer",
         (
-            "unit/log/test_log_origin.py::test_a_bad_checkpoint_is_passed_over",
-            "unit/log/test_log_origin.py::test_a_log_that_ends_before_its_checkpoint_has_lost_something",
-            "cluster/test_checkpoints.py::test_an_empty_disk_and_a_bad_checkpoint",
+            "unit/log/repair/test_origin.py::test_a_bad_checkpoint_is_passed_over",
+            "unit/log/repair/test_origin.py::test_a_log_that_ends_before_its_checkpoint_has_lost_something",
+            "cluster/node/test_checkpoints.py::test_an_empty_disk_and_a_bad_checkpoint",
         ),
     ),
     Row(
@@ -381,10 +381,10 @@ ROWS = (
         "One node's data directory is wiped",
         "It is a non-voter until it has caught up, and no acknowledged write is lost",
         (
-            "cluster/test_wiped_node.py::test_a_wiped_node_catches_up_under_load_and_becomes_a_voter",
-            "unit/node/test_node_voter_admission.py::test_a_wiped_member_does_not_believe_a_leader_that_was_deposed",
-            "unit/node/test_node_voter_admission.py::test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote",
-            "unit/node/test_node_wiped_disks.py::test_a_leader_that_returns_with_an_empty_disk_catches_up_and_becomes_a_voter",
+            "cluster/node/test_wiped_node.py::test_a_wiped_node_catches_up_under_load_and_becomes_a_voter",
+            "unit/node/cluster/test_voter_admission.py::test_a_wiped_member_does_not_believe_a_leader_that_was_deposed",
+            "unit/node/cluster/test_voter_admission.py::test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote",
+            "unit/node/cluster/test_wiped_disks.py::test_a_leader_that_returns_with_an_empty_disk_catches_up_and_becomes_a_voter",
         ),
     ),
     Row(
@@ -393,7 +393,7 @@ ROWS = (
         "No leader is elected. `kvnode restore` creates a new cluster from the remaining directory",
         (
             DIRECTORIES + "test_d20_two_of_three_wiped",
-            "unit/node/test_node_voter_admission.py::test_a_new_cluster_votes_when_all_members_have_said_that_they_are_empty",
+            "unit/node/cluster/test_voter_admission.py::test_a_new_cluster_votes_when_all_members_have_said_that_they_are_empty",
         ),
     ),
     Row(

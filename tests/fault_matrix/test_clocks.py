@@ -17,8 +17,6 @@ from random import Random
 import pytest
 
 from kvnode.node.cluster.cluster_time import ROUND_INTERVAL_MS
-from tests.cluster.conftest import started
-from tests.cluster.harness import HANG_S, eventually, node_environment, program
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import (
     PATIENT,
@@ -33,7 +31,9 @@ from tests.fault_matrix.rounds import (
 )
 from tests.faults import damage
 from tests.faults.disks import FaultyCluster
-from tests.releases import release_environment
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HANG_S, eventually, node_environment, program
+from tests.support.releases import release_environment
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS

@@ -13,14 +13,14 @@ from typing import NamedTuple
 from kvnode.log.identity import decode_identity
 from kvnode.log.record import SegmentHeader, decode_header, encode, encode_header
 from kvnode.log.segment import segment_name
-from tests.cluster.conftest import started
-from tests.cluster.harness import Cluster, eventually
-from tests.cluster.restoring import NAME
-from tests.cluster.restoring import restore as restore_member
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import scaled, under_traffic
 from tests.faults import damage
 from tests.faults.disks import EXIT_REFUSED, QUICK
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.restoring import NAME
+from tests.support.cluster.restoring import restore as restore_member
 from tests.torture import judge
 
 MIB = 1024 * 1024

@@ -13,8 +13,6 @@ import pytest
 
 from kvnode.log.directory import read_mark
 from kvnode.log.files import REAL
-from tests.cluster.conftest import started
-from tests.cluster.harness import eventually
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import (
     IS_FULL,
@@ -32,6 +30,8 @@ from tests.faults import damage
 from tests.faults.conftest import small_disks
 from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, QUICK, FaultyCluster, check_one_sentence
 from tests.faults.small_disks import SmallDisks
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import eventually
 
 __all__ = ["small_disks"]
 

@@ -13,11 +13,11 @@ import pytest
 
 from kvnode.node.peers import wire
 from kvnode.raft import messages as m
-from tests.cluster.harness import eventually
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import IS_FULL, Traffic, under_traffic, wait_for_leader_among
 from tests.faults import damage
 from tests.faults.disks import KILLED, QUICK, FaultyCluster
+from tests.support.cluster.harness import eventually
 from tests.torture.judge import require
 
 LEADER, FOLLOWER, VOTER = "leader", "follower", "voter or candidate"

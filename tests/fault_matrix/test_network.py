@@ -15,7 +15,6 @@ import hiredis
 import pytest
 
 from tests.checker.history import OK
-from tests.cluster.harness import eventually
 from tests.fault_matrix.conftest import MakeNetwork
 from tests.fault_matrix.rounds import (
     NOISE_MS,
@@ -31,6 +30,7 @@ from tests.fault_matrix.rounds import (
     wait_for_leader_among,
 )
 from tests.faults.disks import QUICK
+from tests.support.cluster.harness import eventually
 from tests.torture import links
 from tests.torture.cluster import TorturedCluster
 

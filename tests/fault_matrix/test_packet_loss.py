@@ -14,10 +14,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.conftest import started
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import PATIENT, scaled, under_traffic
 from tests.faults.disks import FaultyCluster
+from tests.support.cluster.fixtures import started
 
 LOST_PERCENT = 30
 OUTSIDE, INSIDE, NET_BITS = "198.18.77.1", "198.18.77.2", 30

@@ -13,8 +13,6 @@ import hiredis
 import pytest
 
 from kvnode.log.mark import decode_mark
-from tests.cluster.conftest import started
-from tests.cluster.harness import eventually
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.defective import PLACES
 from tests.fault_matrix.rounds import (
@@ -33,6 +31,8 @@ from tests.fault_matrix.rounds import (
 )
 from tests.faults import damage
 from tests.faults.disks import KILLED, QUICK
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import eventually
 
 EXIT_FAILED = 1
 FAILOVER_S = 2.0

@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from tests.cluster.harness import ROOT
 from tests.fault_matrix.conftest import MakeCluster
 from tests.fault_matrix.rounds import USUAL, under_traffic
 from tests.fault_matrix.rows import ROWS
+from tests.support.cluster.harness import ROOT
 from tests.torture import judge
 
 COUNTS = {"N": 14, "P": 13, "D": 22, "C": 6}

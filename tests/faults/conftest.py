@@ -7,10 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import CLUSTERS, ReusedCluster, clusters, is_timed, pytest_runtest_makereport, started
-from tests.cluster.harness import Cluster
 from tests.faults.disks import FaultyCluster, build_shim
 from tests.faults.small_disks import CanNotMount, SmallDisks
+from tests.support.cluster.fixtures import (
+    CLUSTERS,
+    ReusedCluster,
+    clusters,
+    is_timed,
+    pytest_runtest_makereport,
+    started,
+)
+from tests.support.cluster.harness import Cluster
 
 __all__ = ["clusters", "is_timed", "pytest_runtest_makereport"]
 

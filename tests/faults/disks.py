@@ -14,8 +14,8 @@ from pathlib import Path
 
 import redis
 
-from tests.cluster.harness import Cluster, eventually
-from tests.cluster.load import Load, code_of
+from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.load import Load, code_of
 
 EXIT_DISK_FAILED = 3
 EXIT_LOST = 4

@@ -13,10 +13,6 @@ from pathlib import Path
 import pytest
 
 from kvnode.log.mark import decode_mark
-from tests.cluster.conftest import started
-from tests.cluster.harness import HANG_S, ROOT, Cluster, Info, eventually, node_environment, program
-from tests.cluster.load import Told, load
-from tests.cluster.recovery import check_everywhere
 from tests.faults import damage
 from tests.faults.conftest import MakeFaulty
 from tests.faults.disks import (
@@ -29,6 +25,10 @@ from tests.faults.disks import (
     wait_for_a_leader,
     who_leads,
 )
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HANG_S, ROOT, Cluster, Info, eventually, node_environment, program
+from tests.support.cluster.load import Told, load
+from tests.support.cluster.recovery import check_everywhere
 
 KEYS = 600
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.checkpoints import SMALL, oldest
-from tests.cluster.conftest import started
-from tests.cluster.harness import eventually
-from tests.cluster.load import load
-from tests.cluster.probes import scrape, wait_for, wait_for_reason
-from tests.cluster.web import fetch
 from tests.faults import damage
 from tests.faults.disks import leader_and_follower, who_leads
+from tests.support.cluster.checkpoints import SMALL, oldest
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import eventually
+from tests.support.cluster.load import load
+from tests.support.cluster.probes import scrape, wait_for, wait_for_reason
+from tests.support.cluster.web import fetch
 
 pytestmark = pytest.mark.long
 

@@ -12,9 +12,6 @@ import pytest
 import redis
 
 from kvnode.log.record import BadRecord
-from tests.cluster.harness import Cluster, eventually
-from tests.cluster.load import load
-from tests.cluster.recovery import check_everywhere
 from tests.faults import damage
 from tests.faults.disks import (
     EXIT_DISK_FAILED,
@@ -26,6 +23,9 @@ from tests.faults.disks import (
     who_leads,
 )
 from tests.faults.small_disks import SmallDisks
+from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.load import load
+from tests.support.cluster.recovery import check_everywhere
 
 ROOM_BYTES = 64 * 1024
 

@@ -13,8 +13,6 @@ import os
 
 import pytest
 
-from tests.cluster.load import load
-from tests.cluster.recovery import check_everywhere
 from tests.faults.disks import (
     EXIT_DISK_FAILED,
     EXIT_REFUSED,
@@ -25,6 +23,8 @@ from tests.faults.disks import (
     leader_and_follower,
     wait_for_a_leader,
 )
+from tests.support.cluster.load import load
+from tests.support.cluster.recovery import check_everywhere
 
 FSYNCS = int(os.environ.get("KVNODE_TEST_FSYNCS", "4"))
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.conftest import started
-from tests.cluster.harness import eventually
-from tests.cluster.load import load
-from tests.cluster.recovery import check_everywhere, recovered_seq
 from tests.faults.conftest import MakeFaulty
 from tests.faults.disks import KILLED, FaultyCluster, leader_and_follower
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import eventually
+from tests.support.cluster.load import load
+from tests.support.cluster.recovery import check_everywhere, recovered_seq
 
 PARTS = 50
 PART_BYTES = 20_000

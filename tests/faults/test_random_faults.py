@@ -13,13 +13,13 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.cluster.conftest import started
-from tests.cluster.harness import eventually
-from tests.cluster.load import Told, load
-from tests.cluster.recovery import check_everywhere
 from tests.faults import damage
 from tests.faults.conftest import MakeFaulty
 from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED, QUICK, WRITERS, FaultyCluster
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import eventually
+from tests.support.cluster.load import Told, load
+from tests.support.cluster.recovery import check_everywhere
 
 ROUNDS = int(os.environ.get("KVNODE_TEST_FAULT_ROUNDS", "3"))
 SEED = os.environ.get("KVNODE_TEST_SEED", "faults")

@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.cluster.harness import HANG_S
+from tests.support.cluster.harness import HANG_S
 
 SIGNALS = 2000
 CHILD = """

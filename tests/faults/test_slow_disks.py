@@ -10,10 +10,10 @@ import re
 
 import pytest
 
-from tests.cluster.harness import HANG_S, eventually
-from tests.cluster.load import load
-from tests.cluster.recovery import check_everywhere
 from tests.faults.disks import FaultyCluster, leader_and_follower, wait_for_a_leader, who_leads
+from tests.support.cluster.harness import HANG_S, eventually
+from tests.support.cluster.load import load
+from tests.support.cluster.recovery import check_everywhere
 
 SLOW_MS = 3000
 SERVED_S = 1.5

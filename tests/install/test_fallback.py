@@ -11,7 +11,7 @@ import zipfile
 
 import pytest
 
-from tests.cluster.harness import ROOT
+from tests.support.cluster.harness import ROOT
 
 pytestmark = pytest.mark.skipif(not shutil.which("cc"), reason="needs a C compiler")
 

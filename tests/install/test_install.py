@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import HANG_S, ROOT, eventually, free_ports
+from tests.support.cluster.harness import HANG_S, ROOT, eventually, free_ports
 
 WHEELS = [*(Path(sys.prefix) / "wheel").glob("kvnode-*.whl")]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("KV", "PYTHON"))}

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.conftest import ReusedCluster, cluster, pytest_runtest_makereport
-from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.programs.secured import _secured_clusters, secured
+from tests.support.cluster.fixtures import ReusedCluster, cluster, pytest_runtest_makereport
+from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 
 __all__ = ["_secured_clusters", "cluster", "pytest_runtest_makereport", "secured"]
 

@@ -7,7 +7,7 @@ import subprocess
 from itertools import pairwise
 from pathlib import Path
 
-from tests.cluster.harness import eventually
+from tests.support.cluster.harness import eventually
 
 RECOVERY_S = 60
 ROUNDS = 20

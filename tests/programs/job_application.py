@@ -15,8 +15,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.cluster.harness import eventually
 from tests.programs.launching import ENVIRONMENT, HERE, interpreter, kill_group
+from tests.support.cluster.harness import eventually
 
 WORKERS = 2
 WITH_RESULTS = ("celery_jobs.py", "bullmq-jobs.mjs")

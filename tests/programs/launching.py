@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import ROOT, Cluster, eventually
+from tests.support.cluster.harness import ROOT, Cluster, eventually
 
 SERVER = os.environ.get("KVNODE_PROGRAMS_SERVER", "")
 HERE = Path(__file__).parent

@@ -11,9 +11,9 @@ import redis
 from click.testing import CliRunner
 
 from kvnode.cli.security.user import user
-from tests.certificates import Authority
-from tests.cluster.conftest import ReusedCluster
-from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster
+from tests.support.certificates import Authority
+from tests.support.cluster.fixtures import ReusedCluster
+from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 
 CELERY_PATTERNS = ["&shop:/1.celeryev/worker.*", "&shop:/1.celery.pidbox"]
 """A pattern subscription needs a rule with exactly its pattern, as in Redis."""

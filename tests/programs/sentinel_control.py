@@ -9,7 +9,7 @@ from pathlib import Path
 
 import redis
 
-from tests.cluster.harness import HOST, eventually, free_ports
+from tests.support.cluster.harness import HOST, eventually, free_ports
 
 
 class SentinelCluster:

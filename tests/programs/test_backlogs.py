@@ -14,8 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.cluster.harness import Cluster
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
+from tests.support.cluster.harness import Cluster
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 

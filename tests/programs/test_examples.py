@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import ROOT
 from tests.programs.launching import ENVIRONMENT, SERVER
+from tests.support.cluster.harness import ROOT
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="the examples start their own cluster")
 

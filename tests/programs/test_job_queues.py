@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.programs.job_application import FAULTS, Application, Counts, kill_leader, lose_quorum
 from tests.programs.launching import SERVER, leader_other_than
 from tests.programs.sentinel_control import SentinelCluster
+from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.support.redis_server import require_redis
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")

@@ -16,9 +16,9 @@ from threading import Event
 import pytest
 import redis
 
-from tests.cluster.harness import Cluster, eventually
 from tests.programs.job_application import SETTLE_S, kill_leader, lose_quorum
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter
+from tests.support.cluster.harness import Cluster, eventually
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 
@@ -30,7 +30,7 @@ def lose_quorum_for_12_s(cluster: Cluster, node: str) -> None:
 def restart_with_a_long_log(cluster: Cluster, node: str) -> None:
     loaded = cluster.directory / f"loaded-{cluster.pid(node)}"
     cluster.stop(node)
-    cluster.modules[node] = ["tests.cluster.slow_opening", str(loaded)]
+    cluster.modules[node] = ["tests.support.cluster.slow_opening", str(loaded)]
     cluster.launch(node)
     eventually(lambda: cluster.is_listening(node), "the node is loading")
     time.sleep(6)

@@ -14,10 +14,10 @@ from urllib.parse import urlencode
 import pytest
 import redis
 
-from tests.cluster.harness import HOST, ROOT, eventually, node_environment, program
 from tests.differential.servers import redis_server
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
 from tests.programs.secured import SecuredCluster
+from tests.support.cluster.harness import HOST, ROOT, eventually, node_environment, program
 
 pytestmark = [
     pytest.mark.skipif(bool(SERVER), reason="this test needs a kvnode cluster"),

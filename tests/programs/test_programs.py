@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import HOST, Cluster
 from tests.programs.launching import (
     ENVIRONMENT,
     HERE,
@@ -25,6 +24,7 @@ from tests.programs.launching import (
     kill_group,
     leader_other_than,
 )
+from tests.support.cluster.harness import HOST, Cluster
 
 QUICK = ["redis_lock.py", "redis_transaction.py", "django_cache.py"]
 ALL = [

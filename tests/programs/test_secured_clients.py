@@ -13,9 +13,9 @@ from redis.exceptions import ClusterDownError, NoPermissionError
 from redis.retry import Retry
 from redis.sentinel import MasterNotFoundError, Sentinel
 
-from tests.cluster.harness import eventually
 from tests.programs.launching import ENVIRONMENT, SERVER
 from tests.programs.secured import SecuredCluster
+from tests.support.cluster.harness import eventually
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 needs_redis_cli = pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import eventually
 from tests.programs.counter_program import RECOVERY_S, Program
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter, kill_group
 from tests.programs.secured import SecuredCluster
+from tests.support.cluster.harness import eventually
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 

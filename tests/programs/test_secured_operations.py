@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.cluster.exporter import EXPORTER, METRICS_MIN, Exporter
-from tests.cluster.haproxy import CONFIGURATION, Proxy, needs_haproxy, node_of
-from tests.cluster.harness import ROOT, eventually
-from tests.cluster.manual import blocks
 from tests.programs.launching import SERVER
 from tests.programs.secured import SecuredCluster
+from tests.support.cluster.exporter import EXPORTER, METRICS_MIN, Exporter
+from tests.support.cluster.haproxy import CONFIGURATION, Proxy, needs_haproxy, node_of
+from tests.support.cluster.harness import ROOT, eventually
+from tests.support.cluster.manual import blocks
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")
 

@@ -19,11 +19,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import started
-from tests.cluster.harness import HOST, PRODUCT_TIMEOUTS, ROOT, Cluster
-from tests.cluster.sentinel_ports import add_sentinel_ports
 from tests.programs.counter_program import Program
 from tests.programs.launching import ENVIRONMENT, HERE, SERVER, interpreter
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HOST, PRODUCT_TIMEOUTS, ROOT, Cluster
+from tests.support.cluster.sentinel_ports import add_sentinel_ports
 from tests.torture.links import Links, isolate
 
 pytestmark = pytest.mark.skipif(bool(SERVER), reason="these tests need a kvnode cluster")

@@ -44,10 +44,10 @@ from kvnode.raft import LogIndex
 from kvnode.raft import messages as m
 from kvnode.raft.candidate import Candidate
 from kvnode.store.evaluation import Evaluation
-from tests.key_space import committed_content
 from tests.simulation.host import Host
 from tests.simulation.network import Network
 from tests.simulation.world import Violation, World
+from tests.support.key_space import committed_content
 
 RIVALS_MARGIN_MS = 500.0
 """For turns and clocks; of two leaders one has stepped down by then."""

@@ -20,7 +20,6 @@ from kvnode.node.service.waiters import Waiters
 from kvnode.store.digest import digest
 from kvnode.store.execution.spec import finish
 from kvnode.store.view import View
-from tests.key_space import content
 from tests.simulation.checks import Checks
 from tests.simulation.host import Host
 from tests.simulation.model import Model, Stream
@@ -30,6 +29,7 @@ from tests.simulation.queue_verdict import check_calls
 from tests.simulation.subscribers import Subscriber, check_subscribers
 from tests.simulation.workers import KEYS, Call, Worker
 from tests.simulation.world import Violation, World
+from tests.support.key_space import content
 
 ELEMENT = re.compile(rb"worker\d+\.\d+")
 ROUNDS = 4

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import ROOT, is_installed_as_it_stands
 from tests.simulation.run import run
+from tests.support.cluster.harness import ROOT, is_installed_as_it_stands
 
 SEEDS = range(2_000_000, 2_000_006)
 PLAY = f"""

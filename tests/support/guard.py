@@ -12,7 +12,7 @@ from functools import wraps
 import pytest
 import uvloop
 
-from tests.cluster import harness
+from tests.support.cluster import harness
 
 FORBIDDEN = (
     (time, "sleep"),

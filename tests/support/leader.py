@@ -12,7 +12,7 @@ from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import DEFAULT_LIMITS
 from kvnode.store.running import evaluation_of, run_in_slices
 from kvnode.store.types.registry import effects_of
-from tests.key_space import committed_content, content
+from tests.support.key_space import committed_content, content
 
 
 def words(*args):

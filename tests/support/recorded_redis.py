@@ -3,7 +3,7 @@
 A test that uses `redis` runs twice. Its `recorded` case is deterministic and needs no server. Its `live` case is in the
 system suite: it asks a server, and fails if the recording differs. To rewrite the recording of a whole test file:
 
-    RECORD_REDIS=1 .venv/bin/pytest --suite system tests/unit/store/test_store_bits.py
+    RECORD_REDIS=1 .venv/bin/pytest --suite system tests/unit/store/commands/test_bits.py
 
 The recording of `test_NAME.py` is `recordings/NAME.txt` in the same directory. It has a section for each test, with
 lines of the form `request => reply`. A reply is a Python literal, or `same` if it equals the one above.

@@ -11,8 +11,8 @@ from functools import cache
 import hiredis
 import pytest
 
-from tests.cluster.harness import eventually
-from tests.cluster.wire import HANG_S
+from tests.support.cluster.harness import eventually
+from tests.support.cluster.wire import HANG_S
 
 
 @cache

@@ -34,10 +34,7 @@ SUITES = {
         "runs kvnode with a third-party library, browser, proxy or monitoring system",
         (
             "tests/programs/",
-            *(
-                f"tests/cluster/test_{name}"
-                for name in ("deploy", "exporter", "haproxy", "import_", "live_page", "prometheus", "rdb_", "sharding")
-            ),
+            "tests/cluster/integrations/",
         ),
     ),
     "long": Suite("uses real processes and is too slow for `make test-system`"),

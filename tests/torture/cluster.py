@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from tests.cluster.harness import HOST
 from tests.faults.disks import FaultyCluster
+from tests.support.cluster.harness import HOST
 from tests.torture.links import Links
 
 

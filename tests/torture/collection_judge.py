@@ -11,7 +11,7 @@ from tests.checker import collection_log, collection_models, subscribers
 from tests.checker.collection_models import PUBLISHES, evaluate, key_in, name_of, normalize, words
 from tests.checker.collection_workloads import PREFIX, WHOLE
 from tests.checker.history import OK, History, Operation
-from tests.cluster.harness import Cluster, eventually
+from tests.support.cluster.harness import Cluster, eventually
 from tests.torture.collection_clients import DATABASES, Collected
 from tests.torture.judge import FAULTS_SHOWN, Entries, require
 

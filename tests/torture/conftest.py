@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.conftest import clusters, is_timed, pytest_runtest_makereport, started
-from tests.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.faults.conftest import library
 from tests.faults.disks import QUICK
+from tests.support.cluster.fixtures import clusters, is_timed, pytest_runtest_makereport, started
+from tests.support.cluster.harness import PRODUCT_TIMEOUTS, Cluster
 from tests.torture.cluster import TorturedCluster
 
 __all__ = ["clusters", "is_timed", "library", "pytest_runtest_makereport"]

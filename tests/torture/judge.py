@@ -29,7 +29,7 @@ from tests.checker.deadlines import with_deletions
 from tests.checker.history import FAIL, OK, UNKNOWN, History, Operation
 from tests.checker.models import KINDS, may_write, value_of
 from tests.checker.workloads import Workload
-from tests.cluster.harness import Cluster, Info, eventually
+from tests.support.cluster.harness import Cluster, Info, eventually
 from tests.torture.clients import Null, Overdue, Shared
 
 ASKED = re.compile(rb".+\.[a-z]+\.\d+(\.\d+)?")

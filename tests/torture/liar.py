@@ -19,7 +19,7 @@ from typing import Any, Self
 
 import hiredis
 
-from tests.cluster.harness import HOST
+from tests.support.cluster.harness import HOST
 from tests.torture.clients import Address
 
 READS = (b"GET", b"MGET")

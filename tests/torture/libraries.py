@@ -29,7 +29,7 @@ from kvclient import KVClient, Timeouts
 from kvclient.errors import CommandError, NotApplied, Unknown
 from tests.checker.models import words
 from tests.checker.workloads import Request
-from tests.cluster.load import CERTAINLY_NOT, code_of
+from tests.support.cluster.load import CERTAINLY_NOT, code_of
 from tests.torture.clients import AGAIN_S, POLL_S, THREAD_STOP_S, Address, Overdue, Shared
 
 

@@ -20,7 +20,7 @@ from functools import reduce
 from itertools import permutations
 from typing import Any
 
-from tests.cluster.harness import ROOT, node_environment
+from tests.support.cluster.harness import ROOT, node_environment
 from tests.torture.proxy import NOTHING, Rule
 
 Pair = tuple[str, str]

@@ -23,8 +23,8 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
-from tests.cluster.harness import eventually
 from tests.faults.disks import EXIT_DISK_FAILED, EXIT_REFUSED, KILLED
+from tests.support.cluster.harness import eventually
 from tests.torture import links, rot
 from tests.torture.cluster import TorturedCluster
 from tests.torture.faults import FAULTS, RESTARTS_S, STAGGER_S

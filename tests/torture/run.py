@@ -26,7 +26,7 @@ from tests.checker.deadlines import Timers
 from tests.checker.history import OK, History
 from tests.checker.transactions import Bundles, Transfers
 from tests.checker.workloads import Workload
-from tests.cluster.harness import eventually
+from tests.support.cluster.harness import eventually
 from tests.torture import collection_judge, judge
 from tests.torture.clients import all_workloads
 from tests.torture.cluster import TorturedCluster

@@ -11,8 +11,8 @@ from random import Random
 import pytest
 
 from tests.checker.history import FAIL, OK, UNKNOWN, Operation
-from tests.cluster.conftest import started
-from tests.cluster.harness import STABLE_TIMEOUTS, eventually
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import STABLE_TIMEOUTS, eventually
 from tests.torture import judge
 from tests.torture.clients import Clients, Overdue, Shared, Spec, all_workloads
 from tests.torture.cluster import TorturedCluster

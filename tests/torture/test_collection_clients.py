@@ -6,7 +6,7 @@ import pytest
 
 from tests.checker.collection_log import state_after
 from tests.checker.history import OK
-from tests.cluster.harness import eventually
+from tests.support.cluster.harness import eventually
 from tests.torture import collection_judge, judge
 from tests.torture.clients import all_workloads
 from tests.torture.cluster import TorturedCluster

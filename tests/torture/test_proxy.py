@@ -14,7 +14,7 @@ import pytest
 
 from kvnode.net.frames import Frames, frame
 from kvnode.node.peers import wire
-from tests.cluster.harness import HOST, eventually
+from tests.support.cluster.harness import HOST, eventually
 from tests.torture.links import Links, away_from, both_ways, bridge, isolate, shown, split, together, towards
 from tests.torture.proxy import QUEUE_BYTES_MAX, Rule
 

@@ -22,8 +22,8 @@ from tests.checker import linearizable
 from tests.checker.history import OK
 from tests.checker.models import may_write
 from tests.checker.simulated import plant_stale_read
-from tests.cluster.harness import ROOT, eventually, node_environment
 from tests.faults import damage
+from tests.support.cluster.harness import ROOT, eventually, node_environment
 from tests.torture import judge, rot
 from tests.torture.clients import Clients, Overdue, Shared, Spec, all_workloads
 from tests.torture.cluster import TorturedCluster

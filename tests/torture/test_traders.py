@@ -9,7 +9,7 @@ import pytest
 from tests.checker.deadlines import Timers
 from tests.checker.history import OK, UNKNOWN, Operation
 from tests.checker.transactions import Bundles, Transfers
-from tests.cluster.harness import eventually
+from tests.support.cluster.harness import eventually
 from tests.torture import judge
 from tests.torture.clients import Null
 from tests.torture.cluster import TorturedCluster

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.checker.workloads import Request
-from tests.cluster.harness import HOST, Cluster, Info, eventually
+from tests.support.cluster.harness import HOST, Cluster, Info, eventually
 from tests.torture.clients import Address
 from tests.torture.libraries import NoAnswer, NotSent
 from tests.torture.links import Links

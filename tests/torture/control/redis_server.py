@@ -17,7 +17,7 @@ from redis.retry import Retry
 
 from tests.checker.models import words
 from tests.checker.workloads import Request
-from tests.cluster.harness import HOST, Cluster, Info, eventually, parse_info
+from tests.support.cluster.harness import HOST, Cluster, Info, eventually, parse_info
 from tests.torture.libraries import NoAnswer, NotSent
 from tests.torture.links import Links
 

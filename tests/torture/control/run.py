@@ -20,7 +20,7 @@ from random import Random
 from tests.checker import linearizable, unique
 from tests.checker.history import OK, History, Operation
 from tests.checker.workloads import Registers, Request, Workload
-from tests.cluster.harness import eventually
+from tests.support.cluster.harness import eventually
 from tests.torture.clients import POLL_S, Shared
 from tests.torture.control.etcd import EtcdClient, EtcdCluster
 from tests.torture.control.redis_server import FAR, NEAR, RedisClient, RedisCluster

@@ -13,7 +13,7 @@ import pytest
 from tests.checker import collection_models
 from tests.checker.history import OK
 from tests.checker.workloads import Request
-from tests.cluster.harness import eventually
+from tests.support.cluster.harness import eventually
 from tests.torture.clients import Clients, Shared
 from tests.torture.collection_clients import DATABASES, Collected, Setting, Worker
 from tests.torture.control import etcd, redis_server

@@ -1,0 +1,93 @@
+"""Tests `kvnode status` and `kvclient status`, mainly on unavailable clusters."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from contextlib import suppress
+from typing import Any
+
+import redis
+
+from tests.support.cluster.fixtures import MakeCluster, started
+from tests.support.cluster.harness import Cluster, eventually, node_environment, program
+
+
+def run(name: str, *words: str) -> tuple[int, str]:
+    command = [*program(name), "status", "--timeout", "10", *words]
+    done = subprocess.run(command, capture_output=True, text=True, env=node_environment(), check=False)
+    assert done.stderr == ""
+    return done.returncode, done.stdout
+
+
+def node(cluster: Cluster, id: str) -> str:
+    return "{}:{}".format(*cluster.address(id))
+
+
+def states(cluster: Cluster, id: str) -> dict[str, Any]:
+    members = json.loads(run("kvnode", "--node", node(cluster, id), "--json")[1])["members"]
+    return {member["id"]: member.get("state") for member in members}
+
+
+def test_one_node_names_the_others(cluster: Cluster) -> None:
+    code, text = run("kvnode", "--node", node(cluster, "B"), "--writes")
+    assert code == 0
+    assert [line.split()[0] for line in text.splitlines() if "127.0.0.1" in line] == ["A", "B", "C"]
+    assert "3 of 3 members up" in text
+    assert all(node(cluster, id) in run("kvclient", "--node", node(cluster, "B"))[1] for id in "ABC")
+
+
+def test_full_disks_are_told_and_only_writes_makes_them_a_failure(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster("ABC", {"request_timeout_ms": 4000})
+    for id in cluster.ids:
+        cluster.prefixes[id] = ["prlimit", "--fsize=1500000"]
+    started(cluster)
+    for number in range(4):
+        with suppress(redis.ResponseError):
+            cluster.client("A").set(f"k{number}", bytes(900_000))
+    where = ("--cluster", cluster.spec)
+    eventually(lambda: run("kvnode", *where, "--writes")[0] == 1, "writes are refused")
+    code, text = run("kvnode", *where)
+    assert code == 0
+    assert "Writes are refused: the disk" in text
+    assert "disk full" in text
+    leader = node(cluster, json.loads(run("kvnode", *where, "--json")[1])["leader"])
+    assert run("kvclient", "--node", leader, "--writes")[0] == 1
+    code, text = run("kvclient", "--node", leader, "--pretty")
+    assert code == 0
+    assert "Writes are refused: the disk" in text
+
+
+def test_why_nobody_leads(cluster: Cluster) -> None:
+    cluster.kill("B", "C")
+    eventually(lambda: states(cluster, "A")["A"] == "cut off", "A knows that it is alone")
+    where = ("--node", node(cluster, "A"))
+    eventually(lambda: run("kvnode", *where)[0] == 1, "it has given up its leader, who does not answer")
+    _, text = run("kvnode", *where)
+    assert "There is no leader; 1 of 3 members up.\nA cannot reach B, C, and a quorum is 2 of 3: start" in text
+    assert "A cannot reach B, C" in run("kvclient", "--node", node(cluster, "A"), "--pretty")[1]
+
+
+def test_a_node_that_reads_its_log(cluster: Cluster) -> None:
+    cluster.stop("B")
+    cluster.modules["B"] = ["tests.support.cluster.slow_opening", str(cluster.directory / "loaded")]
+    cluster.launch("B")
+    eventually(lambda: re.fullmatch(r"loading \d+ %", states(cluster, "A")["B"] or ""), "B says how far it is")
+    assert states(cluster, "B").keys() == {"A", "B", "C"}, "it names the others meanwhile"
+    _, text = run("kvclient", "--node", node(cluster, "B"))
+    assert all(f"{node(cluster, id)}\t" in text for id in "ABC")
+
+
+def test_nodes_that_were_given_different_names_say_so_once(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster("AB")
+    cluster.start("A", cluster_name="one")
+    cluster.start("B", cluster_name="other")
+    for id, name, other in (("A", "one", "other"), ("B", "other", "one")):
+        eventually(lambda id=id: "link dropped" in cluster.log_text(id), "it has refused the other")  # type: ignore[misc]
+        eventually(lambda id=id: "refused by member" in cluster.log_text(id), "and was refused")  # type: ignore[misc]
+        members = "has the members A, B and the cluster name"
+        told = f"{members} {other!r}; this node {members} {name!r}"
+        assert told in cluster.log_text(id)
+    eventually(lambda: "is different on B" in run("kvnode", "--node", node(cluster, "A"))[1], "status tells it, too")
+    assert cluster.log_text("A").count("the cluster name 'other'") == 1

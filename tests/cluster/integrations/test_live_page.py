@@ -1,0 +1,350 @@
+"""Tests the live page in headless Chromium, against real clusters."""
+
+from __future__ import annotations
+
+import json
+import signal
+import socket
+import threading
+from contextlib import closing
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import count
+
+import pytest
+
+from tests.support.cluster.browser import CHROMEDRIVER, CHROMIUM, Browser, HttpCluster, member
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HANG_S, HOST, eventually, free_ports
+from tests.support.cluster.load import load
+
+pytestmark = pytest.mark.skipif(not (CHROMIUM and CHROMEDRIVER), reason="chromium or chromedriver is not installed")
+
+MARKUP = '<img src=x onerror="alert(1)"><b>&amp;</b>'
+PASSWORD = "correct-horse"
+PREFIX = "/tools/kvnode/"
+
+
+@pytest.fixture(scope="module")
+def _browser():
+    with closing(Browser()) as browser:
+        yield browser
+
+
+@pytest.fixture
+def page(_browser):
+    _browser.reset()
+    return _browser
+
+
+@pytest.fixture
+def make(tmp_path, clusters):
+    def make(ids="ABC", **options):
+        clusters.append(HttpCluster(tmp_path / "cluster", ids, options))
+        return clusters[-1]
+
+    return make
+
+
+class Proxy(ThreadingHTTPServer):
+    """A reverse proxy that serves a node under PREFIX. `edit` may change each status document on its way."""
+
+    def __init__(self, node_port):
+        super().__init__((HOST, *free_ports(1)), Forwarder)
+        self.node_port = node_port
+        self.url = f"http://{HOST}:{self.server_port}{PREFIX}"
+        self.edit = lambda status: None
+        self.is_failing = False
+
+    def handle_error(self, request, client_address):
+        """The browser drops its connections when it leaves the page."""
+
+
+class Forwarder(BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.server.is_failing or not self.path.startswith(PREFIX):
+            self.send_error(502 if self.server.is_failing else 404)
+            return
+        path = "/" + self.path.removeprefix(PREFIX)
+        with closing(HTTPConnection(HOST, self.server.node_port, timeout=HANG_S)) as node:
+            node.request("GET", path)
+            response = node.getresponse()
+            body = response.read()
+        if path == "/status":
+            status = json.loads(body)
+            self.server.edit(status)
+            body = json.dumps(status).encode()
+        self.send_response(response.status)
+        for name in ("Content-Type", "Content-Security-Policy", "Cache-Control"):
+            self.send_header(name, response.headers[name])
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *arguments):
+        pass
+
+
+@pytest.fixture
+def proxy(make):
+    """A proxy in front of a cluster of one node, whose name has markup."""
+    cluster = started(make("A", cluster_name=MARKUP))
+    with Proxy(cluster.http_ports["A"]) as proxy:
+        thread = threading.Thread(target=proxy.serve_forever)
+        thread.start()
+        yield proxy
+        proxy.shutdown()
+        thread.join()
+
+
+def write(cluster, id, entries):
+    client = cluster.client(id)
+    for number in range(entries):
+        client.set(f"key{number}", number)
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) == 0
+
+
+def at(seq):
+    return dict.fromkeys(("last_seq", "durable_seq", "commit_seq", "applied_seq"), seq)
+
+
+def add_members(status, **members):
+    """Add followers that are copies of the only member, apart from the given fields."""
+    status["members"] += [status["members"][0] | {"id": id, "role": "follower"} | f for id, f in members.items()]
+
+
+def figure(page, chart):
+    text = page.text(f"#{chart} strong").replace(",", "")
+    return float(text) if text[:1].isdigit() else None
+
+
+def test_a_killed_member_falls_behind_and_then_fetches_exactly_what_it_missed(page, make):
+    cluster = started(make())
+    leader = cluster.wait_for_leader()
+    victim, viewer = cluster.followers()
+    page.open(cluster.url(viewer))
+    page.wait_for("#headline", "Healthy")
+    page.wait_for("#hint", "SET color green")
+    assert page.text(member(leader, ".role")) == "leader"
+    page.wait_for("#events", f"{leader} was elected leader")
+    page.run("getSelection().selectAllChildren(document.querySelector(arguments[0]))", member(leader, ".address"))
+
+    write(cluster, leader, 10)
+    cluster.wait_until_equal()
+    stopped_at = cluster.info(victim)["last_seq"]
+    for lane in ("durable", "committed", "applied"):  # The page keeps the last report of a killed member.
+        page.wait_for(member(victim, f".positions [data-lane={lane}]"), str(stopped_at))
+    cluster.kill(victim)
+    write(cluster, leader, 5)
+    page.wait_for(member(victim, ".note"), "5 entries behind")
+    page.wait_for("#summary", f"{victim} is unreachable")
+    assert page.text("#headline") == "Degraded, but accepting writes"
+    write(cluster, leader, 35)
+    page.wait_for(member(victim, ".note"), "40 entries behind")
+    page.wait_for(member(leader, "[data-lane=durable]"), str(stopped_at + 40))
+    gap = page.box(member(victim, ".gap"))
+    assert gap["left"] == pytest.approx(page.box(member(victim, ".durable"))["right"], abs=1)
+    assert gap["right"] == pytest.approx(page.box(member(leader, ".durable"))["right"], abs=1)
+    assert gap["width"] > 100
+    assert page.texts(member(victim, "dd")) == [str(stopped_at)] * 3
+
+    cluster.start(victim)
+    page.wait_for(member(victim, ".note"), f"Fetched 40 entries: seq {stopped_at + 1} to {stopped_at + 40}")
+    page.wait_for("#headline", "Healthy")
+    page.wait_for("#events", f"{victim} fetched 40 entries")
+    fetched = page.box(member(victim, ".fetched"))
+    assert (fetched["left"], fetched["right"]) == pytest.approx((gap["left"], gap["right"]), abs=1)
+
+    assert page.run("return getSelection().toString()") == f"{HOST}:{cluster.client_ports[leader]}"
+    assert page.console() == []
+    requests = page.requests()
+    assert cluster.url(viewer) + "status" in requests
+    assert [url for url in requests if not url.startswith((cluster.url(viewer), "data:"))] == []
+
+
+def test_the_page_follows_a_failover_and_the_loss_of_the_quorum(page, make):
+    cluster = started(make())
+    first = cluster.wait_for_leader()
+    viewer, other = cluster.followers()
+    page.open(cluster.url(viewer))
+    with load(cluster, "key", viewer, clients=1, pause_ms=10):
+        eventually(lambda: all(figure(page, chart) for chart in ("rate", "commit", "fsync")), "there are figures")
+        assert figure(page, "rate") < 200, "the writer sends at most 100 writes per second"
+        cluster.kill(first)
+        second = cluster.wait_for_leader()
+        page.wait_for(member(second, ".role"), "leader")
+        page.wait_for("#events", f"{second} was elected leader")
+        page.wait_for(member(first, ".note"), "entries behind")
+        assert page.texts(".role").count("leader") == 1
+    eventually(lambda: (figure(page, "rate"), figure(page, "commit")) == (0, None), "the figures show no writes")
+    cluster.kill(other)
+    page.wait_for("#headline", "No quorum")
+    page.wait_for("#explanation", "start the missing nodes")
+    assert page.console() == []
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "suspended"])
+def test_the_data_is_marked_as_stale_until_the_node_is_back(page, make, number):
+    cluster = started(make("A"))
+    page.open(cluster.url("A"))
+    page.wait_for("#headline", "Healthy")
+    cluster.send_signal("A", number)
+    page.wait_for("#headline", "No connection to A")
+    assert "The data below is stale" in page.text("#explanation")
+    assert page.texts(".stale .member .id") == ["A"]
+    cluster.restart("A")
+    page.wait_for("#headline", "Healthy")
+    assert page.texts(".stale") == []
+
+
+def test_a_loading_node_says_so(page, make, tmp_path):
+    cluster = make("AB")
+    cluster.modules["A"] = ["tests.support.cluster.slow_opening", str(tmp_path / "loaded")]
+    cluster.launch("A")
+    eventually(lambda: is_listening(cluster.http_ports["A"]), "the HTTP port is open")
+    page.open(cluster.url("A"))
+    page.wait_for("#headline", "A is loading its log")
+    assert page.text(member("B", ".state")) == "unknown"
+    (tmp_path / "loaded").touch()
+    page.wait_for("#headline", "No quorum")
+    assert page.text(member("B", ".state")) == "unreachable"
+    assert page.console() == []
+
+
+def test_a_secured_node_shows_the_page_while_the_user_is_permitted(page, make, tmp_path):
+    users = tmp_path / "users.acl"
+
+    def set_viewer(rules):
+        users.write_text(f"user default on >{PASSWORD} ~* &* +@all\nuser viewer on {rules}\n")
+
+    set_viewer(f">{PASSWORD} +info")
+    cluster = make("A", acl_file=users)
+    cluster.credentials = {"password": PASSWORD}
+    admin = started(cluster).client("A", password=PASSWORD)
+    page.open(cluster.url("A").replace("//", f"//viewer:{PASSWORD}@"))
+    page.wait_for("#headline", "Healthy")
+    assert PASSWORD not in page.text("body")
+
+    set_viewer(f">{PASSWORD} +get")
+    admin.acl_load()
+    page.wait_for("#headline", "Access denied")
+    assert "+info" in page.text("#explanation")
+    set_viewer(f">{PASSWORD} +info")
+    admin.acl_load()
+    page.wait_for("#headline", "Healthy")
+    set_viewer(">another-password +info")
+    admin.acl_load()
+    page.wait_for("#headline", "Sign-in required")
+
+
+def test_text_from_the_node_is_never_markup(page, proxy):
+    page.open(proxy.url)
+    page.wait_for("#headline", "Healthy")
+    assert page.text("#cluster-name") == MARKUP
+
+    def edit(status):
+        add_members(status, **{MARKUP: dict.fromkeys(("address", "role", "state"), MARKUP)})
+        status["events"].append(status["events"][0] | dict.fromkeys(("id", "kind", "member", "text"), MARKUP))
+        status.update(version=MARKUP, why_no_writes=MARKUP)
+
+    proxy.edit = edit
+    for selector in ("#explanation", "#source", ".id", ".role", ".state", ".details", ".kind", "#events .text"):
+        page.wait_for(selector, MARKUP)
+    assert page.run("return document.querySelectorAll('img, b').length") == 0
+    assert page.console() == []
+
+
+def test_the_page_works_under_a_path_prefix_and_outlasts_errors_of_the_proxy(page, proxy):
+    page.open(proxy.url)
+    page.wait_for("#headline", "Healthy")
+    assert [url for url in page.requests() if not url.startswith((proxy.url, "data:"))] == []
+    proxy.is_failing = True
+    page.wait_for("#explanation", "The answer was HTTP 502.")
+    proxy.is_failing, proxy.edit = False, dict.clear
+    page.wait_for("#headline", "Unreadable status")
+    proxy.edit = lambda status: None
+    page.wait_for("#headline", "Healthy")
+
+
+@pytest.mark.parametrize("lag", [5, 1_000_000])
+def test_small_and_large_gaps_are_visible_on_a_long_log(page, proxy, lag):
+    def edit(status):
+        status["members"][0].update(at(10_000_000))
+        add_members(status, B={}, C={"reachable": False, **at(10_000_000 - lag)})
+
+    proxy.edit = edit
+    page.open(proxy.url)
+    page.wait_for(member("C", ".note"), f"{lag:,} entries behind")
+    track, gap = page.box(member("C", ".track")), page.box(member("C", ".gap"))
+    assert track["left"] < gap["left"] < gap["right"] < track["right"]
+    assert gap["width"] > track["width"] / 5
+    assert "10,000,000" in page.texts("#ticks span")
+
+
+def test_the_figures_ignore_the_jump_of_the_counters_at_a_restart(page, proxy):
+    polls = count()
+
+    def edit(status):
+        poll = next(polls)
+        run = poll // 3
+        steps = poll + 1000 * run
+        counters = {"commits": 10 * steps, "commit_total_us": 25_000 * steps + 10**8 * run, "fsyncs": 10 * steps}
+        status["members"][0].update(at(60 * steps), **counters, fsync_total_us=4000 * steps)
+        status["members"][0].update(run_id=str(run), uptime_ms=500 * poll)
+
+    proxy.edit = edit
+    page.open(proxy.url)
+    page.wait_for("[data-lane=durable]", "120,")  # after two restarts
+    assert [figure(page, chart) for chart in ("rate", "commit", "fsync")] == [120, 2.5, 0.4]
+
+
+def test_only_recently_fetched_entries_are_highlighted(page, proxy):
+    def edit(status):
+        status["members"][0].update(at(100))
+        add_members(status, B={}, C={})
+        for id, age_ms, verb in (("A", 0, "fetched"), ("B", 0, "discarded"), ("C", 120_000, "fetched")):
+            event = {"id": id, "member": id, "kind": "catch-up", "text": f"{id} {verb} seq 9.", "from_seq": 9}
+            status["events"].append(event | {"to_seq": 9, "time_ms": status["time_ms"] - age_ms})
+
+    page.open(proxy.url)
+    page.wait_for("#headline", "Healthy")
+    proxy.edit = edit
+    page.wait_for(member("A", ".note"), "Fetched")
+    assert page.texts(".note") == ["Fetched 1 entry: seq 9", "", ""]
+
+
+def test_the_axis_rarely_moves_while_a_gap_grows(page, proxy):
+    page.open(proxy.url)
+    windows = page.run("""
+        return import("./axis.js").then(({ Axis }) => {
+          const axis = new Axis();
+          return Array.from({ length: 1200 }, (_, poll) => {
+            axis.fit(1e7, 1e7 + 500 * poll, 500 * poll);
+            return [axis.from, axis.to];
+          });
+        })""")
+    assert all(low < 10**7 <= 10**7 + 500 * poll < high for poll, (low, high) in enumerate(windows))
+    assert len({tuple(window) for window in windows}) <= 20, "these are ten minutes of polls"
+
+
+def test_seven_members_with_long_ids_and_unknown_fields_fit_a_phone(page, proxy):
+    ids = [f"{number}".rjust(64, "m") for number in range(6)]
+
+    def edit(status):
+        own = status["members"][0]
+        unknown = dict.fromkeys(own.keys() - {"id"}) | {"reachable": False}
+        own.update(at(10**10))
+        add_members(status, **dict(zip(ids, [unknown, unknown | {"reachable": True}, {}, {}, {}, at(7)], strict=True)))
+
+    proxy.edit = edit
+    page.emulate(width=360)
+    page.open(proxy.url)
+    page.wait_for("#explanation", "6 of 7 members are up, and a quorum is 4.")
+    page.wait_for(member(ids[5], ".note"), "9,999,999,993 entries behind")
+    assert page.text(member(ids[0], ".note")) == "Position unknown"
+    assert not {"null", "undefined", "NaN"} & {*page.run("return document.body.innerText").replace(",", " ").split()}
+    assert page.run("return document.documentElement.scrollWidth") == 360
+    assert page.console() == []

@@ -1,0 +1,122 @@
+"""Run the examples in the manual as they are written. Only the ports differ."""
+
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+from contextlib import suppress
+
+import pytest
+
+from kvnode.cli.timestamps import parse_moment
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import ROOT, Cluster, program
+from tests.support.cluster.manual import blocks
+
+SHELL_PROMPT = "127.0.0.1:3000> "
+WAIT_FOR_ALL = "until [ $(kvnode status | grep -c ' 0  ok$') = 3 ]; do sleep 0.5; done"
+
+
+def with_ports_of(cluster, text):
+    for port, id in enumerate(cluster.ids, 3000):
+        text = text.replace(f"127.0.0.1:{port}", f"{cluster.host}:{cluster.client_ports[id]}")
+        text = text.replace(f"port={port}", f"host={cluster.host!r}, port={cluster.client_ports[id]}")
+    return text
+
+
+def run_script(tmp_path, script):
+    """Run a shell script that must succeed, stop whatever it left running, and return its output."""
+    cluster = Cluster(tmp_path / "exercise")
+    for name in ("kvnode", "kvclient"):
+        (tmp_path / name).write_text(f'#!/bin/sh\nexec {shlex.join(program(name))} "$@"\n')
+        (tmp_path / name).chmod(0o755)
+    environment = cluster.environment("A") | {
+        "PATH": f"{tmp_path}:{os.environ['PATH']}",
+        "KVNODE_CLUSTER": cluster.spec,
+    }
+    environment.pop("KVCLIENT_NODES", None)
+
+    with (tmp_path / "output").open("w") as file:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
+        command = ["sh", "-eux", "-c", with_ports_of(cluster, script)]
+        shell = subprocess.Popen(command, cwd=cluster.directory, env=environment, start_new_session=True, **streams)
+    try:
+        with suppress(subprocess.TimeoutExpired):
+            shell.wait(240)
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGTERM)
+    output = (tmp_path / "output").read_text()
+    assert shell.wait() == 0, output
+    return output
+
+
+def as_script(transcript):
+    """Turn a terminal transcript into a script that also checks each reply of the kvclient shell.
+
+    The script waits where a reader would: for nodes to start, and for the election after a kill.
+    """
+    lines = transcript.splitlines()
+    for line, following in zip(lines, [*lines[1:], ""], strict=True):
+        if line.startswith(SHELL_PROMPT):
+            reply = f"$(echo {shlex.quote(line.removeprefix(SHELL_PROMPT))} | kvclient --pretty shell 2>&1)"
+            yield f'test "{reply}" = {shlex.quote(following)}'
+        elif line.startswith("$ make run"):  # The cluster runs in another terminal, so `wait` does not wait for it.
+            yield from ("(kvnode cluster > cluster.log &)", WAIT_FOR_ALL)
+        elif line.startswith("$ ") and "activate" not in line:
+            yield line.removeprefix("$ ")
+            if line.endswith("&"):
+                yield WAIT_FOR_ALL
+            elif "kill -9" in line:
+                yield "until kvnode status --writes > /dev/null; do sleep 0.5; done"
+
+
+def run_transcripts(tmp_path, *pages):
+    transcript = "".join(block for page in pages for block in blocks(page, "console"))
+    return run_script(tmp_path, "\n".join(as_script(transcript)))
+
+
+def test_the_readme_example_shows_a_killed_node_catching_up(tmp_path):
+    output = run_transcripts(tmp_path, "README.md")
+    assert 'node=B event="caught up"' in output
+    assert re.search(r"SET +color green\n.*UPD +color blue\n(.*\n)*.*SET +size large\n", output)
+
+
+def test_the_tour_repairs_a_corrupt_log(tmp_path):
+    output = run_transcripts(
+        tmp_path, "docs/start/GETTING_STARTED.md", "docs/operate/INSPECT_LOG.md", "docs/use/CLIENTS.md"
+    )
+    for text in ("checksum mismatch", "healed: the log is whole again", "both logs end there and are identical"):
+        assert text in output
+        assert text in "".join(blocks("docs/start/GETTING_STARTED.md", "console"))
+
+
+def test_the_python_examples_work(make_cluster):
+    cluster = started(make_cluster())
+    names = {}  # Later examples continue the earlier ones.
+    for example in blocks("docs/use/CLIENTS.md", "python"):
+        exec(with_ports_of(cluster, example), names)
+    names["client"].close()
+    assert (names["job"], names["message"].data) == (b"resize:17", b"4711")
+    assert cluster.client("A").mget("session:4711", "greeting") == [b"Ada", b"hello"]
+
+
+@pytest.mark.skipif(shutil.which("awk") is None, reason="awk is not installed")
+def test_the_backup_examples_work(tmp_path):
+    script = "".join(blocks("docs/operate/BACKUP.md", "sh"))
+    output = run_script(tmp_path, script)
+    lines = output.splitlines()
+    for value in re.findall(r"# prints (.*)", script):
+        assert value in lines
+    digests = re.findall(r"^digest (\w+)", output, re.MULTILINE)
+    assert digests[0] in lines, "DEBUG DIGEST after the first restore"
+    assert digests[-1] == digests[-3], "the copies have the recovered data"
+    assert len(re.findall(r"First entry left out:\n.*\n.* FLUSHALL\n", output)) == 2
+
+
+def test_the_time_examples_are_the_same_time():
+    page = (ROOT / "docs/operate/BACKUP.md").read_text(encoding="utf-8")
+    table = page.partition("Examples of the same time")[2].partition("\n\n")[0]
+    assert {parse_moment(text) for text in re.findall(r"`(.*?)`", table)} == {1798192680000}

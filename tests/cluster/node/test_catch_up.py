@@ -1,0 +1,74 @@
+"""Tests that a restarted node catches up under load without slowing the others much."""
+
+from __future__ import annotations
+
+import threading
+import time
+
+import pytest
+
+from tests.support.cluster.fixtures import MakeCluster, started
+from tests.support.cluster.harness import HANG_S, PRODUCT_TIMEOUTS, Cluster, eventually
+from tests.support.cluster.load import load
+from tests.support.cluster.recovery import check_everywhere
+
+LAG_MAX = 1000
+"""Entries; far more than are on their way to a member that keeps up."""
+
+
+class Stopwatch:
+    """One client that writes, waits for the answer and writes again; how long each took, in seconds."""
+
+    def __init__(self, cluster: Cluster, id: str) -> None:
+        self._took: list[float] = []
+        self._client = cluster.client(id)
+        self._ends = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="stopwatch")
+        self._thread.start()
+
+    def __enter__(self) -> Stopwatch:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ends.set()
+        self._thread.join(HANG_S)
+
+    def _run(self) -> None:
+        while not self._ends.is_set():
+            began = time.monotonic()
+            self._client.set("stopwatch", "1")
+            self._took.append(time.monotonic() - began)
+
+    def slow_s(self) -> float:
+        """99 of 100 writes since the last time took no longer."""
+        took, self._took = sorted(self._took), []
+        return took[len(took) * 99 // 100]
+
+
+@pytest.mark.timing
+def test_it_ends_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> None:
+    """They are held up hardly longer than they hold each other up: measured, 99 of 100 writes within 15 ms, not 9."""
+    cluster = started(make_cluster(options=PRODUCT_TIMEOUTS))
+    node = cluster.followers()[0]
+    others = [id for id in cluster.ids if id != node]
+    cluster.kill(node)
+    with load(cluster, "missed", *others, pipeline=64, value_bytes=2000) as writers:
+        writers.wait_for(10_000)
+        missed = writers.stop()
+    leader = cluster.wait_for_leader()
+    term = cluster.info(leader)["term"]
+    said_before = len(cluster.log_text(node))
+    with load(cluster, "key", *others, clients=4) as writers, Stopwatch(cluster, leader) as stopwatch:
+        writers.wait_for(3000)
+        alone_s = stopwatch.slow_s()
+        cluster.start(node)
+        eventually(lambda: "caught up" in cluster.log_text(node)[said_before:], "it has caught up", 30)
+        meanwhile_s = stopwatch.slow_s()
+        eventually(lambda: cluster.info(leader)[f"member_{node}"]["lag"] < LAG_MAX, "and keeps up")
+        writers.wait_for(3000)
+        told = writers.stop()
+    assert cluster.info(node)["catch_up_entries_received"] >= len(missed.acknowledged)
+    assert meanwhile_s < 10 * alone_s + 0.2
+    assert cluster.info(leader)["term"] == term
+    check_everywhere(cluster, told)
+    check_everywhere(cluster, missed)

@@ -1,0 +1,103 @@
+"""The procedures of docs/operate/UPGRADES.md with real released nodes, while clients write to every member."""
+
+import subprocess
+
+import pytest
+
+from kvnode.versions import SUPPORTED
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import eventually, node_environment, program
+from tests.support.cluster.load import load
+from tests.support.releases import release_environment
+
+SCRIPT = "return redis.call('INCR', 'calls')"
+
+
+def start_release(make_cluster, release):
+    cluster = make_cluster()
+    cluster.environments = {member: release_environment(release) for member in cluster.ids}
+    return started(cluster)
+
+
+def replace(cluster, member, writers, release=None, **settings):
+    assert cluster.stop(member) == 0
+    cluster.environments[member] = release_environment(release) if release else {}
+    cluster.start(member, **settings)
+    eventually(lambda: cluster.info(member)["leader"], f"{member} knows the leader")
+    writers.wait_for(10)
+
+
+def status(cluster):
+    command = [*program("kvnode"), "status", "--cluster", cluster.spec, "--timeout", "10"]
+    return subprocess.run(command, env=node_environment(), capture_output=True, text=True, check=True).stdout
+
+
+def check_checkpoints_match(cluster):
+    before = cluster.info("A")["last_seq"]
+    cluster.client("A").bgsave()
+
+    def infos():
+        return [cluster.info(member, "persistence") for member in cluster.ids]
+
+    eventually(lambda: all(info["checkpoint_seq"] > before for info in infos()), "every member has a checkpoint")
+    assert len({info["checkpoint_digest"] for info in infos()}) == 1
+
+
+def check_scripts_work(cluster):
+    for member in cluster.ids:
+        client = cluster.client(member)
+        sha = client.script_load(f"{SCRIPT} -- {member}")
+        assert client.pipeline().set("calls", 0).evalsha(sha, 0).evalsha(sha, 0).execute() == [True, 1, 2]
+
+
+@pytest.mark.parametrize(("release", "version"), [("0.3.0", 2), ("0.2.0", 1)])
+def test_rolling_upgrade_under_load(make_cluster, release, version):
+    cluster = start_release(make_cluster, release)
+    cluster.client("A").set("expiring", "v", ex=3600)
+    with load(cluster, "k", clients=1, pause_ms=100) as writers:
+        for member in cluster.ids:
+            replace(cluster, member, writers)
+            assert cluster.info(member)["cluster_version"] <= version
+            check_scripts_work(cluster)
+            check_checkpoints_match(cluster)
+        eventually(lambda: all(cluster.info(id)["cluster_version"] == SUPPORTED for id in "ABC"), "it rises", 200, 0.5)
+        sha = cluster.client("A").script_load(SCRIPT)
+        assert cluster.client("B").evalsha(sha, 0) == 3
+        told = writers.stop()
+    told.check(cluster.client("C"))
+    cluster.wait_until_equal()
+    assert cluster.client("C").ttl("expiring") > 0
+    assert f"Cluster version: {SUPPORTED};" in status(cluster)
+    cluster.wait_for_log("A", f"previous={version} version={SUPPORTED}")
+
+
+@pytest.mark.parametrize(
+    ("release", "version"), [("0.3.0", 2), ("0.2.0", 1), pytest.param("0.1.0", 0, marks=pytest.mark.long)]
+)
+def test_rollback_while_the_version_is_held(make_cluster, release, version):
+    cluster = start_release(make_cluster, release)
+    with load(cluster, "k", clients=1, pause_ms=20) as writers:
+        for member in cluster.ids:
+            replace(cluster, member, writers, cluster_version_max=version)
+        check_scripts_work(cluster)
+        if version:
+            check_checkpoints_match(cluster)
+        assert status(cluster).count(f"(holds version {version})") == 3
+        for member in cluster.ids:
+            replace(cluster, member, writers, release)
+        told = writers.stop()
+    told.check(cluster.client("C"))
+    cluster.wait_until_equal()
+
+
+@pytest.mark.parametrize("release", ["0.3.0", "0.2.0"])
+def test_an_older_release_does_not_start_at_the_current_version(make_cluster, release):
+    cluster = started(make_cluster("A"))
+    cluster.client("A").set("k", "v")
+    cluster.stop("A")
+    cluster.environments["A"] = release_environment(release)
+    code, output = cluster.refused_start("A")
+    assert code != 0
+    assert "IDENTITY" in output
+    cluster.environments.clear()
+    assert started(cluster).client("A").get("k") == b"v"

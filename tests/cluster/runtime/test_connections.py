@@ -1,0 +1,393 @@
+"""Tests that large numbers of connections and slow or stalled readers do not affect other clients."""
+
+from __future__ import annotations
+
+import random
+import resource
+import signal
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.support.cluster.fixtures import started
+from tests.support.cluster.harness import HANG_S, Cluster, eventually, node_environment
+from tests.support.cluster.wire import Wire
+
+MIB = 1024 * 1024
+PING = b"*1\r\n$4\r\nPING\r\n"
+PONG = b"+PONG\r\n"
+
+
+@pytest.fixture(autouse=True)
+def _many_files() -> Iterator[None]:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < 3000:
+        pytest.skip(f"this process may have {hard} files alone: ulimit -Hn")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 3000), hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+@pytest.fixture(params=["leader", "follower"])
+def node(request: pytest.FixtureRequest, shared: Cluster) -> str:
+    return shared.wait_for_leader() if request.param == "leader" else shared.followers()[0]
+
+
+def slowest_s(cluster: Cluster, node: str, count: int = 50) -> float:
+    """How long the slowest of some writes and reads of a well-behaved client takes."""
+    client, slowest = cluster.client(node), 0.0
+    client.ping()
+    for number in range(count):
+        began = time.monotonic()
+        client.set("neighbour", number)
+        assert client.get("neighbour") == b"%d" % number
+        slowest = max(slowest, time.monotonic() - began)
+    return slowest
+
+
+def test_a_thousand_idle_connections(shared: Cluster, follower: str, is_timed: bool) -> None:
+    before = shared.resident_bytes(follower)
+    began = time.monotonic()
+    idle = [shared.connect(follower) for _ in range(1000)]
+    try:
+        if is_timed:
+            assert time.monotonic() - began < 1, "a full queue of connections costs a second each time"
+        for connection in idle:
+            connection.send(PING)
+        assert all(connection.line() == PONG for connection in idle)
+        assert shared.info(follower, "clients")["connected_clients"] >= 1000
+        assert slowest_s(shared, follower) < (1 if is_timed else HANG_S)
+        assert shared.resident_bytes(follower) - before < 64 * MIB
+        assert all(connection.ask(PING) == PONG for connection in idle[::100]), "they have stayed"
+    finally:
+        for connection in idle:
+            connection.close()
+    eventually(lambda: shared.info(follower, "clients")["connected_clients"] < 100, "they are forgotten")
+
+
+def test_more_clients_than_allowed(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = started(make_cluster("A", {"clients_max": 20}))
+    crowd = [cluster.connect("A") for _ in range(30)]
+    try:
+        answers = [connection.ask(PING) for connection in crowd]
+        refused = [answer for answer in answers if answer != PONG]
+        assert 10 <= len(refused) <= 12
+        assert set(refused) == {b"-ERR max number of clients reached\r\n"}
+    finally:
+        for connection in crowd:
+            connection.close()
+    client = cluster.client("A")
+
+    def is_let_in() -> bool:
+        try:
+            return bool(client.ping())
+        except (redis.ConnectionError, redis.ResponseError):
+            return False
+
+    eventually(is_let_in, "there is room again")
+
+
+def test_clients_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluster]) -> None:
+    """More clients than there may be open files: the log makes its next segments all the same."""
+    cluster = make_cluster("A", {"segment_bytes": 4096})
+    cluster.prefixes["A"] = ["prlimit", "--nofile=150:150"]
+    started(cluster)
+    writer = cluster.client("A")
+    writer.set("first", "1")
+    crowd = [cluster.connect("A") for _ in range(200)]
+    try:
+        assert PONG in [connection.ask(PING) for connection in crowd]
+        for number in range(200):
+            writer.set(f"key{number}", "x" * 100)
+        assert len(list(cluster.data("A").glob("*.log"))) > 3
+        assert cluster.running == ["A"]
+        cluster.wait_for_log("A", "clients_max=50")
+    finally:
+        for connection in crowd:
+            connection.close()
+
+
+def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluster]) -> None:
+    """More connections that say nothing than there may be open files."""
+    cluster = make_cluster("ABC", {"segment_bytes": 4096})
+    cluster.prefixes = {id: ["prlimit", "--nofile=150:150"] for id in cluster.ids}
+    started(cluster)
+    leader = cluster.wait_for_leader()
+    writer = cluster.client(leader)
+    crowd = [cluster.connect_to_peer_port(leader) for _ in range(300)]
+    try:
+        for number in range(200):
+            assert writer.set(f"key{number}", "x" * 100)
+        assert len(list(cluster.data(leader).glob("*.log"))) > 3
+        log = cluster.wait_for_log(leader, "do not say who they are")
+        told = [line for line in log.splitlines() if "do not say who they are" in line]
+        assert len(told) == 1
+        assert "handshakes_max" in told[0]
+        cluster.restart(cluster.followers()[0])  # a member still gets in
+        cluster.wait_until_equal()
+    finally:
+        for connection in crowd:
+            connection.close()
+
+
+@pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="needs Linux")
+def test_a_silent_client_is_asked_whether_it_is_there(shared: Cluster, node: str) -> None:
+    """After five minutes: the kernel says when."""
+    with shared.connect(node) as connection:
+        assert connection.ask(PING) == PONG
+
+        def timer() -> list[str]:
+            own, other = (f":{port:04X}" for port in (shared.client_ports[node], connection.socket.getsockname()[1]))
+            rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+            found = [row[5] for row in rows if row[1].endswith(own) and row[2].endswith(other)]
+            return [each for each in found if each.startswith("02:") and 29_000 < int(each[3:], 16) <= 30_000]
+
+        eventually(timer, "a timer of the connection runs for 300 s")
+
+
+def test_a_value_over_a_lowered_limit_is_read(make_cluster: Callable[..., Cluster]) -> None:
+    cluster = started(make_cluster("A"))
+    value = random.Random(9).randbytes(8 * MIB)
+    cluster.client("A").set("large", value)
+    cluster.restart("A", output_bytes_max=MIB, value_bytes_max=MIB)
+    cluster.wait_for_leader()
+    for _ in range(5):
+        assert cluster.client("A").get("large") == value
+    assert "cut off" not in cluster.log_text("A")
+
+
+def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., Cluster]) -> None:
+    """Each leaves less than one may, together they would take 400 MiB. Who reads gets its replies."""
+    limits = dict.fromkeys(("output_bytes_max", "script_memory_bytes_max"), 32 * MIB)
+    cluster = started(make_cluster("A", {"client_memory_bytes_max": 64 * MIB, **limits}))
+    value = random.Random(10).randbytes(10 * MIB)
+    reader = cluster.client("A")
+    reader.set("large", value)
+    before = cluster.resident_bytes("A")
+    crowd = [slow_wire(cluster, "A") for _ in range(40)]
+    try:
+        for connection in crowd:
+            connection.send(b"GET large\r\n")
+            assert reader.ping()
+        assert reader.get("large") == value
+        assert cluster.resident_bytes("A") - before < 100 * MIB
+        cluster.wait_for_log("A", "limit=client_memory_bytes_max")
+    finally:
+        for connection in crowd:
+            connection.close()
+
+
+def slow_wire(cluster: Cluster, node: str) -> Wire:
+    """A connection with a small receive buffer, so that the node notices soon that it is not read."""
+    connection = Wire.__new__(Wire)
+    connection.socket = socket.socket()
+    connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
+    connection.socket.settimeout(HANG_S)
+    connection.socket.connect(cluster.address(node))
+    connection._stream = connection.socket.makefile("rb")
+    return connection
+
+
+def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str, is_timed: bool) -> None:
+    """1000 times a value of 1 MiB is asked for and not taken: the follower keeps a few of them, not all."""
+    value = random.Random(6).randbytes(MIB)
+    shared.client(follower).set("large", value)
+    before = shared.resident_bytes(follower)
+    with slow_wire(shared, follower) as connection:
+        connection.send(b"GET large\r\n" * 1000)
+        worst = 0
+        for _ in range(20):
+            assert slowest_s(shared, follower, 10) < (1 if is_timed else HANG_S)
+            worst = max(worst, shared.resident_bytes(follower) - before)
+        assert worst < 64 * MIB, f"{worst / MIB:.0f} MiB for one client that does not read"
+        # Now it reads: what it gets is right, up to where its time was up or it was cut off.
+        answered = 0
+        while line := connection.line():
+            if line.startswith(b"-CLUSTERDOWN"):
+                break
+            assert line == b"$%d\r\n" % MIB
+            assert connection.take(MIB + 2) == value + b"\r\n"
+            answered += 1
+            if answered == 200:
+                break
+        assert answered >= 1
+    shared.client(follower).delete("large")
+
+
+def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str, is_timed: bool) -> None:
+    """At once: its connection does not wait until it has read."""
+    other = shared.client(node)
+    other.set("large", "x" * 10 * MIB)
+    with slow_wire(shared, node) as connection:
+        client_id = int(connection.ask(b"CLIENT ID\r\n")[1:])
+        connection.send(b"GET large\r\n")
+        assert connection.line() == b"$%d\r\n" % (10 * MIB)
+        assert other.client_kill_filter(_id=str(client_id)) == 1
+        timeout_s = 5 if is_timed else HANG_S
+        eventually(lambda: f"id={client_id} " not in str(other.execute_command("CLIENT LIST")), "it is gone", timeout_s)
+        assert len(connection.rest()) < 10 * MIB
+    other.delete("large")
+
+
+def test_large_replies_in_a_pipeline(shared: Cluster, node: str) -> None:
+    """A client that asks for far more than a node may keep, and reads it as it comes, gets all of it."""
+    value = random.Random(8).randbytes(MIB)
+    shared.client(node).set("large", value)
+    count = 200
+    with shared.connect(node) as connection:
+        connection.send(b"GET large\r\n" * count + b"QUIT\r\n")
+        for number in range(count):
+            assert connection.line() == b"$%d\r\n" % MIB, number
+            assert connection.take(MIB + 2) == value + b"\r\n", number
+        assert connection.rest() == b"+OK\r\n"
+    assert "cut off" not in shared.log_text(node)
+    shared.client(node).delete("large")
+
+
+def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[..., Cluster]) -> None:
+    """While the leader cannot reach anybody, one client asks for 3 GiB: they are not made ready."""
+    cluster = started(make_cluster())
+    leader, others = cluster.wait_for_leader(), cluster.followers()
+    cluster.client(leader).set("large", "x" * MIB)
+    cluster.wait_until_equal()
+    before = cluster.peak_bytes(leader)
+    for id in others:
+        cluster.send_signal(id, signal.SIGSTOP)
+    try:
+        with cluster.connect(leader) as connection:
+            connection.send(b"GET large\r\n" * 3000)
+            eventually(lambda: cluster.info(leader)["role"] != "leader", "it steps down")
+            more = cluster.peak_bytes(leader) - before
+            assert more < 64 * MIB, f"{more / MIB:.0f} MiB"
+    finally:
+        for id in others:
+            cluster.send_signal(id, signal.SIGCONT)
+    cluster.wait_for_leader()
+    cluster.wait_until_equal()
+
+
+def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: str, is_timed: bool) -> None:
+    """It keeps sending pings and reads no reply. The node takes them up to the memory budget, and disconnects it."""
+    before, chunk = shared.resident_bytes(follower), PING * (MIB // len(PING))
+    with slow_wire(shared, follower) as connection:
+        for _ in range(64):
+            connection.send(chunk)
+        assert slowest_s(shared, follower) < (1 if is_timed else HANG_S)
+        assert shared.resident_bytes(follower) - before < 96 * MIB
+        with pytest.raises(ConnectionError):
+            connection.socket.sendall(chunk * 600)
+    shared.wait_for_log(follower, "limit=client_memory_bytes_max")
+
+
+def test_a_client_that_reads_slowly_gets_everything(shared: Cluster, node: str) -> None:
+    """Replies of 20 MiB through a small window, while it goes on sending."""
+    value = random.Random(7).randbytes(100 * 1024)
+    shared.client(node).set("medium", value)
+    count = 200
+    reply = b"$%d\r\n%b\r\n" % (len(value), value)
+    with slow_wire(shared, node) as connection:
+
+        def send() -> None:
+            for _ in range(count):
+                connection.send(b"*2\r\n$3\r\nGET\r\n$6\r\nmedium\r\n" + PING)
+
+        thread = threading.Thread(target=send)
+        thread.start()
+        for _ in range(count):
+            assert connection.take(len(reply)) == reply
+            assert connection.line() == PONG
+        thread.join(HANG_S)
+        assert not thread.is_alive()
+
+
+def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
+    """A full pipe on standard error stops the lines, not the node."""
+    cluster = make_cluster("A")
+    process = subprocess.Popen(
+        cluster.command("A"), stderr=subprocess.PIPE, cwd=cluster.directory, env=node_environment()
+    )
+    try:
+        eventually(lambda: (cluster.maybe_info("A") or {}).get("role") == "leader", "it leads")
+        for _ in range(1000):  # a line for each: more than a pipe holds
+            with cluster.connect("A") as connection:
+                connection.send(b"*x\r\n")
+                assert connection.rest().startswith(b"-ERR Protocol error")
+        assert cluster.client("A").set("key", "value")
+        process.terminate()
+        assert process.wait(HANG_S) == 0
+    finally:
+        process.kill()
+        process.wait()
+        if process.stderr:
+            process.stderr.close()
+
+
+def test_writes_that_nobody_waits_for(shared: Cluster, follower: str, is_timed: bool) -> None:
+    """A client that sends 20 MiB of writes, then closes without reading: the follower and its neighbours are well."""
+    value = b"x" * 10_000
+    with shared.connect(follower) as connection:
+        for number in range(2000):
+            connection.send(
+                b"*3\r\n$3\r\nSET\r\n$%d\r\nk%d\r\n$10000\r\n%b\r\n" % (len(str(number)) + 1, number, value)
+            )
+    assert slowest_s(shared, follower) < (1.5 if is_timed else HANG_S)
+    shared.wait_until_equal()
+
+
+@pytest.mark.timing
+def test_long_reads_hold_up_nobody(shared: Cluster, follower: str) -> None:
+    """Reads of the whole key space are done in slices: none takes 50 ms, four times that is for a busy machine."""
+    loader = shared.client(shared.wait_for_leader())
+    count = 200_000
+    for start in range(0, count, 4000):
+        loader.mset({f"key{number:07}": "value" for number in range(start, start + 4000)})
+    shared.wait_until_equal()
+    waits: dict[str, float] = {}
+    doing, ends = ["nothing"], threading.Event()
+
+    def ping() -> None:
+        with shared.connect(follower) as neighbour:
+            while not ends.is_set():
+                name, began = doing[0], time.monotonic()
+                assert neighbour.ask(PING) == PONG
+                waits[name] = max(waits.get(name, 0.0), time.monotonic() - began)
+
+    thread = threading.Thread(target=ping)
+    thread.start()
+    try:
+        for command in (
+            "DBSIZE",
+            "DEBUG DIGEST",
+            "KEYS *7777*",
+            "KEYS *",
+            "RANGE - +",
+            "SCAN 0 COUNT 200000",
+            "FLUSHALL",
+        ):
+            doing[0] = command
+            with shared.connect(follower) as connection:
+                connection.send(command.encode() + b"\r\nQUIT\r\n")
+                received = connection.rest()
+            assert received[:1] in b"*:+$"
+            doing[0] = "nothing"
+    finally:
+        ends.set()
+        thread.join(HANG_S)
+    long = {name: f"{wait_s * 1000:.0f} ms" for name, wait_s in waits.items() if wait_s > 0.2}
+    assert not long
+
+
+def test_a_client_may_write_a_long_pipeline_before_it_reads(shared: Cluster, node: str) -> None:
+    client, key, value = shared.client(node), b"k" * 100, b"v" * 100
+    client.set(key, value)
+    pipeline = client.pipeline(transaction=False)
+    for _ in range(200_000):
+        pipeline.get(key)
+    assert pipeline.execute().count(value) == 200_000
+    client.delete(key)

@@ -1,0 +1,97 @@
+"""Tests the replies and connections of clients while a node is loading its log."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster.harness import Cluster, eventually
+from tests.support.cluster.wire import Wire
+
+LOADING = re.compile(rb"-LOADING this node is reading its log(: \d+ %)?; the command was not applied\r\n")
+
+
+@pytest.fixture
+def loading(make_cluster: Callable[..., Cluster], tmp_path: Path) -> Cluster:
+    """A cluster of one, which has a key, and is loaded when `file(cluster)` is there."""
+    cluster = make_cluster("A")
+    cluster.start()
+    cluster.wait_for_leader()
+    cluster.client("A").set("key", "value")
+    cluster.stop("A")
+    cluster.modules["A"] = ["tests.support.cluster.slow_opening", str(file(cluster))]
+    cluster.launch("A")
+    eventually(lambda: cluster.is_listening("A"), "its port is open")
+    return cluster
+
+
+def file(cluster: Cluster) -> Path:
+    return cluster.directory / "loaded"
+
+
+def bulk(connection: Wire, request: bytes) -> bytes:
+    header = connection.ask(request)
+    return connection.take(int(header[1:]) + 2)[:-2]
+
+
+def info(connection: Wire) -> dict[bytes, bytes]:
+    return dict(line.split(b":", 1) for line in bulk(connection, b"INFO\r\n").splitlines() if b":" in line)
+
+
+def test_info_tells_that_it_loads_and_when_it_has_loaded(loading: Cluster) -> None:
+    with loading.connect("A") as connection:
+        told = info(connection)
+        assert (told[b"loading"], told[b"role"], told[b"serving"]) == (b"1", b"slave", b"0")
+        assert int(told[b"loading_eta_seconds"]) >= 1
+        assert all(LOADING.fullmatch(connection.ask(request)) for request in (b"PING\r\n", b"GET key\r\n"))
+        file(loading).touch()
+        eventually(lambda: info(connection)[b"loading"] == b"0", "it has loaded")
+        eventually(lambda: info(connection)[b"role"] == b"master", "it leads")
+        assert bulk(connection, b"GET key\r\n") == b"value"
+
+
+def test_what_a_connection_has_set_holds_when_the_node_has_loaded(loading: Cluster) -> None:
+    with loading.connect("A") as connection, loading.connect("A") as silent:
+        assert connection.ask(b"HELLO 3 SETNAME me\r\n") == b"%7\r\n"
+        connection.send(b"READONLY\r\nCLIENT SETINFO LIB-NAME tests\r\nECHO end\r\nGET k")
+        eventually(lambda: connection.line() == b"end\r\n", "all is answered")
+        silent.send(b"CLIENT REPLY OFF\r\nECHO nothing\r\n")
+        file(loading).touch()
+        loading.wait_for_leader()
+        assert connection.ask(b"ey\r\n") == b"$5\r\n", "the rest of a command that was on its way"
+        assert connection.line() == b"value\r\n"
+        assert connection.ask(b"GET none\r\n") == b"_\r\n", "RESP3"
+        connection.send(b"CLIENT INFO\r\nQUIT\r\n")
+        shown = connection.rest()
+        assert all(field in shown for field in (b" name=me ", b" resp=3 ", b" flags=r ", b" lib-name=tests "))
+        silent.send(b"ECHO nothing\r\nCLIENT REPLY ON\r\nQUIT\r\n")
+        assert silent.rest() == b"+OK\r\n+OK\r\n"
+
+
+def test_a_log_that_takes_long_is_told_of_while_it_is_read(loading: Cluster) -> None:
+    eventually(lambda: loading.log_text("A").count("reading the log: ") == 1, "it says so")
+    file(loading).touch()
+    loading.wait_for_leader()
+    assert loading.log_text("A").count("reading the log: ") == 1
+
+
+def test_a_subscription_runs_when_the_node_has_loaded(loading: Cluster) -> None:
+    with loading.connect("A") as connection:
+        assert connection.ask(b"CLIENT SETNAME me\r\nSUBSCRIBE news\r\nQUIT\r\n") == b"+OK\r\n"
+        file(loading).touch()
+        assert connection.rest() == b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n+OK\r\n"
+
+
+def test_incomplete_requests_count_against_the_memory_budget(loading: Cluster) -> None:
+    data = b"*2\r\n$4\r\nECHO\r\n$30000001\r\n" + bytes(30_000_000)
+    with ExitStack() as stack:
+        for _ in range(21):
+            with suppress(ConnectionError):
+                stack.enter_context(loading.connect("A")).send(data)
+        loading.wait_for_log("A", "limit=client_memory_bytes_max")
+        file(loading).touch()
+        assert loading.client(loading.wait_for_leader()).get("key") == b"value"

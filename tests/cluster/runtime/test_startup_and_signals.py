@@ -1,0 +1,89 @@
+"""Tests a node's listening addresses, and its handling of signals during and after startup."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster.harness import HANG_S, Cluster, eventually
+
+
+@pytest.fixture
+def one(tmp_path: Path) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path, ["A"])
+    yield cluster
+    cluster.close()
+
+
+def has_ipv6() -> bool:
+    with socket.socket(socket.AF_INET6) as probe, suppress(OSError):
+        probe.bind(("::1", 0))
+        return True
+    return False
+
+
+@pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
+@pytest.mark.parametrize("name", ["localhost", "::"])
+def test_it_listens_at_each_address_of_a_name(name: str, one: Cluster) -> None:
+    one.start("A", listen=name)
+    for address in {info[4][0] for info in socket.getaddrinfo("localhost", 1)} | {"127.0.0.1"}:
+        for port in (one.client_ports["A"], one.peer_ports["A"]):
+            socket.create_connection((address, port), timeout=HANG_S).close()
+
+
+def test_a_loopback_address_among_others_is_told(one: Cluster) -> None:
+    port, peer_port = one.client_ports["A"], one.peer_ports["A"]
+    one.start("A", cluster=f"A=127.0.0.1:{port}/{peer_port},B=node-b.invalid:{port}")
+    one.wait_for_log("A", "listens on a loopback address")
+    one.stop("A")
+    one.output("A").write_text("")
+    one.start("A", cluster=f"A=127.0.0.1:{port}/{peer_port},B=localhost:{port + 1}")
+    assert "listens on a loopback" not in one.log_text("A")
+
+
+def test_leaving_the_terminal_ends_it_unless_that_was_to_be_ignored(one: Cluster) -> None:
+    one.prefixes["A"] = ["env", "--default-signal=HUP"]  # whatever the tests were started with
+    one.start()
+    lock = one.data("A") / "lock"
+    assert lock.read_text() == f"{one.pid('A')}\n"
+    assert one.stop("A", signal.SIGHUP) == 0
+    assert lock.read_text() == ""
+    one.prefixes["A"] = ["nohup"]
+    one.start()
+    one.send_signal("A", signal.SIGHUP)
+    one.client("A").set("key", "value")
+    assert one.stop("A") == 0
+
+
+@pytest.mark.root
+@pytest.mark.skipif(not shutil.which("unshare"), reason="unshare is not installed")
+def test_process_1_ends_before_it_has_begun(one: Cluster) -> None:
+    """As in a container: what has no handler there is ignored."""
+    with closing(open(one.output("A"), "wb")) as out:  # noqa: PTH123
+        outer = subprocess.Popen(
+            ["unshare", "--pid", "--fork", "--kill-child", *one.command("A")],
+            stderr=out,
+            cwd=one.directory,
+            env=one.environment("A"),
+        )
+        children = Path(f"/proc/{outer.pid}/task/{outer.pid}/children")
+
+        def has_ended() -> bool:
+            for child in children.read_text().split() if outer.poll() is None else ():
+                with suppress(ProcessLookupError):
+                    os.kill(int(child), signal.SIGTERM)
+            return outer.poll() is not None
+
+        try:
+            eventually(has_ended, "it ends")
+        finally:
+            outer.kill()
+    assert (outer.wait(), one.log_text("A")) == (0, "")

@@ -1,0 +1,505 @@
+"""Runs real nodes for tests, as `python -m kvnode start` processes on loopback that can be killed and restarted.
+
+The harness never sleeps for a fixed time: `eventually` polls until a condition holds or a timeout expires.
+
+Ports are allocated below the kernel's ephemeral range. Inside that range, a client could take the port of a stopped
+node, and a node that dials a stopped peer could connect to itself.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import sysconfig
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from itertools import cycle
+from pathlib import Path
+from typing import Any, TypeVar
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from tests.support import processes
+from tests.support.cluster.wire import HANG_S, Wire
+
+T = TypeVar("T")
+
+ROOT = Path(__file__).resolve().parents[3]
+HOST = "127.0.0.1"
+SOURCE_SUFFIXES = (".py", ".lua", ".html", ".js", ".css")
+PORTS = range(12_000, 32_000)
+STABLE_TIMEOUTS = {"election_timeout_ms": 1500, "election_timeout_max_ms": 2000, "request_timeout_ms": 10_000}
+"""The harness's defaults. A busy machine causes no election, and a request outlasts a failover with split votes."""
+STABLE_VARIABLES = {f"KVNODE_{name.upper()}": str(value) for name, value in STABLE_TIMEOUTS.items()}
+PRODUCT_TIMEOUTS = {"election_timeout_ms": 500, "election_timeout_max_ms": 1000, "request_timeout_ms": 4000}
+"""kvnode's own defaults, for tests about elections and for figures that the docs cite."""
+POLL_S = 0.02
+LOG_CHARACTERS_SHOWN = 8_000
+NO_NUMBERS = {"node", "role", "leader", "log_checksum"}
+
+Info = dict[str, Any]
+
+
+def eventually(condition: Callable[[], T], what: str, timeout_s: float = HANG_S, poll_s: float = POLL_S) -> T:
+    """Ask until the answer is true and return it; fail with `what` after `timeout_s`."""
+    deadline = time.monotonic() + timeout_s
+    while True:
+        answer = condition()
+        if answer:
+            return answer
+        if time.monotonic() > deadline:
+            raise AssertionError(f"not within {timeout_s} s: {what}")
+        time.sleep(poll_s)
+
+
+def _own_ports() -> Iterator[int]:
+    """Each once, then from the first again. Tests that run side by side have ports of their own, and none is given out
+    soon again: either could be that of a node that is down for a while. The first is random, for others may test too.
+    """
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    own = PORTS[worker :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
+    first = random.randrange(len(own))
+    return cycle([*own[first:], *own[:first]])
+
+
+_OWN_PORTS = _own_ports()
+
+
+def free_ports(count: int) -> list[int]:
+    """Ports on which nothing listens."""
+    ports: list[int] = []
+    while len(ports) < count:
+        port = next(_OWN_PORTS)
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind((HOST, port))
+            ports.append(port)
+    return ports
+
+
+def node_environment() -> dict[str, str]:
+    """The environment of a node: ours without the variables that would configure it."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("KVNODE_", "PYTHONPATH"))}
+    if not is_installed_as_it_stands():
+        environment["PYTHONPATH"] = str(ROOT)
+    environment["PYTHONUNBUFFERED"] = "1"
+    return environment
+
+
+def program(name: str) -> list[str]:
+    """How to run kvnode or kvclient: what is installed, or the source if that has changed, from its own directory."""
+    return [sys.executable, *(["-P"] if is_installed_as_it_stands() else []), "-m", name]
+
+
+def huge_bytes(pid: int) -> int:
+    """The memory that a process has in huge pages."""
+    told = Path(f"/proc/{pid}/smaps_rollup").read_text()
+    return 1024 * int(next(line for line in told.splitlines() if line.startswith("AnonHugePages:")).split()[1])
+
+
+@cache
+def is_installed_as_it_stands() -> bool:
+    """Whether the kvnode that is installed, compiled, was made from the source as it is now: then it is what is tested,
+    and the source itself otherwise."""
+    installed = Path(sysconfig.get_path("platlib"))
+    for package in ("kvnode", "kvclient"):
+        source, copy = ROOT / package, installed / package
+        names = [path.relative_to(source) for path in source.rglob("*") if path.suffix in SOURCE_SUFFIXES]
+        if filecmp.cmpfiles(source, copy, names, shallow=False)[0] != names:
+            return False
+    return any((installed / "kvnode").rglob("*.so"))
+
+
+def parse_info(text: str) -> Info:
+    """INFO as a dict: numbers as int, `member_A:alive=1,lag=0` as a dict of its own."""
+    info: Info = {}
+    for line in text.splitlines():
+        name, colon, value = line.partition(":")
+        if not colon or line.startswith("#"):
+            continue
+        if name.startswith("member_"):
+            info[name] = {key: int(number) for key, _, number in (item.partition("=") for item in value.split(","))}
+        else:
+            info[name] = int(value) if value.isdigit() and name not in NO_NUMBERS else value
+    return info
+
+
+def links_dropped(log: str) -> int:
+    """How many connections of members a node has told of: a line may be about several."""
+    lines = [line for line in log.splitlines() if 'event="link dropped"' in line]
+    return sum(int(line.partition(" times=")[2].partition(" ")[0] or 1) for line in lines)
+
+
+class Cluster:
+    """The members of one cluster, their processes, and clients for them.
+
+    `options` are those of `kvnode start` without the dashes, the same for all: {"request_timeout_ms": 1000}.
+    They override STABLE_TIMEOUTS, which are in the environment so that they also reach nodes with a config file.
+    """
+
+    def __init__(
+        self, directory: Path, ids: Iterable[str] = ("A", "B", "C"), options: Mapping[str, object] | None = None
+    ) -> None:
+        self.directory = directory
+        self.ids = tuple(ids)
+        self.options = dict(options or {})
+        self.host = HOST
+        ports = free_ports(2 * len(self.ids))
+        self.client_ports = dict(zip(self.ids, ports[::2], strict=True))
+        self.peer_ports = dict(zip(self.ids, ports[1::2], strict=True))
+        self.http_ports: dict[str, int] = {}
+        self.environments: dict[str, dict[str, str]] = {}
+        """What a node has in its environment beside what all have."""
+        self.modules: dict[str, list[str]] = {}
+        """What a node runs instead of `kvnode`, with its arguments."""
+        self.prefixes: dict[str, list[str]] = {}
+        """A command that becomes the node's process: `prlimit …`, `setpriv …`."""
+        self.credentials: dict[str, Any] = {}
+        """The redis-py options (`password`, `ssl`, …) with which the harness itself queries the nodes."""
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._paused: set[str] = set()
+        self._clients: list[redis.Redis] = []
+        self._probes: dict[str, redis.Redis] = {}
+        directory.mkdir(parents=True, exist_ok=True)
+
+    def __repr__(self) -> str:
+        return f"Cluster {self.directory} running={','.join(self.running)} ports={self.client_ports}"
+
+    def with_http(self) -> Cluster:
+        """Give an HTTP port to every node that starts from now on. web.py sends requests to it."""
+        self.http_ports = dict(zip(self.ids, free_ports(len(self.ids)), strict=True))
+        return self
+
+    # Where things are
+
+    @property
+    def spec(self) -> str:
+        """The value of --cluster."""
+        return ",".join(f"{id}={self.host}:{self.client_ports[id]}/{self.peer_ports[id]}" for id in self.ids)
+
+    @property
+    def running(self) -> list[str]:
+        return [id for id, process in self._processes.items() if process.poll() is None]
+
+    def address(self, id: str) -> tuple[str, int]:
+        return self.host, self.client_ports[id]
+
+    def peer_address(self, id: str) -> tuple[str, int]:
+        return self.host, self.peer_ports[id]
+
+    def data(self, id: str) -> Path:
+        """The data directory."""
+        return self.directory / id
+
+    def wipe(self, id: str) -> None:
+        """Delete the data directory of a node that is down."""
+        processes.kill_all(self._tag(id))
+        with suppress(FileNotFoundError):
+            shutil.rmtree(self.data(id))
+
+    def output(self, id: str) -> Path:
+        """What the node has printed, in all its lives."""
+        return self.directory / f"{id}.out"
+
+    def log_text(self, id: str) -> str:
+        path = self.output(id)
+        return path.read_text(errors="replace") if path.exists() else ""
+
+    def logs(self) -> dict[str, str]:
+        """The end of what each node has printed."""
+        return {id: self.log_text(id)[-LOG_CHARACTERS_SHOWN:] for id in self.ids}
+
+    @property
+    def log_bytes(self) -> int:
+        """The largest log."""
+        return max(sum(path.stat().st_size for path in self.data(id).glob("*.log")) for id in self.ids)
+
+    # Processes
+
+    def command(self, id: str, **options: object) -> list[str]:
+        """The command line of a node; `options` go before those of the cluster, `data` and `cluster` included."""
+        http = {"http": f"{self.host}:{self.http_ports[id]}"} if id in self.http_ports else {}
+        merged = {"id": id, "data": self.data(id), "cluster": self.spec, **http, **self.options, **options}
+        flags = [text for name, value in merged.items() for text in ("--" + name.replace("_", "-"), str(value))]
+        run = [*self.prefixes.get(id, []), sys.executable, "-m", *self.modules.get(id, ["kvnode"])]
+        return [*run, "start", *flags]
+
+    def start(self, *ids: str, **options: object) -> None:
+        """Start nodes (all that do not run) and wait until each accepts connections."""
+        chosen = ids or tuple(id for id in self.ids if id not in self.running)
+        self.launch(*chosen, **options)
+        for id in chosen:
+            eventually(lambda id=id: self._accepts(id), f"{id} accepts connections")  # type: ignore[misc]
+
+    def launch(self, *ids: str, **options: object) -> None:
+        """Start processes, and wait for nothing."""
+        for id in ids:
+            assert id not in self.running, f"{id} runs already"
+            self._paused.discard(id)
+            with self.output(id).open("ab") as out:
+                self._processes[id] = subprocess.Popen(
+                    self.command(id, **options),
+                    stdin=subprocess.DEVNULL,
+                    stdout=out,
+                    stderr=subprocess.STDOUT,
+                    cwd=self.directory,
+                    env=self.environment(id) | {processes.TAG: self._tag(id)},
+                )
+
+    def _tag(self, id: str) -> str:
+        return f"{os.getpid()}:{self.output(id)}"
+
+    def environment(self, id: str) -> dict[str, str]:
+        # A module of the tests changes what it finds: it must find the source.
+        path = {"PYTHONPATH": str(ROOT)} if id in self.modules else {}
+        return node_environment() | STABLE_VARIABLES | path | self.environments.get(id, {})
+
+    def _accepts(self, id: str) -> bool:
+        code = self._processes[id].poll()
+        assert code is None, f"{id} ended with {code} at start:\n{self.log_text(id)[-LOG_CHARACTERS_SHOWN:]}"
+        return self.maybe_info(id) is not None
+
+    def refused_start(self, id: str, **options: object) -> tuple[int, str]:
+        """Run a node that is expected to end by itself: its exit code and what it printed on standard error."""
+        done = subprocess.run(
+            self.command(id, **options),
+            capture_output=True,
+            text=True,
+            timeout=HANG_S,
+            cwd=self.directory,
+            env=self.environment(id),
+            check=False,
+        )
+        return done.returncode, done.stderr
+
+    def pid(self, id: str) -> int:
+        return self._processes[id].pid
+
+    def pids(self, id: str) -> list[int]:
+        """Return the IDs of the node's live processes, including its checkpoint process."""
+        return processes.tagged(self._tag(id))
+
+    def send_signal(self, id: str, number: int) -> None:
+        """Signal a node. SIGSTOP and SIGCONT also reach its checkpoint process, and SIGSTOP waits for both to stop."""
+        self._processes[id].send_signal(number)
+        if number == signal.SIGSTOP:
+            self._paused.add(id)
+            eventually(lambda: processes.is_stopped(self.pid(id)), f"{id} is stopped")
+        elif number == signal.SIGCONT:
+            self._paused.discard(id)
+        if number in (signal.SIGSTOP, signal.SIGCONT):
+            processes.signal_all(self._tag(id), number)
+        if number == signal.SIGSTOP:
+            eventually(lambda: all(map(processes.is_stopped, self.pids(id))), f"{id} is stopped")
+
+    def wait_for_exit(self, id: str, timeout_s: float = HANG_S) -> int:
+        """Return the exit code, which is negative for a signal. No checkpoint process of the node remains."""
+        self._forget_probe(id)
+        code = self._processes[id].wait(timeout_s)
+        processes.kill_all(self._tag(id))
+        return code
+
+    def stop(self, id: str, number: int = signal.SIGTERM) -> int:
+        """Ask a node to end, and wait for it; its exit code."""
+        self.send_signal(id, number)
+        return self.wait_for_exit(id)
+
+    def kill(self, *ids: str) -> None:
+        """SIGKILL, at the same moment as far as possible."""
+        for id in ids:
+            self._processes[id].kill()
+        for id in ids:
+            self.wait_for_exit(id)
+
+    def restart(self, *ids: str, **options: object) -> None:
+        """Start nodes again, killing those that run."""
+        self.kill(*(id for id in ids if id in self.running))
+        self.start(*ids, **options)
+
+    def resident_bytes(self, id: str) -> int:
+        """The memory that the process of a node holds."""
+        pages = int(Path(f"/proc/{self.pid(id)}/statm").read_text().split()[1])
+        return pages * os.sysconf("SC_PAGE_SIZE")
+
+    def peak_bytes(self, id: str) -> int:
+        """The most memory that the process of a node has ever held."""
+        status = Path(f"/proc/{self.pid(id)}/status").read_text()
+        return 1024 * int(next(line for line in status.splitlines() if line.startswith("VmHWM:")).split()[1])
+
+    def descriptors(self, id: str) -> int:
+        """How many the process of a node has open."""
+        return len(list(Path(f"/proc/{self.pid(id)}/fd").iterdir()))
+
+    def recover(self) -> None:
+        """Undo what a test has done to the processes; `start` then starts those that have ended. What they have printed
+        is forgotten."""
+        self._hang_up()
+        for id in self.running:
+            self.send_signal(id, signal.SIGCONT)
+        self.kill(*({*self.modules, *self.prefixes} & {*self.running}))
+        self.modules.clear()
+        self.prefixes.clear()
+        for id in self.ids:
+            self.output(id).write_text("")
+
+    def _hang_up(self) -> None:
+        for client in [*self._clients, *self._probes.values()]:
+            client.close()
+            client.connection_pool.disconnect()
+        self._clients.clear()
+        self._probes.clear()
+
+    def close(self) -> None:
+        """End every process and connection of this cluster."""
+        self._hang_up()
+        self.kill(*self._processes)
+
+    # Clients
+
+    def client(self, id: str, **options: Any) -> redis.Redis:
+        """Return a redis-py client for one node, without retries. It is closed with the cluster."""
+        host, port = self.address(id)
+        options = {"socket_timeout": HANG_S, "socket_connect_timeout": HANG_S, **options}
+        client = redis.Redis(host=host, port=port, retry=Retry(NoBackoff(), 0), **options)
+        self._clients.append(client)
+        return client
+
+    def connect(self, id: str, timeout_s: float = HANG_S) -> Wire:
+        """A bare connection to the client port; the caller closes it."""
+        return Wire(self.address(id), timeout_s)
+
+    def is_listening(self, id: str) -> bool:
+        """Return whether the client port is open, even if the node is still loading."""
+        try:
+            self.connect(id).close()
+        except ConnectionRefusedError:
+            return False
+        return True
+
+    def connect_to_peer_port(self, id: str, timeout_s: float = HANG_S) -> Wire:
+        """A bare connection to the port for members; the caller closes it."""
+        return Wire(self.peer_address(id), timeout_s)
+
+    def _probe(self, id: str) -> redis.Redis:
+        if id not in self._probes:
+            host, port = self.address(id)
+            retry: Any = Retry(NoBackoff(), 0)
+            options = {"protocol": 2, "socket_timeout": HANG_S, "socket_connect_timeout": HANG_S, **self.credentials}
+            self._probes[id] = redis.Redis(host, port, retry=retry, **options)
+            self._probes[id].response_callbacks.pop("INFO", None)
+        return self._probes[id]
+
+    def _forget_probe(self, id: str) -> None:
+        probe = self._probes.pop(id, None)
+        if probe is not None:
+            probe.close()
+
+    def info(self, id: str, section: str = "raft") -> Info:
+        """One section of INFO."""
+        text: Any = self._probe(id).execute_command("INFO", section)
+        return parse_info(text.decode() if isinstance(text, bytes) else str(text))
+
+    def maybe_info(self, id: str, section: str = "raft") -> Info | None:
+        """One section of INFO, or None if the node is down, paused or still loading."""
+        if id in self._paused:
+            return None
+        try:
+            return self.info(id, section)
+        except (redis.ConnectionError, redis.TimeoutError):
+            self._forget_probe(id)
+            return None
+
+    def digest(self, id: str) -> str:
+        """DEBUG DIGEST."""
+        answer: Any = self._probe(id).execute_command("DEBUG", "DIGEST")
+        return answer.decode() if isinstance(answer, bytes) else str(answer)
+
+    # Waiting
+
+    def wait_for_log(self, id: str, text: str, since: int = 0) -> str:
+        """Wait for `text` in the server log after the offset `since`, and return that part of the log.
+
+        A node writes its log in a thread, so a line can appear after a reply has already shown the same event.
+        """
+        eventually(lambda: text in self.log_text(id)[since:], f"{id} logs {text!r}")
+        return self.log_text(id)[since:]
+
+    def wait_for_info(self, id: str, section: str = "raft", **expected: object) -> Info:
+        """Wait until one INFO reply has all the expected values, and return that reply."""
+        seen: Info = {}
+
+        def matches() -> bool:
+            seen.update(self.maybe_info(id, section) or {})
+            return all(seen.get(name) == value for name, value in expected.items())
+
+        try:
+            eventually(matches, f"INFO {section} of {id} has {expected}")
+        except AssertionError as error:
+            error.add_note(f"it has { ({name: seen.get(name) for name in expected}) }")
+            raise
+        return seen
+
+    def wait_for_leader(self, timeout_s: float = HANG_S) -> str:
+        """Wait until all running nodes name the same leader, which has committed in its term; its id."""
+        return eventually(self.maybe_leader, "all running nodes name one leader", timeout_s)
+
+    def maybe_leader(self) -> str | None:
+        infos = [self.maybe_info(id) for id in self.running]
+        seen = {(info["leader"], info["term"]) if info else ("", 0) for info in infos}
+        leader = seen.pop()[0] if len(seen) == 1 else ""
+        if not leader or leader not in self.running:
+            return None
+        info = self.maybe_info(leader)
+        return leader if info and info["role"] == "leader" and info["commit_seq"] == info["last_seq"] else None
+
+    def wait_until_all_vote(self, timeout_s: float = HANG_S) -> None:
+        """Wait until every running node has the right to vote."""
+
+        def all_vote() -> bool:
+            infos = [self.maybe_info(id) for id in self.running]
+            return all(info and info["may_vote"] for info in infos)
+
+        eventually(all_vote, "every running node may vote", timeout_s)
+
+    def followers(self) -> list[str]:
+        """The running nodes that do not lead."""
+        leader = self.wait_for_leader()
+        return [id for id in self.running if id != leader]
+
+    def wait_until_equal(self, *ids: str, timeout_s: float = HANG_S) -> str:
+        """Wait until the nodes (all that run) have applied the same log to its end; their digest.
+
+        Two nodes that differ at the same applied seq fail at once: no waiting could mend that.
+        """
+        chosen = ids or tuple(self.running)
+        before: list[Info] = []
+
+        def all_applied() -> bool:
+            nonlocal before
+            infos = [self.maybe_info(id) for id in chosen]
+            before = [info for info in infos if info]
+            ends = {seq for info in before for seq in (info["last_seq"], info["applied_seq"])}
+            return len(before) == len(chosen) and len(ends) == 1
+
+        def settled_digest() -> str | None:
+            if not all_applied():
+                return None
+            seq = before[0]["applied_seq"]
+            digests = {id: self.digest(id) for id in chosen}
+            if any(self.info(id)["applied_seq"] != seq for id in chosen):
+                return None
+            checksums = {info["node"]: info["log_checksum"] for info in before}
+            assert len(set(checksums.values())) == 1, f"the logs differ at seq {seq}: {checksums}"
+            assert len(set(digests.values())) == 1, f"the key spaces differ at seq {seq}: {digests}"
+            return digests[chosen[0]]
+
+        return eventually(settled_digest, f"{', '.join(chosen)} have applied the same log", timeout_s)

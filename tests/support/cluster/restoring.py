@@ -1,0 +1,27 @@
+"""Runs `kvnode` commands that back up and restore a real cluster."""
+
+from __future__ import annotations
+
+import subprocess
+
+from tests.support.cluster.harness import HANG_S, Cluster, node_environment, program
+
+NAME = "second life"
+
+
+def kvnode(*words: object) -> subprocess.CompletedProcess[str]:
+    command = [*program("kvnode"), *map(str, words)]
+    return subprocess.run(command, capture_output=True, text=True, env=node_environment(), timeout=HANG_S, check=False)
+
+
+def done(*words: object) -> str:
+    """What a command that succeeds has printed."""
+    run = kvnode(*words)
+    assert run.returncode == 0, f"{words}: {run.stderr}{run.stdout}"
+    assert run.stderr == ""
+    return run.stdout
+
+
+def restore(cluster: Cluster, id: str, *sources: object) -> str:
+    about = ("--cluster", cluster.spec, "--cluster-name", NAME, "--id", id, "--data", cluster.data(id))
+    return done("restore", *sources, *about)

@@ -1,0 +1,36 @@
+"""The released versions of kvnode, extracted from the git history, for compatibility tests.
+
+To run member A of a test cluster as a release: `cluster.environments["A"] = release_environment("0.2.0")`.
+"""
+
+import atexit
+import shutil
+import subprocess
+import tempfile
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+COMMITS = {"0.1.0": "d21d7f7", "0.2.0": "b43ca40", "0.3.0": "b9d7545f"}
+
+
+@cache
+def release_source(version):
+    """Return a directory with the release's two packages. Skip the test if the history is not available."""
+    if shutil.which("git") is None:
+        pytest.skip("git is not installed")
+    command = ["git", "-C", str(ROOT), "archive", COMMITS[version], "kvnode", "kvclient"]
+    archive = subprocess.run(command, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"release {version} is not in this copy's git history")
+    directory = Path(tempfile.mkdtemp(prefix=f"kvnode-{version}-"))
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
+    return directory
+
+
+def release_environment(version):
+    """Return the environment variables with which `python -m kvnode` runs the release."""
+    return {"PYTHONPATH": str(release_source(version)), "PYTHONSAFEPATH": "1"}

@@ -1,0 +1,218 @@
+"""Tests how `kvnode status` determines the leader from the members' replies, and what it prints."""
+
+from __future__ import annotations
+
+import json
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from kvnode.cli import main
+from kvnode.cli.cluster.status import Status, add_lag, find_leader, summary, table
+from tests.support.fake_names import fake_names
+
+
+@contextmanager
+def server(info: bytes) -> Iterator[int]:
+    """Greets a client and answers its next request so. Yields its port."""
+
+    def serve() -> None:
+        link, _ = listener.accept()
+        with link:
+            for reply in (b"%0\r\n+OK\r\n", b"$%d\r\n%b\r\n" % (len(info), info)):
+                link.recv(1000)
+                link.sendall(reply)
+            link.recv(1)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=serve)
+        thread.start()
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            thread.join()
+
+
+def member(node: str, role: str, term: int = 3, leader: str = "B", last_seq: int = 40) -> Status:
+    about = {"id": node, "address": f"127.0.0.1:300{'ABC'.index(node)}", "alive": True, "node": node, "role": role}
+    numbers = {"term": term, "last_seq": last_seq, "durable_seq": 39, "commit_seq": 38, "applied_seq": 37}
+    return about | numbers | {"leader": leader, "state": ""}
+
+
+def silent(node: str) -> Status:
+    return {"id": node, "address": "127.0.0.1:3009", "alive": False, "problem": "connection refused"}
+
+
+def shown(statuses: list[Status]) -> str:
+    leader = find_leader(statuses)
+    add_lag(statuses, leader)
+    return click.unstyle(table(statuses, leader))
+
+
+def test_the_leader_is_who_says_so() -> None:
+    assert find_leader([member("A", "follower"), member("B", "leader"), member("C", "follower")]) == "B"
+
+
+def test_of_two_leaders_the_one_with_the_higher_term_leads() -> None:
+    assert (
+        find_leader([member("A", "leader", 2, "A"), member("B", "leader", 3), member("C", "follower", 2, "A")]) == "B"
+    )
+    assert find_leader([member("A", "follower", 3), member("B", "leader", 3)]) == "B"
+
+
+def test_a_leader_that_does_not_answer_or_denies_it_does_not_lead() -> None:
+    assert find_leader([member("A", "follower"), silent("B"), member("C", "follower")]) is None
+    assert find_leader([member("A", "follower"), member("B", "follower", 2)]) is None
+
+
+def test_a_leader_that_was_not_asked_is_believed() -> None:
+    assert find_leader([member("A", "follower")]) == "B"
+
+
+def test_there_is_no_leader_where_nobody_knows_one() -> None:
+    assert find_leader([silent("A")]) is None
+    assert find_leader([member("A", "candidate", leader="")]) is None
+
+
+def test_lag_is_counted_from_the_leaders_last_entry() -> None:
+    statuses = [member("A", "follower", last_seq=31), member("B", "leader"), silent("C")]
+    add_lag(statuses, "B")
+    assert [status["lag"] for status in statuses] == [9, 0, None]
+    add_lag(statuses, None)
+    assert statuses[0]["lag"] is None
+
+
+def test_the_table_shows_every_member_and_fits_a_terminal() -> None:
+    statuses = [member("A", "follower", last_seq=31), member("B", "leader"), silent("C")]
+    assert max(len(line.rstrip()) for line in shown(statuses).splitlines()) <= 84
+    rows = [line.split() for line in shown(statuses).splitlines() if line.strip()]
+    assert rows[0] == ["member", "address", "role", "term", "last", "durable", "commit", "applied", "lag", "state"]
+    assert rows[2] == ["A", "127.0.0.1:3000", "follower", "3", "31", "39", "38", "37", "9", "ok"]
+    assert rows[3] == ["B", "127.0.0.1:3001", "leader", "3", "40", "39", "38", "37", "0", "ok"]
+    assert rows[4] == ["C", "127.0.0.1:3009", "no", "answer", "-"]
+    assert summary(statuses, "B") == "B is the leader; 2 of 3 members up.\nC at 127.0.0.1:3009: connection refused"
+
+
+@pytest.mark.system
+def test_json_has_numbers_where_there_are_numbers() -> None:
+    text = b"node:1\r\nrole:leader\r\nterm:3\r\nlog_checksum:00000012\r\nlast_seq:40\r\n"
+    text += b"durable_seq:39\r\ncommit_seq:38\r\napplied_seq:37\r\n"
+    with server(text) as port:
+        result = CliRunner().invoke(main, ["status", "--cluster", f"1=127.0.0.1:{port}", "--json"])
+    (member,) = json.loads(result.stdout)["members"]
+    assert result.exit_code == 0
+    assert member == {
+        "id": "1",
+        "address": f"127.0.0.1:{port}",
+        "alive": True,
+        "node": "1",
+        "role": "leader",
+        "term": 3,
+        "log_checksum": "00000012",
+        "last_seq": 40,
+        "durable_seq": 39,
+        "commit_seq": 38,
+        "applied_seq": 37,
+        "lag": 0,
+    }
+
+
+@pytest.mark.system
+def test_without_a_leader_the_exit_code_is_1() -> None:
+    result = CliRunner().invoke(main, ["status", "--node", "127.0.0.1:1", "--json"])
+    assert result.exit_code == 1
+    assert json.loads(result.stdout)["leader"] is None
+    assert json.loads(result.stdout)["members"][0]["problem"] == "connection refused"
+
+
+@pytest.mark.system
+def test_a_slow_name_is_told_and_holds_up_no_other_member() -> None:
+    with fake_names():
+        asked = ["--cluster", "A=a.test:1,B=127.0.0.1:1", "--timeout", "0.1", "--json"]
+        result = CliRunner().invoke(main, ["status", *asked])
+    members = {member["id"]: member["problem"] for member in json.loads(result.stdout)["members"]}
+    assert members == {"A": "timed out", "B": "connection refused"}
+
+
+def test_a_target_that_is_none_is_refused() -> None:
+    for arguments in (
+        ["--node", "3000"],
+        ["--node", "a..b"],
+        ["--cluster", "A"],
+        ["--cluster", "A=h:1", "--node", "h:1"],
+    ):
+        result = CliRunner().invoke(main, ["status", *arguments])
+        assert result.exit_code == 2
+        assert result.stderr.count("\n") == 1
+
+
+def test_a_refused_member_with_a_higher_term_does_not_hide_the_leader():
+    conflict = {"incompatible_members": "B and C were not restored from the same state"}
+    statuses = [member("B", "leader") | conflict, member("C", "follower", term=9, leader="") | conflict]
+    assert find_leader(statuses) == "B"
+    assert "Incompatible members: B and C were not restored" in summary(statuses, "B")
+
+
+def test_the_summary_shows_disk_space_restorable_time_clock_skew_and_versions():
+    new = {"kvnode_version": "0.3.0", "cluster_version": 1, "cluster_version_max": 2, "cluster_version_supported": 2}
+    history = {"earliest_restorable_seq": 7, "earliest_restorable_ms": 1_798_192_680_005}
+    statuses = [
+        member("A", "follower") | new | {"clock_skew_ms": -2500, "cluster_version_max": 1, "disk_bytes_needed": 2**21},
+        member("B", "leader") | new | history | {"clock_skew_ms": 1},
+        member("C", "follower"),
+    ]
+    assert summary(statuses, "B").splitlines()[1:] == [
+        "A needs 2.0 MiB more disk space.",
+        "Earliest restorable time at B: 2026-12-25T09:58:00.005Z (seq 7).",
+        "Clock skew: A -2,500 ms, B +1 ms.",
+        "Cluster version: 1; kvnode releases: A 0.3.0 (holds version 1), B 0.3.0, C 0.2.0 or older.",
+    ]
+
+
+def test_the_table_shows_standard_terms_for_states():
+    statuses = [
+        member("A", "follower") | {"state": "cut off, disk full, no vote"},
+        member("B", "follower") | {"state": "damage, strays"},
+        silent("C") | {"node": "C", "state": "set aside"},
+    ]
+    states = [line.rpartition("  ")[2] for line in shown(statuses).splitlines()[2:]]
+    assert states == ["no quorum, disk full, non-voter", "corrupt, diverged", "repairing"]
+    assert statuses[1]["state"] == "damage, strays"
+
+
+def leaderless(node: str, state: str, last_seq: int) -> Status:
+    about = {"state": state, "members": "A=a:1,B=b:1,C=c:1", "why_no_leader": f"{node} is waiting"}
+    return member(node, "follower", leader="", last_seq=last_seq) | about
+
+
+def test_too_many_non_voters_are_reported_as_a_permanent_loss_of_quorum() -> None:
+    text = summary([leaderless("A", "", 40), leaderless("B", "no vote", 0), leaderless("C", "no vote", 0)], None)
+    assert "Quorum is lost permanently: too few voters remain without B, C." in text
+    assert "Newer data is on A (last seq 40)." in text
+    assert "from all their data directories, not from a backup" in text
+    assert "waiting" not in text
+
+
+def test_a_new_cluster_or_a_single_non_voter_is_not_a_permanent_loss_of_quorum() -> None:
+    new = [leaderless(node, "no vote", 0) for node in "ABC"]
+    one_down = [leaderless("A", "", 40), leaderless("B", "no vote", 0), silent("C")]
+    for statuses in (new, one_down):
+        text = summary(statuses, None)
+        assert "permanently" not in text
+        assert "A is waiting" in text
+
+
+def test_a_member_without_a_leader_gives_its_reason_while_the_others_have_one() -> None:
+    assert "C is waiting" in summary(
+        [member("A", "follower"), member("B", "leader"), leaderless("C", "cut off", 0)], "B"
+    )
+
+
+def test_a_reason_is_printed_once_while_another_member_still_follows_the_dead_leader() -> None:
+    statuses = [member("A", "follower"), silent("B"), leaderless("C", "", 0)]
+    assert summary(statuses, find_leader(statuses)).count("C is waiting") == 1

@@ -1,0 +1,112 @@
+"""Tests the CLI output for a data directory whose log starts at a checkpoint."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from kvnode.cli import main
+from kvnode.log.checkpoint import checkpoint_path
+from kvnode.log.files import REAL
+from kvnode.node.checkpoints.fold import make_checkpoint
+from tests.support.cli.damaged_logs import flip, make, segment
+
+
+@pytest.fixture(scope="module")
+def shortened(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Checkpoints at seq 36 and 54; the log begins with seq 19."""
+    data = make(tmp_path_factory.mktemp("shortened") / "A")
+    for seq in (36, 54):
+        make_checkpoint(REAL, data, seq)
+    segment(data, 1).unlink()
+    return data
+
+
+@pytest.fixture
+def data(shortened: Path, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(shortened, tmp_path / "A"))
+
+
+def run(*arguments: object) -> Result:
+    return CliRunner().invoke(main, list(map(str, arguments)))
+
+
+def said(result: Result) -> list[str]:
+    """The lines about checkpoints and history, and the last one."""
+    lines = result.stdout.splitlines()
+    return [" ".join(line.split()) for line in lines if "checkpoint" in line[:20] or "history" in line[:20]] + lines[
+        -1:
+    ]
+
+
+STARTS = "`kvnode start` would start this node."
+
+
+def test_verify_in_order(data: Path) -> None:
+    result = run("verify", data)
+    assert result.exit_code == 0
+    assert said(result) == [
+        "OK checkpoint 2 files; the checkpoint at seq 54 has 27 keys",
+        "OK history retained entries 19 to 54, before the checkpoint, can be read",
+        STARTS,
+    ]
+    ranges = next(check for check in json.loads(run("verify", "--json", data).stdout)["checks"] if check["ranges"])
+    assert [(place["first_seq"], place["last_seq"]) for place in ranges["ranges"]] == [(55, 80)]
+
+
+def test_verify_damage_that_costs_history_alone(data: Path) -> None:
+    flip(segment(data, 37), 300)
+    flip(checkpoint_path(data, 36), 300)
+    result = run("verify", data)
+    assert result.exit_code == 0
+    checkpoint, history, start = said(result)
+    assert checkpoint.startswith("WARNING checkpoint 00000000000000000036.checkpoint is corrupt: checksum mismatch")
+    assert history.startswith("WARNING history the log before seq 55 cannot be read")
+    assert start == STARTS
+
+
+def test_verify_without_a_checkpoint_that_can_be_read(data: Path) -> None:
+    for seq in (36, 54):
+        flip(checkpoint_path(data, seq), 300)
+    result = run("verify", data)
+    assert result.exit_code == 1
+    assert "fetch entries 1-18 from the other members" in result.stdout
+
+
+def test_the_state_at_a_seq(data: Path) -> None:
+    lines = run("inspect-log", data, "--state-at", 39).stdout.splitlines()
+    assert lines[-1] == "# 20 keys at seq 39"
+    assert lines[-2] == f'"key 0039" {"v" * 40}'
+    found = [json.loads(line) for line in run("inspect-log", data, "--state-at", 36, "--json").stdout.splitlines()]
+    assert [each["key"] for each in found] == [f"key {seq:04}" for seq in range(1, 37, 2)]
+    assert run("inspect-log", data, "--state-at", 80, "--key", "key 0039").stdout.splitlines()[1:] == [
+        "# 1 key at seq 80"
+    ]
+
+
+@pytest.mark.parametrize(("seq", "reason"), [(35, "the log begins with seq 19"), (81, "the log ends at seq 80")])
+def test_a_state_that_can_not_be_had(data: Path, seq: int, reason: str) -> None:
+    result = run("inspect-log", data, "--state-at", seq)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert f"Cannot rebuild the state at seq {seq} from" in result.stderr
+    assert reason in result.stderr
+
+
+def test_the_history_of_a_key_begins_with_the_checkpoint(data: Path) -> None:
+    lines = run("inspect-log", data, "--key", "key 0005").stdout.splitlines()
+    assert lines[2:] == [
+        f'# checkpoint at seq 36: "key 0005" {"v" * 40}',
+        "# 0 of 62 entries in 31 records, 3,007 bytes",
+    ]
+    assert "the key does not exist" in run("inspect-log", data, "--key", "nobody").stdout
+    (line,) = run("inspect-log", data, "--key", "key 0005", "--json").stdout.splitlines()
+    assert json.loads(line) == {"checkpoint_seq": 36, "key": "key 0005", "value": "v" * 40}
+
+
+def test_logs_that_begin_elsewhere_are_compared(data: Path, tmp_path: Path) -> None:
+    other = make(tmp_path / "B", node="B")
+    assert "equal up to seq 80" in run("inspect-log", "--diff", data, other).stdout

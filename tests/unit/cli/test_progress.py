@@ -1,0 +1,96 @@
+"""Tests that the progress bar appears only on a terminal, and only for slow operations."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from io import StringIO
+from types import SimpleNamespace
+
+import pytest
+
+from kvnode.cli.progress import PATIENCE_SECONDS, Bar
+from tests.support.cli.terminal import Terminal
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    clock = SimpleNamespace(now=100.0)
+    monkeypatch.setattr("kvnode.cli.progress.time", SimpleNamespace(monotonic=lambda: clock.now))
+    return clock
+
+
+@pytest.fixture
+def terminal(monkeypatch: pytest.MonkeyPatch) -> Iterator[Terminal]:
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "80")
+    terminal = Terminal()
+    yield terminal
+    terminal.close()
+
+
+def fail_after_a_report(terminal: Terminal) -> None:
+    with Bar("reading", 1000) as report:
+        report(1)
+        assert "reading" in terminal.text()
+        raise ValueError("no more")
+
+
+def test_what_is_quick_shows_nothing(
+    terminal: Terminal, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "stderr", terminal.file)
+    bar = Bar("reading", 1_000_000)
+    clock.now += PATIENCE_SECONDS - 0.01
+    bar(500_000)
+    bar.hide()
+    assert terminal.text() == ""
+
+
+def test_after_a_second_it_shows_how_far_the_work_is(
+    terminal: Terminal, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "stderr", terminal.file)
+    bar = Bar("reading", 1_000_000)
+    clock.now += PATIENCE_SECONDS
+    bar(500_000)
+    shown = terminal.text()
+    assert "reading" in shown
+    assert "50%" in shown
+    bar(700_000)
+    assert "70%" in terminal.text()
+    bar.hide()
+    assert "\x1b[K" in terminal.text(), "the line is erased"
+    bar.hide()
+    assert terminal.text() == ""
+    bar(100_000)
+    assert "10%" in terminal.text(), "it comes back, also where the work begins again"
+    bar(9_000_000)
+    assert "100%" in terminal.text(), "it never says more than all"
+    bar.hide()
+
+
+def test_it_goes_away_when_the_work_fails(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stderr", terminal.file)
+    monkeypatch.setattr("kvnode.cli.progress.PATIENCE_SECONDS", 0.0)
+    with pytest.raises(ValueError, match="no more"):
+        fail_after_a_report(terminal)
+    assert "\x1b[K" in terminal.text()
+
+
+def test_nothing_in_a_pipe_or_on_a_terminal_that_can_not_erase(
+    terminal: Terminal, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "stderr", terminal.file)
+    bar = Bar("reading", 1000)
+    clock.now += 60
+    monkeypatch.setenv("TERM", "dumb")
+    bar(10)
+    bar.hide()
+    assert terminal.text() == ""
+    monkeypatch.setenv("TERM", "xterm")
+    pipe = StringIO()
+    monkeypatch.setattr(sys, "stderr", pipe)
+    bar(10)
+    bar.hide()
+    assert pipe.getvalue() == ""

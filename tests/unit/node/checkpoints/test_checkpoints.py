@@ -1,0 +1,367 @@
+"""Tests for checkpoint triggers, log compaction and the catch-up of a member that is behind the retained log."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kvnode.log.checkpoint import checkpoint_path, read_checkpoint
+from kvnode.node.checkpoints import transfer
+from kvnode.node.disk.disk_ops import CompactLog, SavePiece
+from kvnode.node.peers import wire
+from kvnode.node.repair.record_server import PIN_IDLE_MS
+from kvnode.raft import messages as m
+from tests.support.node.checkpoint_files import corrupt, seqs
+from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
+
+SMALL = {"checkpoint_min_bytes": 1000, "retain_bytes": 0}
+
+
+def small(down: str = "") -> Cluster:
+    cluster = led_by("A", **SMALL)
+    for id in down:
+        cluster.hosts[id].end()
+    return cluster
+
+
+def write(cluster: Cluster, count: int, first: int = 0) -> None:
+    client = cluster.client("A")
+    for number in range(first, first + count):
+        assert client.ask(f"SET key{number % 7} {'v' * 50}{number}") == b"OK"
+        cluster.run(20)
+    cluster.run(200)
+
+
+def base(host: Host) -> int:
+    return host.up.raft.index.base_seq
+
+
+def test_members_make_the_same_and_the_log_gets_shorter() -> None:
+    cluster = small()
+    write(cluster, 60)
+    found = {tuple(seqs(host)) for host in cluster.hosts.values()}
+    assert len(found) == 1
+    assert len(found.pop()) == 2
+    contents = {
+        bytes(host.disk.file(checkpoint_path(DIRECTORY, seqs(host)[-1])).data) for host in cluster.hosts.values()
+    }
+    assert len(contents) == 1
+    for host in cluster.hosts.values():
+        assert base(host) == seqs(host)[0]
+        assert host.log.base.seq == base(host)
+
+
+def test_it_is_not_logged_before_all_members_know_what_it_is() -> None:
+    cluster = led_by("A", checkpoint_min_bytes=2000, cluster_version_max=0)
+    assert "older release" in str(cluster.client("B").ask("BGSAVE"))
+    assert "cluster_version_max" in str(cluster.client("A").ask("BGSAVE"))
+    write(cluster, 60)
+    assert not seqs(cluster.hosts["A"])
+    cluster.settings["cluster_version_max"] = 1
+    cluster.crash(*"ABC")
+    cluster.start(*"ABC")
+    cluster.elect("A")
+    write(cluster, 1)
+    assert seqs(cluster.hosts["A"])
+
+
+def test_who_asks_gets_one_wherever_it_asks() -> None:
+    cluster = small()
+    write(cluster, 2)
+    assert cluster.client("B").ask("BGSAVE") == b"Background saving started"
+    cluster.run(200)
+    newest = {seqs(host)[-1] for host in cluster.hosts.values()}
+    assert len(newest) == 1
+    assert cluster.client("B").ask("BGSAVE") == b"Background saving started"
+    cluster.run(200)
+    assert {seqs(host)[-1] for host in cluster.hosts.values()} == newest, "nothing has happened since"
+
+
+def test_none_is_made_before_the_next_segment_is_begun() -> None:
+    """A crash came in between: what follows would stand in a segment that a start does not read."""
+    cluster = small()
+    host = cluster.hosts["B"]
+    seal = host.log.seal
+    host.log.seal = lambda: None
+    write(cluster, 20)
+    logged = seqs(cluster.hosts["A"])
+    assert logged
+    assert not seqs(host)
+    host.log.seal = seal
+    write(cluster, 40)
+    assert seqs(host) == seqs(cluster.hosts["A"])
+    host.end()
+    host.begin()
+    cluster.run(2000)
+    assert host.log.last_seq == cluster.hosts["A"].log.last_seq
+
+
+def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
+    cluster = small()
+    write(cluster, 3)
+    cluster.hosts["C"].end()
+    write(cluster, 60)
+    assert base(cluster.hosts["A"]) > 10
+    cluster.hosts["C"].begin()
+    cluster.run(3000)
+    host = cluster.hosts["C"]
+    assert host.life == 3, "the log was opened anew"
+    assert host.up.raft.may_vote
+    assert host.log.last_seq == cluster.hosts["A"].log.last_seq
+    assert host.up.applier.keyspace.lookup(b"key3") == cluster["A"].applier.keyspace.lookup(b"key3")
+    assert "installed" not in str([event for event in host.log_events if event[0] == "error"]).lower()
+
+
+def test_a_damaged_piece_is_noticed_and_all_is_fetched_again() -> None:
+    cluster = small()
+    cluster.hosts["C"].end()
+    write(cluster, 60)
+    host = cluster.hosts["C"]
+    host.begin()
+    host.disk_is_stopped = True
+    for _ in range(100):
+        cluster.run(10)
+        pieces = [op for op in host.ops if isinstance(op, SavePiece)]
+        if pieces:
+            break
+        host.work_on_disk()
+    (piece,) = pieces
+    place = host.ops.index(piece)
+    host.ops[place] = SavePiece(piece.seq, piece.offset, piece.data[:-40] + b"x" + piece.data[-39:], piece.size)
+    host.disk_is_stopped = False
+    cluster.run(3000)
+    assert [text for _, text, _ in host.log_events if "damaged: fetching it again" in text]
+    assert host.log.last_seq == cluster.hosts["A"].log.last_seq
+
+
+def test_what_is_committed_here_is_not_given_up_for_a_checkpoint() -> None:
+    cluster = small()
+    write(cluster, 3)
+    node = cluster["B"]
+    commit_seq = node.raft.commit_seq
+    node.on_peer_message("A", wire.Behind(node.raft.term, commit_seq))
+    node.on_peer_message("C", wire.Behind(node.raft.term, commit_seq + 10))
+    node.on_peer_message("A", wire.Behind(node.raft.term - 1, commit_seq + 10))
+    assert not node.checkpoint_receiver.is_active
+    node.on_peer_message("A", wire.Behind(node.raft.term, commit_seq + 10))
+    assert node.checkpoint_receiver.is_active
+
+
+def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = small()
+    write(cluster, 60)
+    told: list[wire.Fetched] = []
+    node = cluster["A"]
+    monkeypatch.setattr(node.peers.links, "answer", lambda link_id, answer: told.append(answer))
+    link = next(link for link in node.peers.links.accepted.values() if link.channel == wire.RECORDS)
+    node.records.on_message(link, wire.Fetch(1, 1, 0, 1000))
+    assert [answer.why for answer in told] == ["behind"]
+
+
+def test_a_slow_member_is_no_reason_to_end() -> None:
+    """Its acknowledgement comes when the leader has forgotten that far."""
+    cluster = small()
+    write(cluster, 60)
+    raft = cluster["A"].raft
+    raft.step("C", m.AppendReply(raft.term, 1, True), cluster.now_ms)
+    raft.step("C", m.LogPosition(raft.term, 1, 1, 0, True), cluster.now_ms)
+    assert not raft.output.drop_links
+    assert raft.output.behind == ["C"]
+    cluster.run(1000)
+    assert cluster.hosts["C"].log.last_seq == cluster.hosts["A"].log.last_seq
+
+
+@pytest.mark.parametrize("kept", [0, 1 << 20])
+def test_after_a_restart_members_that_were_away_have_what_is_still_there(kept: int, tmp_path: Path) -> None:
+    """The log is known from the newest checkpoint on at first; what stands before it is found while the node serves."""
+    cluster = led_by("A", checkpoint_min_bytes=1000, retain_bytes=kept)
+    write(cluster, 3)
+    cluster.hosts["C"].end()
+    write(cluster, 60)
+    before = base(cluster.hosts["A"])
+    for id in "AB":
+        cluster.hosts[id].end()
+    for id in "AB":
+        cluster.hosts[id].begin()
+    assert base(cluster.hosts["A"]) > before
+    cluster.run(3000)
+    assert base(cluster.hosts["A"]) == before
+    cluster.hosts["C"].begin()
+    cluster.run(4000)
+    assert cluster.hosts["C"].life == (2 if kept else 3)
+    assert cluster.hosts["C"].log.last_seq == cluster.hosts["A"].log.last_seq
+
+
+@pytest.mark.parametrize("how_many", [1, 2])
+def test_the_newest_is_read_again_and_made_anew_or_fetched(how_many: int) -> None:
+    cluster = led_by("A", **SMALL, scrub_pause_ms=0)
+    write(cluster, 60)
+    host = cluster.hosts["B"]
+    newest = checkpoint_path(DIRECTORY, seqs(host)[-1])
+    for seq in seqs(host)[-how_many:]:
+        corrupt(host, seq)
+    cluster.run(40_000)
+    assert read_checkpoint(host.disk, newest) == read_checkpoint(cluster.hosts["A"].disk, newest)
+    told = [text for _, text, _ in host.log_events]
+    assert ("a checkpoint was damaged: it is made anew" in told) == (how_many == 1)
+    assert ("fetching a checkpoint: that of this node is damaged" in told) == (how_many == 2)
+    assert host.life == how_many
+
+
+def test_one_that_differs_from_a_majority_is_fetched() -> None:
+    cluster = small()
+    write(cluster, 60)
+    host = cluster.hosts["C"]
+    newest = host.up.checkpoints.newest
+    assert newest is not None
+    host.up.checkpoints.newest = replace(newest, digest=bytes(16))
+    for peer in "AB":
+        host.up.on_peer_message(peer, wire.CheckpointMade(newest.end.seq, newest.end.checksum, newest.digest))
+    cluster.run(3000)
+    assert host.life == 2
+    assert host.up.checkpoints.newest == newest
+
+
+def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
+    cluster = small()
+    write(cluster, 60)
+    checkpoints, newest = cluster["B"].checkpoints, cluster["B"].checkpoints.newest
+    assert newest is not None
+    checkpoints.newest = replace(newest, end=replace(newest.end, seq=newest.end.seq - 1))  # the one after it is due
+    checkpoints._verified = [checkpoints.seq]
+    checkpoints.on_sealed()
+    outputs = checkpoints._turn.outputs
+    checkpoints.sweep()
+    assert ([type(op) for op in outputs.disk], outputs.checkpoint_jobs) == ([CompactLog], ())
+    checkpoints.sweep()
+    assert outputs.checkpoint_jobs == ()
+    checkpoints.on_compacted(cluster.hosts["B"].log.base, [])
+    checkpoints.sweep()
+    assert [fold.seq for fold in outputs.checkpoint_jobs] == [newest.end.seq]
+
+
+def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
+    """Where it was the log has no end of a record any more."""
+    cluster = led_by("A", **SMALL)
+    cluster.hold("A>B A>C")
+    client = cluster.client("A").send("SET a 1")
+    cluster.settle()
+    client.send("BGSAVE")
+    cluster.run(100)
+    assert cluster.hosts["A"].records[-1].entries[0][0] == "CHECKPOINT"
+    client.close()
+    cluster.cut_off("A")
+    cluster.elect("B")
+    cluster.client("B").send("SET a 2", "SET b 2", "SET c 2")
+    cluster.settle()
+    cluster.heal()
+    cluster.run(200)
+    cluster.elect("A")
+    cluster.run(500)
+    assert cluster.leaders == ["A"]
+
+
+def test_one_that_has_rotted_at_its_sender_is_fetched_from_another() -> None:
+    cluster = small(down="C")
+    write(cluster, 60)
+    corrupt(cluster.hosts["A"], seqs(cluster.hosts["A"])[-1])
+    host = cluster.hosts["C"]
+    host.begin()
+    cluster.run(3000)
+    assert [fields["member"] for _, text, fields in host.log_events if "fetching it again" in text] == ["A"]
+    assert host.log.last_seq == cluster.hosts["A"].log.last_seq
+
+
+def test_who_cannot_make_the_next_from_its_own_fetches_one() -> None:
+    cluster = small()
+    write(cluster, 60)
+    host = cluster.hosts["B"]
+    for seq in seqs(host):
+        corrupt(host, seq)
+    write(cluster, 20)
+    cluster.run(12_000)
+    assert host.up.checkpoints.newest == cluster["A"].checkpoints.newest
+
+
+def test_one_that_a_start_has_passed_over_is_made_again() -> None:
+    cluster = small()
+    write(cluster, 60)
+    host = cluster.hosts["B"]
+    host.end()
+    corrupt(host, seqs(host)[-1])
+    host.begin()
+    cluster.run(1000)
+    newest = checkpoint_path(DIRECTORY, seqs(host)[-1])
+    assert read_checkpoint(host.disk, newest) == cluster["A"].checkpoints.newest
+
+
+def half_way(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """C has more than the first block of a checkpoint of A."""
+    monkeypatch.setattr(transfer, "FETCH_BYTES_MAX", 10_000)
+    cluster = small(down="C")
+    for key in b"a", b"b", b"c":
+        make_one(cluster, key)
+    cluster.start("C")
+    began_ms = cluster.now_ms
+    while cluster["C"].checkpoint_receiver.offset < 100_000:
+        assert cluster.now_ms < began_ms + 5000
+        cluster.run(5)
+    assert cluster.now_ms - began_ms >= 9 * transfer.PIECE_PAUSE_MS, "a sender is not asked beyond a rate"
+    return cluster
+
+
+def make_one(cluster: Cluster, key: bytes) -> None:
+    cluster.client("A").send([b"SET", key, bytes(70_000)], "BGSAVE")
+    cluster.run(300)
+
+
+@pytest.mark.parametrize("who", ["A", "C"], ids=["sender", "receiver"])
+def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = half_way(monkeypatch)
+    offsets: list[int] = []
+    monkeypatch.setattr(transfer, "SavePiece", lambda *fields: offsets.append(fields[1]) or SavePiece(*fields))
+    killed = cluster.hosts[who].disk.copy()  # the power stays: what was not fsynced, too
+    cluster.hosts[who].end()
+    cluster.hosts[who].disk = killed
+    if who == "C":
+        cluster.start("C")
+    cluster.run(5000)
+    assert min(offsets) > 70_000
+    assert cluster["C"].checkpoints.newest == cluster["B"].checkpoints.newest
+
+
+@pytest.mark.parametrize("why", ["silence", "no room"])
+def test_a_sender_keeps_what_is_fetched_but_not_for_ever(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = half_way(monkeypatch)
+    sender, seq = cluster.hosts["A"], cluster["C"].checkpoint_receiver.seq
+    cluster.crash("C")
+    for key in b"a", b"b":
+        make_one(cluster, key)
+    assert (len(seqs(sender)), seqs(sender)[0], base(sender)) == (3, seq, seq)
+    if why == "silence":
+        cluster.run(PIN_IDLE_MS)
+        make_one(cluster, b"a")
+    else:
+        sender.post("on_disk_full", "Only 9 KiB are left.")
+        cluster.run(200)
+    assert base(sender) == seqs(sender)[0] > seq
+
+
+def test_keys_that_have_filled_a_disk_are_deleted_one_by_one_and_there_is_room_again() -> None:
+    cluster = led_by("A", "A", checkpoint_min_bytes=20_000)
+    disk, client = cluster.hosts["A"].disk, cluster.client("A")
+    disk.room = disk.size_in_all = disk.bytes_used + 500_000
+    count = refused = 0
+    while refused < 20:
+        is_taken = client.ask([b"SET", b"%d" % count, bytes(3000)]) == b"OK"
+        count, refused = count + is_taken, 0 if is_taken else refused + 1
+        cluster.run(100)
+    before = cluster["A"].raft.index.last_seq
+    for number in range(count * 2 // 3):
+        assert client.ask(f"DEL {number}") == 1
+        cluster.run(60)
+    assert cluster["A"].raft.index.last_seq - before < count, "not a checkpoint for each"
+    cluster.run(25_000)
+    assert client.ask("SET k v") == b"OK"

@@ -1,0 +1,248 @@
+"""Tests for data directories that are rolled back to older copies and so lose committed entries.
+
+A member that was not rolled back still has those entries, and its replies would contradict those of the others. It
+therefore stops serving, and the quorum's log prevails.
+"""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvnode.log.directory import segment_paths
+from kvnode.node.peers.wire import Resync
+from kvnode.raft import messages as m
+from tests.support.forms import size
+from tests.support.node.stale_directories import FORGOTTEN, OLD, set_back, write
+from tests.support.small_cluster import DIRECTORY, Cluster, Host, led_by
+
+
+def notes(host: Host, event: str) -> list[dict[str, Any]]:
+    return [fields for _, name, fields in host.log_events if name == event]
+
+
+def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:
+    """Whatever the member tells of k to clients that ask all the time, errors by their first word."""
+    clients = []
+    for _ in range(ms // 20):
+        clients.append(cluster.client(member).send("GET k"))
+        cluster.run(20)
+    replies = [reply for client in clients for reply in client.take()]
+    return {reply.split()[0] if isinstance(reply, str) else reply for reply in replies}
+
+
+def is_one(cluster: Cluster, *members: str) -> bool:
+    logs = [cluster.hosts[member].raws for member in members]
+    return all(
+        log == logs[0] and cluster[member].raft.may_vote and cluster[member].raft.divergence is None
+        for member, log in zip(members, logs, strict=True)
+    )
+
+
+@pytest.mark.parametrize("entries", size([4], [1, 4]))
+@pytest.mark.parametrize("same_term", [False, True])
+@pytest.mark.parametrize("comes", ["before the election", "after it", "when its log is the shorter one"])
+def test_who_was_not_set_back_tells_nothing_until_it_has_what_the_majority_has(
+    comes: str, same_term: bool, entries: int
+) -> None:
+    cluster = set_back("AB", same_term=same_term, entries=entries)
+    if comes == "before the election":
+        cluster.start("A", "B", "C")
+        cluster.elect("A")
+    else:
+        cluster.start("A", "B")
+        cluster.elect("A")
+        cluster.run(100)
+        if comes == "when its log is the shorter one":
+            write(cluster, OLD, 40, 1)
+        cluster.start("C")
+    assert heard(cluster, "C", 4000) - {"-CLUSTERDOWN"} == {OLD}
+    assert is_one(cluster, "A", "B", "C")
+    assert cluster.client("A").ask("SET k new") == b"OK"
+    assert cluster.client("C").ask("GET k") == b"new"
+    assert cluster.hosts["C"].life == 3
+    assert cluster.hosts["A"].life == cluster.hosts["B"].life == 2
+
+
+@pytest.mark.parametrize(("records", "entries"), [(0, 1), (5, 1), (40, 1), (8, 9)])
+def test_a_diverged_member_with_only_a_checkpoint_resyncs(records: int, entries: int) -> None:
+    """Its log is empty, so the leader's conflict hints point before the start of that log."""
+    cluster = led_by("C")
+    write(cluster, OLD, 10, 1)
+    copies = {id: cluster.hosts[id].disk.copy() for id in "AB"}
+    write(cluster, FORGOTTEN, 12, 1)
+    assert "started" in str(cluster.client("C").ask("BGSAVE"))
+    cluster.run(500)
+    cluster.crash(*"ABC")
+    for id, disk in copies.items():
+        cluster.hosts[id].disk = disk
+    disk = cluster.hosts["C"].disk
+    for _, path in segment_paths(disk, DIRECTORY):
+        disk.unlink(path)
+    cluster.start("A", "B")
+    cluster.elect("A")
+    write(cluster, OLD, records, entries)
+    cluster.start("C")
+    index = cluster["C"].raft.index
+    assert index.base_seq == index.last_seq > 20
+    assert heard(cluster, "C", 6000) - {"-CLUSTERDOWN"} == {OLD}
+    assert is_one(cluster, "A", "B", "C")
+
+
+def test_it_says_so_and_why_and_the_leader_says_who_is_right() -> None:
+    cluster = set_back("AB")
+    cluster.start("A", "B")
+    cluster.elect("A")
+    cluster.start("C")
+    for _ in range(100):
+        if cluster["C"].raft.divergence is not None:
+            break
+        cluster.run(20)
+    strays = cluster["C"].raft.divergence
+    assert strays is not None
+    assert (strays.leader, strays.leader_seq, strays.commit_seq) == ("A", 11, 22)
+    assert str(strays) == (
+        "this node has committed entries up to seq 22, but leader A has different or no entries after seq 11"
+    )
+    cluster.run(3000)
+    (lacks,) = notes(cluster.hosts["C"], "the leader lacks entries that are committed here")
+    assert lacks == {"leader": "A", "its_seq": 11, "commit_seq": 22}
+    (differ,) = notes(cluster.hosts["A"], "histories differ")
+    assert differ["verdict"] == "C has diverged from the quorum (A, B) and will resync automatically"
+    assert (differ["member"], differ["seq"]) == ("C", 12)
+
+
+def test_it_serves_nothing_and_says_why() -> None:
+    cluster = set_back("AB")
+    cluster.start("A", "B")
+    cluster.elect("A")
+    cluster.start("C")
+    client, reader = cluster.client("C"), cluster.client("C")
+    reader.ask("READONLY")
+    while cluster["C"].raft.divergence is None:
+        cluster.run(20)
+    text = str(cluster["C"].raft.divergence)
+    cluster.crash("B")  # so there is no majority to say who is right
+    told = dict(line.split(":", 1) for line in client.ask("INFO").decode().splitlines() if ":" in line)
+    assert (told["strays"], told["serving"], told["master_link_status"]) == (text, "0", "down")
+    commands = ("GET k", "SET k v", "KEYS *", "WAIT 1 0")
+    client.send(*commands)
+    reader.send("GET k")
+    cluster.run(4100)
+    refusal = f"-CLUSTERDOWN {text}, so this node is not serving requests. The command was not applied"
+    assert client.take() == [refusal] * len(commands)
+    assert reader.take() == [refusal]
+
+
+def test_real_directories_that_were_copied_and_set_back(tmp_path: Path) -> None:
+    cluster = Cluster(data=tmp_path)
+    cluster.run(3000)
+    write(cluster, OLD, 5, 1)
+    cluster.crash("A", "B", "C")
+    for member in "AB":
+        shutil.copytree(tmp_path / member, tmp_path / f"{member} copy")
+    cluster.start("A", "B", "C")
+    cluster.run(2000)
+    write(cluster, FORGOTTEN, 30, 2)
+    cluster.crash("A", "B", "C")
+    for member in "AB":
+        shutil.rmtree(tmp_path / member)
+        (tmp_path / f"{member} copy").rename(tmp_path / member)
+    cluster.start("A", "B")
+    cluster.run(2000)
+    cluster.start("C")
+    assert heard(cluster, "C", 4000) - {"-CLUSTERDOWN"} == {OLD}
+    assert cluster["C"].raft.may_vote
+    assert cluster["C"].raft.index.last_checksum == cluster["A"].raft.index.last_checksum
+    assert list((tmp_path / "C" / "discarded").iterdir())
+
+
+def test_all_who_were_not_set_back_follow_the_majority() -> None:
+    cluster = set_back("ABC", of="ABCDE", entries=3)
+    cluster.start(*"ABCDE")
+    cluster.elect("A")
+    assert heard(cluster, "E", 4000) - {"-CLUSTERDOWN"} == {OLD}
+    assert is_one(cluster, *"ABCDE")
+
+
+def test_a_leader_that_lacks_what_the_majority_has_sets_itself_aside() -> None:
+    """A was set back and went on with B, which has its newer directory again."""
+    cluster = set_back("AB")
+    forgotten = cluster.hosts["C"].records
+    cluster.start("A", "B")
+    cluster.elect("A")
+    write(cluster, b"wrong", 3, 1)
+    cluster.crash("A", "B")
+    cluster.hosts["B"].records = forgotten
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    assert heard(cluster, "A", 5000) - {"-CLUSTERDOWN"} == {FORGOTTEN}
+    assert is_one(cluster, "A", "B", "C")
+    assert cluster.local("A", "k") == FORGOTTEN
+    assert notes(cluster.hosts["A"], "set aside: this log is not the cluster's")
+
+
+def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_missing() -> None:
+    cluster = set_back("AB")
+    before = cluster.hosts["C"].raws
+    cluster.start("A", "B")
+    cluster.elect("A")
+    cluster.run(100)
+    cluster.crash("B")
+    cluster.start("C")
+    assert heard(cluster, "C", 10_000) == {"-CLUSTERDOWN"}
+    assert cluster.hosts["C"].raws == before
+    verdicts = [each["verdict"] for host in cluster.hosts.values() for each in notes(host, "histories differ")]
+    assert set(verdicts) == {
+        "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
+        " (see docs/operate/TROUBLESHOOTING.md)"
+    }
+    cluster.start("B")
+    cluster.run(5000)
+    assert is_one(cluster, "A", "B", "C")
+
+
+def test_a_leader_that_has_all_of_it_is_followed_again() -> None:
+    """Safety: What is known of one leader holds until another one has shown that it has what is committed here."""
+    cluster = set_back("A")
+    cluster.start("B", "C")
+    cluster.elect("B")
+    raft = cluster["C"].raft
+    for _ in range(10):
+        raft.step("B", m.ConflictHint(raft.term, 3, 1), cluster.now_ms)
+    assert raft.divergence is not None
+    assert cluster.client("C").send("GET k").replies == []
+    cluster.run(300)
+    assert raft.divergence is None
+    assert cluster.client("C").ask("GET k") == FORGOTTEN
+
+
+def test_a_member_that_doubted_its_leader_reads_as_soon_as_it_hears_it_again() -> None:
+    cluster = led_by("A")
+    write(cluster, OLD, 3, 1)
+    cluster.hold("A>C")
+    cluster["C"].raft.become_follower(cluster["C"].raft.term)
+    cluster.release("A>C")
+    cluster.run(101)  # the next heartbeat
+    assert cluster["C"].raft.leader == "A"
+    assert cluster.client("C").ask("GET k") == OLD
+
+
+@pytest.mark.parametrize("comes", ["before the election", "after it"])
+def test_released_members_understand_the_order(comes: str) -> None:
+    """They obey where a record of theirs ends, with another checksum, at the seq that it names."""
+    cluster = set_back("AB")
+    has = {record.last_seq: record.checksum for record in cluster.hosts["C"].records}
+    cluster.start(*("ABC" if comes == "before the election" else "AB"))
+    cluster.elect("A")
+    cluster.start(*("" if comes == "before the election" else "C"))
+    orders: list[Resync] = []
+    cluster["C"]._message_handlers[Resync] = lambda peer, order: orders.append(order)
+    cluster.run(3000)
+    for order in orders:
+        assert has[order.after_seq] == order.after_checksum
+        assert has[order.seq] != order.checksum
+    assert orders

@@ -1,0 +1,881 @@
+"""Tests that checksums detect a diverged log, and that the node resyncs if a quorum agrees on a different log.
+
+A forged log has one changed record. All later records are rebuilt so that the checksum chain remains valid.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvnode.log.record import Record, encode
+from kvnode.node.disk.disk_ops import SaveVoter, TruncateDivergedLog
+from kvnode.node.peers.wire import CompareAnswer, CompareQuestion, Resync
+from kvnode.node.repair.divergence import DivergenceDetector
+from kvnode.raft import messages as m
+from tests.support.forms import size
+from tests.support.node.forged_records import forged
+from tests.support.small_cluster import Cluster, Host, led_by
+
+MANY = 5000
+
+
+def forge(cluster: Cluster, member: str, seq: int, value: str = "forged") -> None:
+    """While it is down."""
+    host = cluster.hosts[member]
+    assert 0 < seq <= host.records[-1].last_seq
+    host.records = forged(host.records, seq, value)
+
+
+def notes(host: Host, event: str) -> list[dict[str, Any]]:
+    return [fields for _, name, fields in host.log_events if name == event]
+
+
+def errors(host: Host, event: str = "histories differ") -> list[dict[str, Any]]:
+    assert {level for level, name, _ in host.log_events if name == event} <= {"error"}
+    return notes(host, event)
+
+
+def was_set_aside(cluster: Cluster, member: str) -> bool:
+    return bool(errors(cluster.hosts[member], "set aside: this log is not the cluster's"))
+
+
+def agree(cluster: Cluster, *members: str) -> bool:
+    """All these hold the same records durably, know all of them committed, and may vote."""
+    logs = [cluster.hosts[member].raws for member in members]
+    return all(
+        log == logs[0]
+        and cluster[member].raft.may_vote
+        and not cluster.hosts[member].log.identity.set_aside
+        and cluster[member].applier.applied_seq == cluster.hosts[member].log.last_seq
+        for member, log in zip(members, logs, strict=True)
+    )
+
+
+def cluster_of(count: int, ids: str = "ABC", **settings: Any) -> Cluster:
+    """All down, with the same log of `count` records, each one SET."""
+    cluster = Cluster(ids, down=ids, **settings)
+    records: list[Record] = []
+    for seq in range(1, count + 1):
+        prev = records[-1].checksum if records else 0
+        records.append(encode(prev, seq, 1, 1_700_000_000_000 + seq, seq - 1, [["SET", b"k", b"%d" % seq]]))
+    for host in cluster.hosts.values():
+        host.records = records
+    return cluster
+
+
+# Who is wrong
+
+
+def test_a_follower_that_differs_sets_itself_aside_and_heals() -> None:
+    cluster = led_by("A")
+    client = cluster.client("A")
+    for number in range(9):
+        client.ask(f"SET k {number}")
+    cluster.crash("C")
+    forge(cluster, "C", 4)
+    cluster.start("C")
+    cluster.run(1000)
+    (error,) = errors(cluster.hosts["A"])
+    assert (error["member"], error["seq"], error["record_ends_at"]) == ("C", 4, 4)
+    assert error["verdict"] == "C has diverged from the quorum (A, B) and will resync automatically"
+    assert len(set(error["checksums"].split())) == 3
+    (aside,) = errors(cluster.hosts["C"], "set aside: this log is not the cluster's")
+    assert aside == {"after_seq": 3, "reason": "the log has diverged from the quorum (A, B) at seq 4"}
+    assert agree(cluster, "A", "B", "C")
+    assert cluster.local("C", "k") == b"8"
+    assert cluster.leaders == ["A"]
+    client.ask("SET k last")
+    cluster.run(10)
+    assert cluster.local("C", "k") == b"last"
+
+
+def test_a_leader_that_differs_sets_itself_aside_and_another_is_elected() -> None:
+    cluster = cluster_of(20)
+    forge(cluster, "A", 7)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.run(3000)
+    (error,) = errors(cluster.hosts["A"])
+    assert error["verdict"] == "leader A has diverged from the quorum (B, C) and will resync automatically"
+    assert error["seq"] == 7
+    assert not was_set_aside(cluster, "B")
+    assert not was_set_aside(cluster, "C")
+    assert not notes(cluster.hosts["A"], "handing over leadership")
+    assert len(cluster.leaders) == 1
+    assert agree(cluster, "A", "B", "C")
+    assert cluster.local("A", "k") == b"20"
+
+
+@pytest.mark.parametrize("wrong", ["A", "C"])
+def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
+    cluster = cluster_of(20)
+    forge(cluster, wrong, 7)
+    before = {member: cluster.hosts[member].raws for member in "AC"}
+    cluster.start("A", "C")
+    cluster.elect("A")
+    cluster.run(20_000)
+    assert not was_set_aside(cluster, "A")
+    assert not was_set_aside(cluster, "C")
+    assert cluster.leaders == ["A"]
+    assert cluster.hosts["C"].raws == before["C"]
+    assert cluster.hosts["A"].raws[:20] == before["A"]
+    (error,) = errors(cluster.hosts["A"])
+    assert error["seq"] == 7
+    assert error["verdict"] == (
+        "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: B"
+        " (see docs/operate/TROUBLESHOOTING.md)"
+    )
+    cluster.run(60_000)
+    assert len(errors(cluster.hosts["A"])) == 2  # repeated, and rarely
+
+    cluster.start("B")
+    cluster.run(3000)
+    assert was_set_aside(cluster, wrong)
+    assert not was_set_aside(cluster, {"A": "C", "C": "A"}[wrong])
+    assert agree(cluster, "A", "B", "C")
+    assert cluster.local("B", "k") == b"20"
+
+
+def test_three_different_logs_have_no_majority() -> None:
+    cluster = cluster_of(20)
+    forge(cluster, "A", 7, "one")
+    forge(cluster, "B", 7, "other")
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.run(10_000)
+    assert not any(was_set_aside(cluster, member) for member in "ABC")
+    assert {error["member"] for error in errors(cluster.hosts["A"])} == {"B", "C"}
+    assert all("no quorum agrees on one log" in error["verdict"] for error in errors(cluster.hosts["A"]))
+    assert {cluster.hosts[member].log.last_seq for member in "BC"} == {20}
+
+
+def test_two_of_five_that_differ_both_heal() -> None:
+    cluster = cluster_of(20, "ABCDE")
+    forge(cluster, "D", 7)
+    forge(cluster, "E", 12)
+    cluster.start(*"ABCDE")
+    cluster.elect("A")
+    cluster.run(3000)
+    assert {(error["member"], error["seq"]) for error in errors(cluster.hosts["A"])} == {("D", 7), ("E", 12)}
+    assert agree(cluster, *"ABCDE")
+    assert [was_set_aside(cluster, member) for member in "ABCDE"] == [False, False, False, True, True]
+
+
+def test_a_leader_and_a_member_that_differ_from_the_rest_and_each_other() -> None:
+    cluster = cluster_of(20, "ABCDE")
+    forge(cluster, "A", 7)
+    forge(cluster, "E", 12)
+    cluster.start(*"ABCDE")
+    cluster.elect("A")
+    cluster.run(5000)
+    assert agree(cluster, *"ABCDE")
+    assert [was_set_aside(cluster, member) for member in "ABCDE"] == [True, False, False, False, True]
+
+
+def test_one_of_two_can_not_be_judged() -> None:
+    cluster = cluster_of(5, "AB")
+    forge(cluster, "B", 2)
+    cluster.start("A", "B")
+    cluster.elect("A")
+    cluster.run(5000)
+    assert [error["verdict"] for error in errors(cluster.hosts["A"])] == [
+        "no quorum agrees on one log, so nothing is truncated; unreachable or non-voting members: none"
+        " (see docs/operate/TROUBLESHOOTING.md)"
+    ]
+    assert cluster.hosts["B"].log.last_seq == 5
+
+
+# Where logs part
+
+
+@pytest.mark.parametrize("wrong", ["A", "C"])
+@pytest.mark.parametrize("seq", size([2500], [1, 2, 2500, MANY - 1, MANY]))
+def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
+    """Near the end exactly; the further back it is, the more is cut before it."""
+    cluster = cluster_of(MANY)
+    forge(cluster, wrong, seq)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    asker = cluster["A"].divergence_detector
+    asked = 0
+    for _ in range(100):
+        before = asker._nonce
+        cluster.run(10)
+        asked += asker._nonce - before
+        if cluster["A"].divergence_detector is not asker or was_set_aside(cluster, wrong):
+            break
+    assert was_set_aside(cluster, wrong)
+    (told,) = {error["seq"] for error in errors(cluster.hosts["A"])}
+    assert seq - (MANY - seq) - 1 <= told <= seq
+    assert asked <= (2 if wrong == "A" else 1)
+    cluster.run(4000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_records_are_indivisible() -> None:
+    cluster = led_by("A")
+    client = cluster.client("A")
+    cluster.stop_disk("A", "B", "C")
+    client.send("SET a 1", *(["SET k 1"] * 10))
+    client.send(*(["SET k 2"] * 10))
+    cluster.start_disk("A", "B", "C")
+    cluster.run(10)
+    ends = [record.last_seq for record in cluster.hosts["C"].records]
+    place = next(record for record in cluster.hosts["C"].records if len(record.entries) > 5)
+    cluster.crash("C")
+    forge(cluster, "C", place.last_seq - 1)
+    cluster.start("C")
+    cluster.run(1000)
+    (error,) = errors(cluster.hosts["A"])
+    assert (error["seq"], error["record_ends_at"]) == (place.first_seq, place.last_seq)
+    assert place.last_seq in ends
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_other_ends_of_records_are_a_difference_too() -> None:
+    """Two records made one, where the rest has two; and the other way round."""
+    cluster = cluster_of(10)
+    records = cluster.hosts["C"].records
+    first, second = records[3:5]
+    joined = encode(records[2].checksum, 4, 1, first.time_ms, 3, [*first.entries, *second.entries])
+    made = [*records[:3], joined]
+    for record in records[5:]:
+        fields = (record.first_seq, record.term, record.time_ms, record.commit_seq, record.entries)
+        made.append(encode(made[-1].checksum, *fields))
+    for joined_at in ("C", "A", "AB", "BC"):
+        cluster = cluster_of(10)
+        for member in joined_at:
+            cluster.hosts[member].records = made
+        cluster.start("A", "B", "C")
+        cluster.elect("A")
+        cluster.run(4000)
+        assert [was_set_aside(cluster, member) for member in "ABC"] == [
+            (member in joined_at) == (len(joined_at) == 1) for member in "ABC"
+        ]
+        assert errors(cluster.hosts["A"])[0]["seq"] == 4
+        assert agree(cluster, "A", "B", "C")
+
+
+def test_who_has_the_record_where_logs_part_is_a_witness() -> None:
+    """Also if it does not have the one yet at which the difference was seen."""
+    cluster = led_by("A")
+    client = cluster.client("A")
+    for number in range(5):
+        client.ask(f"SET k {number}")
+    cluster.hold_link(cluster.links["A", "B", "data"])
+    for number in range(5):
+        client.ask(f"SET k {number}")
+    cluster.crash("C")
+    forge(cluster, "C", 3)
+    cluster.start("C")
+    cluster.run(1000)
+    assert cluster["B"].raft.index.last_seq == 6
+    assert was_set_aside(cluster, "C")
+    assert cluster.hosts["C"].log.last_seq == 11
+    cluster.heal()
+    cluster.run(1000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_what_another_term_replaces_is_no_difference() -> None:
+    cluster = led_by("A")
+    cluster.cut_off("A")
+    cluster.client("A").send("SET k lost")
+    cluster.settle()
+    cluster.elect("B")
+    cluster.client("B").ask("SET k kept")
+    cluster.heal()
+    cluster.run(3000)
+    assert agree(cluster, "A", "B", "C")
+    assert notes(cluster.hosts["A"], "conflicting suffix cut")
+    assert not any(errors(host) for host in cluster.hosts.values())
+
+
+def test_a_member_that_only_lags_is_no_difference() -> None:
+    cluster = led_by("A")
+    cluster.crash("C")
+    for number in range(5):
+        cluster.client("A").ask(f"SET k {number}")
+    cluster.start("C")
+    cluster.run(1000)
+    assert agree(cluster, "A", "B", "C")
+    assert not errors(cluster.hosts["A"])
+
+
+# How a difference shows
+
+
+def test_a_difference_shows_in_the_heartbeat() -> None:
+    """In a member that follows well and has not been asked where it is."""
+    cluster = led_by("A")
+    cluster.client("A").ask("SET k 1")
+    cluster.run(200)
+    index = cluster["C"].raft.index
+    index._checksums[-1] ^= 1
+    index.last_checksum ^= 1
+    cluster.run(101)
+    assert errors(cluster.hosts["A"])[0]["seq"] == 2
+    cluster.run(1000)
+    assert was_set_aside(cluster, "C")
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_what_is_not_true_any_more_is_forgotten() -> None:
+    """A LogPosition that was late, or wrong: the member is asked, and then sent to as before."""
+    cluster = led_by("A")
+    cluster.client("A").ask("SET k 1")
+    cluster.inject("C", "A", m.LogPosition(1, 2, 1, 12345, True))
+    cluster.settle()
+    assert not errors(cluster.hosts["A"])
+    assert not cluster["A"].divergence_detector._differences
+    cluster.client("A").ask("SET k 2")
+    cluster.run(200)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_a_member_that_does_not_have_the_record_yet_does_not_differ() -> None:
+    """It has said otherwise, in an earlier life perhaps."""
+    cluster = led_by("A")
+    cluster.hold_link(cluster.links["A", "C", "data"])
+    cluster.client("A").ask("SET k 1")
+    cluster.inject("C", "A", m.LogPosition(1, 2, 1, 12345, True))
+    cluster.run(1000)
+    assert cluster["C"].raft.index.last_seq == 1
+    assert not errors(cluster.hosts["A"])
+    assert not cluster["A"].divergence_detector._differences
+
+
+def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
+    cluster = cluster_of(5, "ABCDE")
+    forge(cluster, "C", 2)
+    forge(cluster, "D", 2, "other")  # so there is no majority
+    cluster.start("A", "B", "C", "D")
+    cluster.elect("A")
+    cluster.run(5000)
+    difference = cluster["A"].divergence_detector._differences["C"]
+    assert cluster["A"].divergence_detector.told() == "C@2,D@2"
+    assert b"histories_differ:C@2" in cluster.client("A").ask("INFO raft")
+    cluster.run(5000)
+    assert cluster["A"].divergence_detector._differences["C"] is difference
+    cluster.crash("C")
+    cluster.run(4000)
+    assert cluster.leaders == ["A"]
+    assert cluster["A"].divergence_detector.told() == "D@2"
+
+
+def test_who_leads_no_more_forgets_differences() -> None:
+    cluster = cluster_of(5)
+    forge(cluster, "C", 2)
+    cluster.start("A", "C")
+    cluster.elect("A")
+    cluster.run(1000)
+    assert cluster["A"].divergence_detector.told() == "C@2"
+    cluster.cut_off("A")
+    cluster.run(1500)
+    assert cluster.leaders == []
+    assert not cluster["A"].divergence_detector._differences
+
+
+def test_a_leader_tells_others_only_when_it_has_committed() -> None:
+    """Safety: Before, nobody knows that a majority holds its records durably."""
+    cluster = cluster_of(20)
+    forge(cluster, "C", 7)
+    cluster.start("A", "B", "C")
+    link = cluster.links["A", "B", "data"]
+    cluster.hold_link(link)
+    cluster.elect("A")
+    cluster.run(3000)
+    (error,) = errors(cluster.hosts["A"])
+    assert error["verdict"] == "C has diverged from the quorum (A, B); waiting for a commit"
+    assert not was_set_aside(cluster, "C")
+    assert cluster.hosts["C"].log.last_seq == 20
+    cluster.let_go_link(link)
+    cluster.run(2000)
+    assert was_set_aside(cluster, "C")
+    assert agree(cluster, "A", "B", "C")
+
+
+def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
+    """The leader A has asked C, whose answers do not reach it."""
+    cluster = cluster_of(20)
+    forge(cluster, "C", 7)
+    cluster.start("A", "B", "C")
+    cluster.hold("C>A")
+    cluster.campaign("A")
+    cluster.run(300)
+    assert cluster.leaders == ["A"]
+    cluster.release("C>A")
+    comparing = cluster["A"].divergence_detector
+    while not comparing._differences:
+        assert cluster._step()
+    cluster.hold("C>A")
+    return cluster, comparing
+
+
+def test_lost_questions_are_asked_again() -> None:
+    cluster, _ = asked_of_c()
+    cluster.release("C>A")
+    cluster.lose("A-C")
+    cluster.run(4000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_an_order_is_given_once_in_a_while() -> None:
+    cluster, comparing = asked_of_c()
+    cluster.hold("B>A")
+    cluster.release("C>A")
+    while "C" not in comparing._differences["C"].answers:
+        assert cluster._step()
+    cluster.hold("A>C")
+    cluster.release("B>A")
+    cluster.run(900)
+    assert len(cluster.messages("A>C", Resync)) == 1
+
+
+def test_an_answer_to_a_question_that_was_asked_again_is_not_heard() -> None:
+    cluster, comparing = asked_of_c()
+    difference = comparing._differences["C"]
+    late = difference.nonce
+    cluster.run(1500)
+    assert late != difference.nonce
+    comparing.on_message("C", CompareAnswer(late, [1] * len(difference.seqs), True))
+    assert "C" not in difference.answers
+
+
+# Setting aside
+
+
+def told_to_stand_aside() -> Cluster:
+    """C has been told, its disk has not done it yet."""
+    cluster = cluster_of(20)
+    forge(cluster, "C", 7)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.stop_disk("C")
+    for _ in range(100):
+        cluster.run(10)
+        if cluster["C"].restart.is_over:
+            return cluster
+    raise AssertionError("C was not told")
+
+
+def said_by(cluster: Cluster, member: str) -> int:
+    """How many writes are on their way from a member."""
+    links = cluster.hosts[member].connections.values()
+    return sum(len(queue) for link in links for host, queue in link.on_its_way.items() if host.id != member)
+
+
+def test_a_member_that_stands_aside_takes_part_in_nothing() -> None:
+    cluster = told_to_stand_aside()
+    host = cluster.hosts["C"]
+    assert isinstance(host.ops[-1], TruncateDivergedLog)
+    cluster.hold("C>A C>B")
+    before = said_by(cluster, "C")
+    term = cluster["A"].raft.term
+    client = cluster.client("C")
+    client.send("PING", "GET k", "SET k 9")
+    last = cluster["A"].raft.index
+    for message in (
+        m.Heartbeat(term, 0, 99, True, 0),
+        m.PreVoteRequest(term + 1, last.last_seq, last.last_term),
+        m.VoteRequest(term + 1, last.last_seq, last.last_term, True),
+        m.Heartbeat(term + 2, 0, 99, True, 0),
+        CompareQuestion(1, term, [1]),
+    ):
+        cluster.inject("A", "C", message)
+    ops = len(host.ops)
+    cluster.run(1000)
+    assert said_by(cluster, "C") == before
+    assert host.outputs.deadline_ms >= cluster.now_ms + 500  # it waits for its disk alone
+    cluster.lose("A-C B-C")
+    cluster.run(2000)
+    assert said_by(cluster, "C") == 0
+    assert client.take() == []
+    assert len(host.ops) == ops
+    assert not cluster["C"].raft.may_vote
+    assert cluster.client("A").ask("SET k 10") == b"OK"  # the others go on
+    cluster.start_disk("C")
+    cluster.settle()
+    assert cluster.hosts["C"].life == 2
+    cluster.heal()
+    cluster.run(2000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
+    cluster = cluster_of(20)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.run(200)
+    forge_in_memory(cluster, "C")
+    cluster.stop_disk("C")
+    cluster.hold("A>C C>A")
+    term, index = cluster["A"].raft.term, cluster["A"].raft.index
+    order = Resync(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because")
+    for message in (
+        CompareQuestion(1, term, [1]),
+        m.Heartbeat(term, 0, 98, True, 0),
+        order,
+        m.Heartbeat(term, 0, 99, True, 0),
+        m.VoteRequest(term + 1, 99, term, True),
+        m.Heartbeat(term + 2, 0, 99, True, 0),
+    ):
+        cluster.inject("A", "C", message)
+    link = cluster.links["A", "C", "control"]
+    queue = link.on_its_way[cluster.hosts["C"]]
+    together = b"".join(queue)
+    queue.clear()
+    queue.append(together)
+    before = said_by(cluster, "C")
+    cluster.release("A>C")
+    cluster.settle()
+    assert cluster["C"].restart.is_over
+    assert said_by(cluster, "C") == before
+    assert [type(op) for op in cluster.hosts["C"].ops] == [TruncateDivergedLog]
+
+
+def forge_in_memory(cluster: Cluster, member: str) -> None:
+    """The index of a running member says something else of its last record."""
+    index = cluster[member].raft.index
+    row = len(index._ends) - 1
+    assert index._ends[row] == index.last_seq
+    for position in range(4, row + 1):
+        index._checksums[position] ^= 1
+    index.last_checksum ^= 1
+
+
+def test_what_the_disk_would_release_is_not_said() -> None:
+    """Neither a vote that waits for the ballot nor the acknowledgement of what is being written."""
+    cluster = cluster_of(20)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.run(200)
+    cluster.stop_disk("C")
+    cluster.client("A").ask("SET k 21")  # C has it in its memory, and on its way to the disk
+    cluster.elect("B")  # C was asked for its vote too
+    assert [type(op).__name__ for op in cluster.hosts["C"].ops].count("SaveHardState") == 2
+    assert cluster["C"].raft.leader == "B"
+    forge_in_memory(cluster, "C")
+    cluster.hold("C>A C>B")
+    before = said_by(cluster, "C")
+    term, index = cluster["B"].raft.term, cluster["B"].raft.index
+    cluster.inject("B", "C", Resync(term, 2, index.checksum_at(2), 20, index.checksum_at(20), "because"))
+    cluster.settle()
+    assert cluster["C"].restart.is_over
+    host = cluster.hosts["C"]
+    while not isinstance(host.ops[0], TruncateDivergedLog):
+        host.work_on_disk(1)
+        cluster.settle()
+        assert said_by(cluster, "C") == before
+    assert host.log.hard_state.term == term  # the ballot is kept: it votes in no term twice
+    cluster.start_disk("C")
+    cluster.heal()
+    cluster.run(3000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_clients_of_a_leader_that_stands_aside_are_answered_truthfully() -> None:
+    cluster = cluster_of(20)
+    forge(cluster, "A", 7)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    write, read, far = cluster.client("A"), cluster.client("A"), cluster.client("B")
+    write.send("SET k 21", "GET k")
+    read.send("GET k")
+    far.send("SET far 1")
+    cluster.run(300)
+    assert was_set_aside(cluster, "A")
+    assert [reply.split()[0] for reply in write.replies] == ["-CLUSTERDOWN", "-CLUSTERDOWN"]
+    assert [reply.split()[0] for reply in read.replies] == ["-CLUSTERDOWN"]
+    assert write.is_closed
+    assert read.is_closed
+    cluster.run(3000)
+    assert far.replies == [b"OK"]
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_what_a_leader_has_logged_is_in_doubt_and_the_rest_was_not_applied() -> None:
+    cluster = led_by("A")
+    cluster.client("A").ask("SET k 1")
+    cluster.run(200)
+    cluster.stop_disk("B", "C")
+    logged, batched, far = cluster.client("A"), cluster.client("A"), cluster.client("B")
+    logged.send("SET k 2")
+    cluster.settle()
+    batched.send("SET k 3", "GET k")
+    far.send("SET far 1")
+    cluster.settle()
+    assert logged.replies == batched.replies == far.replies == []
+    cluster["A"].raft.index._checksums[1] ^= 1  # that of the last committed record, in memory
+    cluster.run(300)
+    assert was_set_aside(cluster, "A")
+    assert [reply.split()[0] for reply in logged.replies] == ["-UNKNOWN"]
+    assert [reply.split()[0] for reply in batched.replies] == ["-CLUSTERDOWN", "-CLUSTERDOWN"]
+    cluster.start_disk("B", "C")
+    cluster.run(3000)
+    assert agree(cluster, "A", "B", "C")
+    assert cluster.local("A", "k") == b"2"  # the others had it, and it was committed
+    assert far.replies == [b"OK"]  # B was told that it was not logged, and had it done by the next leader
+
+
+def test_it_may_be_killed_before_its_disk_has_done_it() -> None:
+    cluster = told_to_stand_aside()
+    cluster.crash("C")
+    assert cluster.hosts["C"].log.identity.may_vote
+    cluster.start("C")
+    cluster.run(2000)
+    assert was_set_aside(cluster, "C")
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
+    """The right to vote is gone, the log is not cut yet: it is told again, since it counts for no majority anyway."""
+    cluster = told_to_stand_aside()
+    op = cluster.hosts["C"].ops[-1]
+    cluster.crash("C")
+    with cluster.hosts["C"].open_log() as log:
+        log.truncate_diverged(log.last_seq, op.reason)
+    assert len(cluster.hosts["C"].records) == 20
+    cluster.start("C")
+    assert not cluster["C"].raft.may_vote
+    cluster.stop_disk("C")
+    cluster.run(1500)
+    assert cluster["C"].restart.is_over
+    cluster.hold("C>A C>B")
+    cluster.run(1000)
+    assert said_by(cluster, "C") == 0  # not even a question about joining
+    cluster.start_disk("C")
+    cluster.settle()
+    cluster.heal()
+    cluster.run(2000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_it_may_be_killed_before_it_has_joined_again() -> None:
+    cluster = told_to_stand_aside()
+    cluster.cut_off("C>A A>C")  # no leader speaks with it
+    cluster.start_disk("C")
+    cluster.settle()
+    for _ in range(3):
+        log = cluster.hosts["C"].log
+        assert (log.last_seq, log.identity.may_vote) == (6, False)
+        assert log.identity.set_aside == "the log has diverged from the quorum (A, B) at seq 7"
+        cluster.crash("C")
+        cluster.start("C")
+        cluster.run(500)
+        assert not cluster["C"].raft.may_vote
+    cluster.heal()
+    cluster.run(2000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_a_member_that_is_set_aside_elects_nobody() -> None:
+    """Safety: It has forgotten what commits may rest on: without it two of three are needed."""
+    cluster = told_to_stand_aside()
+    cluster.start_disk("C")
+    cluster.settle()
+    cluster.cut_off("C>A A>C")
+    cluster.crash("A")
+    cluster.run(5000)
+    assert cluster.leaders == []
+    assert not cluster["C"].raft.may_vote
+    cluster.start("A")
+    cluster.heal()
+    cluster.run(5000)
+    assert agree(cluster, "A", "B", "C")
+    assert cluster.local("B", "k") == b"20"
+
+
+def test_nobody_is_set_aside_while_another_has_no_right() -> None:
+    """Safety: Else one of three would be left, and nobody could bring the others up to date."""
+    cluster = led_by("A")
+    cluster.client("A").ask("SET k 1")
+    cluster.client("A").ask("SET k 2")
+    cluster.crash("B", "C")
+    cluster.wipe("C")
+    forge(cluster, "B", 2)
+    cluster.start("B")
+    cluster.stop_disk("C")
+    cluster.start("C")
+    host = cluster.hosts["C"]
+    while not (host.ops and isinstance(host.ops[0], SaveVoter)):
+        cluster.run(10)
+        while host.ops and not isinstance(host.ops[0], SaveVoter):
+            host.work_on_disk(1)
+    cluster.run(1500)
+    assert cluster.leaders == ["A"]  # it has committed in its term
+    assert not cluster["C"].raft.may_vote
+    assert cluster["C"].raft.index.last_seq == 3  # and has the record in question
+    assert not was_set_aside(cluster, "B")
+    assert "unreachable or non-voting members: C" in errors(cluster.hosts["A"])[-1]["verdict"]
+    cluster.start_disk("C")
+    cluster.run(3000)
+    assert was_set_aside(cluster, "B")
+    assert agree(cluster, "A", "B", "C")
+
+
+# Messages that are late, wrong or hostile
+
+
+@pytest.mark.parametrize(
+    ("sender", "changes"),
+    [
+        ("B", {}),
+        ("A", {"term": -1}),
+        ("A", {"term": +1}),
+        ("A", {"after_seq": +1}),
+        ("A", {"after_seq": 20}),
+        ("A", {"after_seq": 500}),
+        ("A", {"after_checksum": +1}),
+        ("A", {"seq": -18}),
+        ("A", {"seq": +500}),
+        ("A", {"checksum": None}),
+    ],
+)
+def test_an_order_that_is_not_meant_for_this_log_does_nothing(sender: str, changes: dict[str, Any]) -> None:
+    cluster = cluster_of(20)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.run(200)
+    term, index = cluster["A"].raft.term, cluster["C"].raft.index
+    good = {
+        "term": term,
+        "after_seq": 2,
+        "after_checksum": index.checksum_at(2),
+        "seq": 20,
+        "checksum": index.checksum_at(20) ^ 1,
+        "reason": "because",
+    }
+    wrong: dict[str, Any] = dict(good)
+    for name, change in changes.items():
+        wrong[name] = index.checksum_at(20) if change is None else good[name] + change  # type: ignore[operator]
+    cluster.inject(sender, "C", Resync(**wrong))
+    cluster.run(500)
+    assert not was_set_aside(cluster, "C")
+    assert agree(cluster, "A", "B", "C")
+    cluster.inject("A", "C", Resync(**good))  # type: ignore[arg-type]
+    cluster.settle()
+    assert was_set_aside(cluster, "C")
+
+
+def test_an_order_to_a_leader_does_nothing() -> None:
+    cluster = cluster_of(20)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    index = cluster["A"].raft.index
+    order = Resync(cluster["A"].raft.term, 2, index.checksum_at(2), 20, index.checksum_at(20) ^ 1, "because")
+    cluster.inject("B", "A", order)
+    cluster.run(500)
+    assert not was_set_aside(cluster, "A")
+
+
+@pytest.mark.parametrize("late", [CompareAnswer(1, [1], True), CompareAnswer(1, [None] * 64, False)])
+def test_answers_to_no_question_are_not_heard(late: CompareAnswer) -> None:
+    cluster = cluster_of(20)
+    forge(cluster, "C", 7)
+    cluster.start("A", "C")
+    cluster.elect("A")
+    cluster.run(1000)
+    before = repr(cluster["A"].divergence_detector)
+    cluster.inject("C", "A", late)
+    cluster.settle()
+    assert repr(cluster["A"].divergence_detector) == before
+
+
+@pytest.mark.parametrize("extra", [0, 2])
+def test_answers_that_do_not_fit_the_question_are_not_heard(extra: int) -> None:
+    cluster, comparing = asked_of_c()
+    difference = comparing._differences["C"]
+    comparing.on_message("C", CompareAnswer(difference.nonce, [1] * (len(difference.seqs) + extra), True))
+    assert "C" not in difference.answers
+    cluster.release("C>A")
+    cluster.run(2000)
+    assert agree(cluster, "A", "B", "C")
+
+
+def test_a_question_about_seqs_that_are_not_there_is_answered() -> None:
+    cluster = cluster_of(3)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.hold("C>A")
+    cluster.inject("A", "C", CompareQuestion(7, cluster["A"].raft.term, [0, 1, 3, 500, 2**63 - 1]))
+    cluster.inject("A", "C", CompareQuestion(8, cluster["A"].raft.term + 1, [1]))
+    cluster.inject("B", "C", CompareQuestion(9, cluster["A"].raft.term, [1]))
+    cluster.settle()
+    index = cluster["A"].raft.index
+    (answer,) = cluster.messages("C>A", CompareAnswer)
+    assert answer == CompareAnswer(7, [0, index.checksum_at(1), index.checksum_at(3), None, None], True)
+
+
+def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> None:
+    """There is none: who tells of it is asked, as always, and what it says then is not true."""
+    cluster = cluster_of(500)
+    cluster.start("A", "B", "C")
+    cluster.elect("A")
+    cluster.run(200)
+    cluster.hold("A>C")
+    cluster.inject("C", "A", m.LogPosition(cluster["A"].raft.term, 0, 0, 12345, True))
+    cluster.settle()
+    (question,) = cluster.messages("A>C", CompareQuestion)
+    assert len(question.seqs) <= 3
+    cluster.release("A>C")
+    cluster.run(500)
+    assert not cluster["A"].divergence_detector._differences
+    assert agree(cluster, "A", "B", "C")
+
+
+# All at once
+
+
+@pytest.mark.parametrize("seed", range(size(4, 25)))
+def test_whoever_is_wrong_wherever_all_agree_in_the_end_and_nothing_is_lost(seed: int) -> None:
+    random = Random(seed)
+    ids = random.choice(["ABC", "ABC", "ABCDE"])
+    cluster = cluster_of(random.randrange(1, 200), ids)
+    wrong = random.sample(ids, random.randrange(1, (len(ids) + 1) // 2))
+    for member in wrong:
+        forge(cluster, member, random.randrange(1, len(cluster.hosts[member].records) + 1), f"forged by {member}")
+    expected = cluster.hosts[next(member for member in ids if member not in wrong)].raws
+    for member in random.sample(ids, len(ids)):
+        cluster.start(member)
+        cluster.run(random.choice([0, 20, 700]))
+    for _ in range(random.randrange(12)):
+        cluster.run(random.randrange(400))
+        member = random.choice(ids)
+        if random.random() < 0.5:
+            cluster.hosts[member].disk_is_stopped = not cluster.hosts[member].disk_is_stopped
+        elif cluster.hosts[member].node:
+            cluster.crash(member)
+        else:
+            cluster.start(member)
+    for member, host in cluster.hosts.items():
+        host.disk_is_stopped = False
+        if not host.node:
+            cluster.start(member)
+    cluster.run(20_000)
+    assert agree(cluster, *ids), f"{cluster!r}"
+    assert cluster.hosts["A"].raws[: len(expected)] == expected
+    assert [was_set_aside(cluster, member) for member in ids] == [member in wrong for member in ids]
+
+
+@pytest.mark.parametrize(
+    ("end_seq", "is_same", "holders"),
+    [(20, True, ["A", "B"]), (19, True, []), (20, False, [])],
+    ids=["forgotten", "lacking", "another log"],
+)
+def test_who_has_forgotten_a_record_holds_it_and_who_lacks_it_does_not(
+    end_seq: int, is_same: bool, holders: list[str]
+) -> None:
+    cluster, comparing = asked_of_c()
+    difference = comparing._differences["C"]
+    difference.end_seq = end_seq
+    checksum = cluster["A"].raft.index.checksum_at(end_seq)
+    nothing: list[int | None] = [None] * len(difference.seqs)
+    answer = CompareAnswer(difference.nonce, [*nothing, checksum if is_same else checksum ^ 1], True)
+    difference.answers = {"B": answer}
+    difference.diverged_seq = difference.seqs[0]
+    assert difference.diverged_seq == 20
+    assert comparing._majority(difference)[1] == holders

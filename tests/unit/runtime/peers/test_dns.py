@@ -1,0 +1,224 @@
+"""Tests for slow DNS lookups, late failures and invalid hostnames, and for connecting to peers that have them."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+import uvloop
+
+from kvnode.config.config import Member
+from kvnode.runtime.peers import dialing as names_module
+from kvnode.runtime.peers.dialing import Name, keep_dialing, look_up
+from kvnode.runtime.tls.guard import TlsGuard
+from tests.support.fake_names import FakeNames, fake_names
+
+UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+
+@pytest.fixture
+def names() -> Iterator[FakeNames]:
+    with fake_names() as names:
+        yield names
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(names_module, "PATIENCE_S", 0.01)
+
+
+def run(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """On a node's event loop. What this has to handle itself, nobody having waited for it, ends a node."""
+    faults: list[dict[str, Any]] = []
+
+    async def watched() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: faults.append(context))
+        await main()
+        gc.collect()
+
+    uvloop.run(watched())
+    assert faults == []
+
+
+@pytest.mark.parametrize(
+    ("host", "address"), [("127.0.0.1", "127.0.0.1"), ("127.1", "127.0.0.1"), ("0:0::1", "::1"), ("fe80::1%lo",) * 2]
+)
+def test_a_numeric_host_is_known_at_once(names: FakeNames, host: str, address: str) -> None:
+    answer = look_up(host)
+    assert answer.done()
+    assert answer.result() == (address,)
+
+
+@pytest.mark.system
+def test_all_addresses_of_a_name_in_their_order(names: FakeNames) -> None:
+    names.tell("b.test", "::1", "127.0.0.2", "127.0.0.1", "127.0.0.2")
+    assert look_up("b.test").result(10) == ("::1", "127.0.0.2", "127.0.0.1")
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("host", ["node-b..internal", "x" * 64 + ".test"])
+def test_a_name_that_can_not_be_is_an_ordinary_failure(names: FakeNames, host: str) -> None:
+    with pytest.raises(socket.gaierror, match="invalid hostname"):
+        look_up(host).result(10)
+    assert names.asked == []
+
+
+def test_without_a_thread_to_be_had_a_look_up_fails(names: FakeNames, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(**_: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(names_module, "Thread", refuse)
+    with pytest.raises(OSError, match="can't start new thread"):
+        look_up("b.test").result(10)
+
+
+@pytest.mark.system
+def test_many_slow_names_do_not_hold_up_another(names: FakeNames) -> None:
+    names.tell("quick.test", "127.0.0.1")
+    for number in range(20):
+        look_up(f"slow{number}.test")
+    assert look_up("quick.test").result(10) == ("127.0.0.1",)
+
+
+@pytest.mark.system
+@pytest.mark.usefixtures("impatient")
+def test_what_fails_late_is_the_fault_of_nobody(names: FakeNames) -> None:
+    async def main() -> None:
+        name = Name("b.test")
+        assert await name.addresses() == ()
+        failing = name._answer
+        assert failing is not None
+        names.tell("b.test", error=UNKNOWN)
+        assert await asyncio.to_thread(failing.exception, 10)
+
+    run(main)
+
+
+@pytest.mark.system
+@pytest.mark.usefixtures("impatient")
+def test_a_late_answer_is_for_the_next_who_asks(names: FakeNames) -> None:
+    async def main() -> None:
+        name = Name("b.test")
+        assert [await name.addresses() for _ in range(3)] == [()] * 3
+        late = name._answer
+        assert late is not None
+        names.tell("b.test", "127.0.0.1")
+        await asyncio.to_thread(late.result, 10)
+        names.fall_silent("b.test")
+        assert await name.addresses() == ("127.0.0.1",)
+        assert names.asked == ["b.test"]
+
+    run(main)
+
+
+@pytest.mark.system
+@pytest.mark.usefixtures("impatient")
+def test_what_was_known_holds_while_the_name_server_does_not_answer(names: FakeNames) -> None:
+    async def main() -> None:
+        name = Name("b.test")
+        names.tell("b.test", "127.0.0.1")
+        while not await name.addresses():
+            pass
+        names.fall_silent("b.test")
+        assert await name.addresses() == ("127.0.0.1",)
+        names.tell("b.test", error=UNKNOWN)
+        assert await name.addresses() == ("127.0.0.1",)
+        names.tell("b.test", "127.0.0.2")
+        while await name.addresses() != ("127.0.0.2",):
+            pass
+
+    run(main)
+
+
+@pytest.mark.system
+def test_a_process_ends_without_its_look_ups() -> None:
+    program = """
+import socket, threading, uvloop
+from kvnode.runtime.peers import dialing
+
+def wait_long(*arguments, flags=0, **options):
+    if flags:
+        raise socket.gaierror(socket.EAI_NONAME, "not numeric")
+    threading.Event().wait(10)
+    print("looked up")
+
+socket.getaddrinfo = wait_long
+dialing.PATIENCE_S = 0.01
+uvloop.run(dialing.Name("b.test").addresses())
+print("stopped")
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=30, check=False)
+    assert (done.stdout, done.stderr, done.returncode) == ("stopped\n", "", 0)
+
+
+class FakeHub:
+    """What dialing sees of the hub. `dialed`: the addresses at which somebody took a connection."""
+
+    def __init__(self) -> None:
+        self.machine = SimpleNamespace(channels=("records",))
+        self.node = None
+        self.links: dict[int, Any] = {}
+        self.tls_guard = TlsGuard(asyncio.get_running_loop(), None)
+        self.pending_handshakes: dict[int, Any] = {}
+        self.dialed: asyncio.Queue[str] = asyncio.Queue()
+        self._ids = iter(range(1000))
+
+    def next_id(self) -> int:
+        return next(self._ids)
+
+    def post(self, handler: str, link_id: int, *arguments: Any) -> None:
+        if handler == "on_dialed":
+            self.dialed.put_nowait(arguments[2])
+
+
+@asynccontextmanager
+async def dialing(host: str, port: int) -> AsyncIterator[FakeHub]:
+    runtime = FakeHub()
+    member = Member("B", host, 1, host, port)
+    task = asyncio.create_task(keep_dialing(cast(Any, runtime), member, "records"))
+    try:
+        yield runtime
+        assert not task.done()
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+@pytest.mark.system
+def test_all_addresses_of_a_member_are_dialed(names: FakeNames) -> None:
+    """The first refuses, at the second somebody else hangs up."""
+    names.tell("b.test", "127.0.0.2", "127.0.0.3", "127.0.0.1")
+
+    async def main() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as member:
+            port = member.getsockname()[1]
+            stranger = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.3", port)
+            async with stranger, dialing("b.test", port) as runtime:
+                assert await runtime.dialed.get() == f"127.0.0.3:{port}"
+                assert await runtime.dialed.get() == f"127.0.0.1:{port}"
+
+    run(main)
+
+
+@pytest.mark.system
+@pytest.mark.usefixtures("impatient")
+def test_a_member_whose_name_can_not_be_found_is_dialed_again_and_again(names: FakeNames) -> None:
+    async def main() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as member:
+            port = member.getsockname()[1]
+            async with dialing("b.test", port) as runtime, dialing("node-b..internal", port):
+                await asyncio.to_thread(names.wait_until_asked, "b.test")
+                names.tell("b.test", error=UNKNOWN)
+                await asyncio.to_thread(names.wait_until_asked, "b.test", 3)
+                names.tell("b.test", "127.0.0.1")
+                assert await runtime.dialed.get() == f"127.0.0.1:{port}"
+
+    run(main)

@@ -1,0 +1,243 @@
+"""Tests that SCAN returns every key that exists throughout the scan, despite concurrent writes or a change of node."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from kvnode.store import scan_order
+from kvnode.store.commands.keys import scans
+from kvnode.store.keyspace import KeySpace
+from kvnode.store.limits import Limits
+from kvnode.store.scan_order import PLACES, UPDATE_SLICE, place_of
+from kvnode.store.table import SPREAD_MIN, free_some
+from kvnode.store.view import DETACHED, View
+from tests.support.forms import size
+from tests.support.leader import drain
+from tests.support.store.whole_reads import begin, refusal, run, view_of
+
+MANY = [b"%06d" % number for number in range(7_000)]  # several slices
+
+
+def scan_all(view: View, *options: bytes) -> list[bytes]:
+    found: list[bytes] = []
+    cursor = b"0"
+    while True:
+        cursor, part = run(view, b"SCAN", cursor, *options)
+        found += part
+        if cursor == b"0":
+            return found
+
+
+def test_places_stay() -> None:
+    """Cursors go from node to node, and outlive versions."""
+    assert [place_of(key) for key in (b"", b"a", b"key:1")] == [243927366461433, 73912390445837, 24948525117854]
+
+
+@given(st.sets(st.binary(max_size=2), max_size=30), st.integers(1, 12))
+def test_every_key_once_and_always_in_the_same_order(keys: set[bytes], count: int) -> None:
+    assert scan_all(view_of(*keys), b"COUNT", b"%d" % count) == sorted(keys, key=place_of)
+
+
+@pytest.mark.parametrize("count", [1, 10, 999])
+def test_count_is_kept(count: int) -> None:
+    view = view_of(*MANY)
+    cursor = b"0"
+    for _ in range(5):
+        cursor, part = run(view, b"SCAN", cursor, b"COUNT", b"%d" % count)
+        assert len(part) == count
+        assert 2**51 <= int(cursor) < 2**52, "some clients read it as a floating point number"
+
+
+def test_count_may_be_larger_than_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scans, "SCAN_SLICE", 2_000)
+    cursor, keys = run(view_of(*MANY), b"SCAN", b"0", b"COUNT", b"1000000")
+    assert cursor == b"0"
+    assert sorted(keys) == MANY
+    assert len(run(view_of(*MANY), b"SCAN", b"0", b"COUNT", b"5000")[1]) == 5_000
+
+
+def test_filters() -> None:
+    view = view_of(b"a1", b"a2", b"b1")
+    assert sorted(scan_all(view, b"MATCH", b"a*", b"COUNT", b"1")) == [b"a1", b"a2"]
+    assert sorted(scan_all(view, b"TYPE", b"String", b"match", b"*1")) == [b"a1", b"b1"]
+    assert scan_all(view, b"MATCH", b"*1", b"TYPE", b"hash") == []
+
+
+@pytest.mark.parametrize(
+    ("args", "text"),
+    [
+        ((b"x",), "ERR invalid cursor"),
+        ((b"-1",), "ERR invalid cursor"),
+        ((b"",), "ERR invalid cursor"),
+        ((b"18446744073709551616",), "ERR invalid cursor"),
+        ((b"9" * 5_000,), "ERR invalid cursor"),
+        ((b"7",), "ERR unknown cursor 7; restart the scan with cursor 0"),
+        ((b"%d" % (2**51 - 1),), "ERR unknown cursor 2251799813685247; restart the scan with cursor 0"),
+        ((b"%d" % (2**51 + 2**48),), "ERR unknown cursor 2533274790395904; restart the scan with cursor 0"),
+        ((b"0", b"COUNT"), "ERR syntax error"),
+        ((b"0", *[b"COUNT", b"1"] * 10_000), "ERR syntax error"),
+        ((b"0", b"COUNT", b"0"), "ERR syntax error"),
+        ((b"0", b"COUNT", b"x"), "ERR value is not an integer or out of range"),
+        ((b"0", b"WHAT", b"x"), "ERR syntax error"),
+        ((b"0", b"MATCH", b"x" * 2_000), "ERR pattern is too long (2000 bytes, the limit is 1024: pattern_bytes_max)"),
+    ],
+)
+def test_startup_errors(args: tuple[bytes, ...], text: str) -> None:
+    assert refusal(View(KeySpace()), b"SCAN", *args) == text
+
+
+class Scan:
+    """One client's, page by page, at any node."""
+
+    def __init__(self, there: set[bytes], count: int) -> None:
+        self.count = count
+        self.cursor = b"0"
+        self.found: list[bytes] = []
+        self.throughout = set(there)
+        self.ever = set(there)
+        self.is_over = False
+
+    def go_on(self, node: View) -> None:
+        self.cursor, part = run(node, b"SCAN", self.cursor, b"COUNT", b"%d" % self.count)
+        self.found += part
+        self.is_over = self.cursor == b"0"
+
+
+KINDS = ["SET", "SET", "SET", "DEL", "DEL", "FLUSHALL", "merge", "merge", "free", "look", "scan", "go on"]
+NUMBERS = st.integers(0, 40)
+STEPS = st.lists(
+    st.tuples(st.sampled_from(KINDS), NUMBERS),
+    min_size=20,
+    max_size=60,
+)
+
+
+@pytest.mark.parametrize("place", [place_of, lambda key: zlib.crc32(key) % 4, lambda key: PLACES - 1])
+@settings(max_examples=size(10, 100))
+@given(steps=STEPS)
+@example(steps=[("SET", 0), ("look", 40), ("merge", 40), ("SET", 1), ("SET", 3), ("scan", 1)])
+@example(steps=[*(("SET", number) for number in range(40)), ("scan", 3), *(("DEL", number) for number in range(20))])
+def test_what_is_there_throughout_is_returned(place: Callable[[bytes], int], steps: list[tuple[str, int]]) -> None:
+    """While keys come and go, and each page is asked for at another node. Also where many keys have the same place."""
+    nodes = [View(KeySpace()), View(KeySpace())]
+    there: set[bytes] = set()
+    scans_: list[Scan] = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(scan_order, "LEAF_NAMES_MAX", 4)
+        patch.setattr(scan_order, "place_of", place)
+        for step, number in steps:
+            key = b"%d" % number
+            keyspace = nodes[number % 2].keyspace  # the other one lags behind
+            entry = None
+            if step == "merge":
+                keyspace.db.merge_some(number + 1)
+            elif step == "free":
+                free_some(keyspace.garbage, number + 1)
+            elif step == "look":
+                with patch.context() as briefly:
+                    briefly.setattr(scan_order, "UPDATE_SLICE", number + 1)
+                    keyspace.db.page(0, 1, 1)
+            elif step == "scan":
+                scans_.append(Scan(there, number // 4 + 1))
+            elif step == "go on":
+                for scan in scans_:
+                    if not scan.is_over:
+                        scan.go_on(nodes[number % 2])
+            elif step == "SET":
+                entry = ("SET", key, b"")
+                there.add(key)
+            elif step == "FLUSHALL":
+                entry = ("FLUSHALL",)
+                there.clear()
+            elif key in there:
+                entry = ("DEL", key)
+                there.remove(key)
+            if entry:
+                for node in nodes:
+                    node.keyspace.apply([entry])
+                for scan in scans_:
+                    if not scan.is_over:
+                        scan.throughout &= there
+                        scan.ever |= there
+        for scan in scans_:
+            while not scan.is_over:
+                scan.go_on(nodes[len(scan.found) % 2])
+            assert scan.throughout <= set(scan.found) <= scan.ever
+            if scan.throughout == scan.ever:
+                assert len(scan.found) == len(set(scan.found))
+
+
+def test_a_scan_does_not_wait_for_other_long_reads() -> None:
+    view = view_of(*MANY)
+    keys = begin(view, b"KEYS", b"*")
+    while next(keys) != DETACHED:
+        pass  # The index is being updated.
+    view.keyspace.apply([("SET", b"new", b""), ("DEL", MANY[0])])
+    assert sorted(scan_all(view, b"COUNT", b"1000")) == [*MANY[1:], b"new"]
+    assert drain(keys) == MANY
+
+
+def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None:
+    view = view_of(*MANY)
+    scanning = begin(view, b"SCAN", b"0", b"COUNT", b"7000")
+    for _ in range(len(MANY) // UPDATE_SLICE - 1):
+        assert next(scanning) != DETACHED, "the scan still reads the live keys"
+    view.keyspace.apply([("SET", b"new", b"")])
+    assert b"new" in drain(scanning)[1]
+
+
+def test_before_its_time_is_up_a_scan_answers_with_nothing_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With many keys the first one of a node has more to do than a request may take."""
+    monkeypatch.setattr(scans, "SCAN_SLICES_MAX", 3)
+    view = view_of(*MANY)
+    cursor, keys = run(view, b"SCAN", b"0")
+    assert (cursor, keys) == (b"%d" % 2**51, [])
+    assert sorted(scan_all(view, b"COUNT", b"1000000")) == MANY
+
+
+def test_a_page_is_no_longer_than_a_reply_may_be() -> None:
+    names = [b"%0100d" % number for number in range(50)]
+    view = view_of(*names, b"x" * 2_000, limits=Limits(reply_bytes_max=1_000))
+    cursor, page_bytes, found = b"0", [], []
+    while True:
+        cursor, keys = run(view, b"SCAN", cursor, b"COUNT", b"1000")
+        page_bytes.append(sum(map(len, keys)))
+        found += keys
+        if cursor == b"0":
+            break
+    assert sorted(found) == [*names, b"x" * 2_000]
+    assert sorted(page_bytes)[-2] <= 1_000, "one key is returned however long it is"
+
+
+def test_who_never_scans_pays_nothing() -> None:
+    view = view_of(*MANY)
+    run(view, b"KEYS", b"*")
+    view.keyspace.apply([("DEL", MANY[0])])
+    run(view, b"RANGE", b"-", b"+", b"LIMIT", b"1")
+    assert view.keyspace.db._order is None
+
+
+def test_when_nobody_scans_any_more_the_order_is_given_up() -> None:
+    view = view_of(*MANY)
+    scan_all(view, b"COUNT", b"1000")
+    assert view.keyspace.db._order is not None
+    for number in range(SPREAD_MIN + len(MANY)):
+        view.keyspace.apply([("SET", b"other", b""), ("DEL", b"other")])
+        if number % 1000 == 0:
+            drain(begin(view, b"RANGE", b"-", b"+", b"LIMIT", b"0"))
+    assert view.keyspace.db._order is None
+    assert sorted(scan_all(view, b"COUNT", b"1000")) == MANY
+
+
+def test_looking_at_long_keys_takes_more_slices() -> None:
+    keyspace = KeySpace()
+    keyspace.apply([("SET", b"%0100000d" % number, b"") for number in range(100)])
+    slices = 1
+    while keyspace.db.page(0, 1, 1) is None:
+        slices += 1
+    assert slices >= 100 * 100_000 // scan_order.UPDATE_SLICE_BYTES
