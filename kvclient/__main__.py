@@ -1,3 +1,3 @@
-from kvclient.cli import main
+from kvclient.cli.commands import main
 
 main()

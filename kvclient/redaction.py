@@ -10,7 +10,7 @@ import unicodedata
 from collections.abc import Sequence
 from difflib import SequenceMatcher
 
-from kvclient import words
+from kvclient.cli import words
 
 HIDDEN = "(not shown, because it may contain a password)"
 

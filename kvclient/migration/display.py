@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, TextIO
 
+from kvclient.cli.render import printable, quoted
 from kvclient.migration.pieces import HASH, STREAM, ZSET, Batch, Entries, Large, Outcome, Problem, Report
-from kvclient.render import printable, quoted
 
 KEY_BYTES_SHOWN = 200
 REMEMBERED_MAX = 10_000

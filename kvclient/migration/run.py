@@ -13,6 +13,9 @@ from typing import Any
 import click
 
 from kvclient.calls import access_of
+from kvclient.cli.options import Options
+from kvclient.cli.output import DONE, FAILED, Form
+from kvclient.cli.terminal import echo
 from kvclient.migration import rdb
 from kvclient.migration.changes import was_written
 from kvclient.migration.checks import check_pair
@@ -28,9 +31,6 @@ from kvclient.migration.server_source import ServerSource
 from kvclient.migration.server_target import ServerTarget
 from kvclient.migration.verifying import Verification
 from kvclient.nodes import DB_VARIABLE, Node
-from kvclient.options import Options
-from kvclient.output import DONE, FAILED, Form
-from kvclient.terminal import echo
 from kvclient.wire import Timeouts
 
 SWITCH_INTERVAL_S = 0.0005

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from kvclient.streams import standard_streams
+from kvclient.cli.streams import standard_streams
 from kvnode import __version__
 from kvnode.cli.cluster.checkpoint import checkpoint
 from kvnode.cli.cluster.cluster import cluster as cluster_command

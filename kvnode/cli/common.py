@@ -16,7 +16,7 @@ from typing import NoReturn
 import click
 from click.decorators import FC
 
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.config.config import DEFAULT_CLUSTER, MIB, SETTINGS, WITHOUT_EFFECT
 
 INTERRUPTED = 130

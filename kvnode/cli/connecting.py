@@ -20,10 +20,10 @@ from typing import Any, Protocol, TypeVar
 import click
 
 from kvclient import TLS, AuthenticationError, KVClient, KVError, PermissionDenied, Timeouts, TLSError, requests
+from kvclient.cli.security_options import SecurityOptions, security_options
 from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, read_password_file
 from kvclient.nodes import DEFAULT_NODES, Node, clean, parse_nodes
 from kvclient.request_base import Request
-from kvclient.security_options import SecurityOptions, security_options
 from kvclient.tls import OMIT_TLS, TLS_VARIABLE, choose_tls
 from kvnode.cli.common import Refusal, warn
 from kvnode.config.config import ConfigError, load_access_files, load_members

@@ -15,7 +15,7 @@ from typing import Self
 
 import click
 
-from kvclient.terminal import Escaped, echo
+from kvclient.cli.terminal import Escaped, echo
 
 PATIENCE_SECONDS = 1.0
 ERASE = "\r\033[K\033[?25h"

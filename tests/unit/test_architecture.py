@@ -17,7 +17,7 @@ import click
 import pytest
 
 import kvnode
-from kvclient.cli import main as kvclient_main
+from kvclient.cli.commands import main as kvclient_main
 from kvclient.requests import READS
 from kvnode.cli import main as kvnode_main
 from kvnode.node.commands.table import COMMANDS

@@ -9,9 +9,9 @@ from pathlib import Path
 import click
 
 from kvclient import KVError
+from kvclient.cli.status import size
+from kvclient.cli.terminal import echo
 from kvclient.requests import command
-from kvclient.status import size
-from kvclient.terminal import echo
 from kvnode.cli.cluster.status import ask_members, members_option, refuse_if_denied
 from kvnode.cli.common import INTERRUPTED, Failure, cluster_option, config_option
 from kvnode.cli.connecting import Connect, Connector, NoAnswer, connection_options

@@ -27,10 +27,10 @@ from typing import TextIO
 import click
 
 from kvclient import KVError
+from kvclient.cli.security_options import SecurityOptions
+from kvclient.cli.streams import exit_if_output_closed
+from kvclient.cli.terminal import Escaped, echo, styled
 from kvclient.requests import command
-from kvclient.security_options import SecurityOptions
-from kvclient.streams import exit_if_output_closed
-from kvclient.terminal import Escaped, echo, styled
 from kvnode.cli.cluster.cluster_access import ClusterAccess, access_options, choose_access
 from kvnode.cli.cluster.cluster_http import choose_addresses, describe_pages
 from kvnode.cli.common import (

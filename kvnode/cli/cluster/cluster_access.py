@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from kvclient import credentials
-from kvclient.security_options import SecurityOptions, security_options
+from kvclient.cli.security_options import SecurityOptions, security_options
 from kvclient.tls import TLS_VARIABLE
 from kvnode.cli.common import Refusal
 from kvnode.cli.connecting import Connector, asks_for_tls, given_credentials, is_stream, or_node_password

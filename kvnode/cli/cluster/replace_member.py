@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 
 from kvclient import KVError
+from kvclient.cli.terminal import echo
 from kvclient.requests import command
-from kvclient.terminal import echo
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.node_addresses import node_option, parse_addresses, refuse_node_and_cluster

@@ -12,7 +12,7 @@ from typing import NoReturn
 
 import click
 
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.cli.common import cluster_option, config_option, setting_options, warn
 from kvnode.config.config import Config, config_file, load
 

@@ -17,9 +17,9 @@ from typing import Any
 
 import click
 
+from kvclient.cli.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
+from kvclient.cli.terminal import echo, joined, styled
 from kvclient.nodes import NODES_VARIABLE
-from kvclient.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
-from kvclient.terminal import echo, joined, styled
 from kvnode.cli.cluster.security_status import compare_users, security_warnings, without_own_connection
 from kvnode.cli.common import Refusal, cluster_option, config_option, warn
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options

@@ -9,9 +9,9 @@ from pathlib import Path
 import click
 
 from kvclient import KVError
+from kvclient.cli.status import why_no_leader
+from kvclient.cli.terminal import echo
 from kvclient.requests import command
-from kvclient.status import why_no_leader
-from kvclient.terminal import echo
 from kvnode.cli.cluster.status import Status, ask_members, find_leader, members_option, refuse_if_denied
 from kvnode.cli.common import Failure, Refusal, cluster_option, config_option, interruptible
 from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options

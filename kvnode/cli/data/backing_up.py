@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvclient import KVError
+from kvclient.cli.terminal import echo
 from kvclient.requests import command, dbsize
-from kvclient.terminal import echo
 from kvnode.admin.backup.build import summarize, write_backup
 from kvnode.admin.backup.data_dir import read_copy
 from kvnode.admin.backup.download import Members, fetch_backup

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from kvclient.terminal import echo, joined, styled
+from kvclient.cli.terminal import echo, joined, styled
 from kvnode.admin.backup.build import Summary, summarize
 from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.inspect_log.entries import time_text

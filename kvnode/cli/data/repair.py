@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.admin.directory_info import find_holder, require_data_directory
 from kvnode.admin.offline_repair import RecordsUnavailableError, Repair, Source
 from kvnode.admin.records_client import ClientPort, RecordsError

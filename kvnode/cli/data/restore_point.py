@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.admin.backup.data_dir import NoStateError
 from kvnode.admin.backup.source import Source
 from kvnode.cli.common import Refusal

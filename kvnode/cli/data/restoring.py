@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.admin.backup.bootstrap import create_member, require_empty_directory
 from kvnode.admin.backup.build import Summary, write_initial_checkpoint
 from kvnode.admin.backup.data_dir import Copy, NoStateError, read_copy

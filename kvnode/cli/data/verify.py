@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 
 import click
 
-from kvclient.terminal import echo, joined
+from kvclient.cli.terminal import echo, joined
 from kvnode.cli.common import INTERRUPTED, Refusal, config_option
 from kvnode.cli.connecting import Connect, connection_options
 from kvnode.cli.node_addresses import node_option, parse_addresses

@@ -14,7 +14,7 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Any
 
-from kvclient.terminal import styled
+from kvclient.cli.terminal import styled
 from kvnode.admin.directory_info import DirectoryInfo, inspect_directory, named
 from kvnode.cli.inspect_log.views import count
 from kvnode.log.checkpoint import blocks, checkpoint_path, checkpoint_seqs, key_entries, place_of

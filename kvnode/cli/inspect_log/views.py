@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Any
 
-from kvclient.streams import exit_if_output_closed
-from kvclient.terminal import echo, escaped
+from kvclient.cli.streams import exit_if_output_closed
+from kvclient.cli.terminal import echo, escaped
 from kvnode.cli.inspect_log import entries
 from kvnode.cli.inspect_log.filters import Choice
 from kvnode.cli.inspect_log.key_view import key_line, key_object

@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.access import certificates
 from kvnode.access.certificates import CertificateError, Credential, Summary, summarize
 from kvnode.cli.common import Refusal, warn

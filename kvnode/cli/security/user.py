@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import click
 from click.decorators import FC
 
-from kvclient.terminal import echo, escaped
+from kvclient.cli.terminal import echo, escaped
 from kvnode.cli.common import Failure, Refusal, config_option, warn
 from kvnode.config.config import PASSWORD_VARIABLE, load_access_files
 from kvnode.config.parsing import PASSWORD_BYTES_MAX, decode_file, parse_password

@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import kvnode.node.commands.table  # noqa: F401 - Rules may name the session commands, which this registers.
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, as_utf8, parse_users, words_of
 from kvnode.cli.common import Failure, Refusal, warn_if_not_owner
 

@@ -8,7 +8,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from kvclient.terminal import echo
+from kvclient.cli.terminal import echo
 from kvnode.access.users import DEFAULT, OPEN, User, hash_password
 from kvnode.cli.common import Failure, Refusal
 from kvnode.cli.security.cert_files import write_files

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kvclient.cli import main as kvclient_main
+from kvclient.cli.commands import main as kvclient_main
 from kvnode.cli import main
 from kvnode.cli.data import backing_up
 from tests.support.cluster.fixtures import started

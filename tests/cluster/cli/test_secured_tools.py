@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kvclient.cli import main as kvclient_main
-from kvclient.security_options import SecurityOptions
+from kvclient.cli.commands import main as kvclient_main
+from kvclient.cli.security_options import SecurityOptions
 from kvnode.cli import main
 from kvnode.cli.cluster.cluster_access import choose_access
 from kvnode.cli.common import warn

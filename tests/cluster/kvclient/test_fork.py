@@ -10,7 +10,7 @@ import pytest
 
 from kvclient import AsyncKVClient, KVClient, NotApplied
 from kvclient.calls import LINKS_MAX
-from kvclient.conversation import Conversation
+from kvclient.cli.conversation import Conversation
 from tests.support.cluster.forking import child_running, run_in_child
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")

@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from kvclient import AsyncKVClient, KVClient, NoSuchKey, NotApplied, Unknown
-from kvclient.cli import main
-from kvclient.command_table import hint, parse
+from kvclient.cli.command_table import hint, parse
+from kvclient.cli.commands import main
 from tests.support.cluster.harness import HANG_S, program
 
 IDS = ("A", "B", "C")

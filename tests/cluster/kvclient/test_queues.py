@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from kvclient import AsyncKVClient, KVClient, Message, SubscriptionLost, Unknown
-from kvclient.cli import main
+from kvclient.cli.commands import main
 from tests.support.cluster.harness import HANG_S, eventually, node_environment, program
 
 FIRST, SECOND = (b"1-1", {b"f": b"1"}), (b"2-1", {b"f": b"2", b"g": b"3"})

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from kvclient import AsyncKVClient, CommandError, KVClient, NotApplied, Unknown
-from kvclient.conversation import Conversation
+from kvclient.cli.conversation import Conversation
 from kvnode.node.sessions.sessions import NO_LEADER, UNKNOWN
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import Cluster, eventually, node_environment, program

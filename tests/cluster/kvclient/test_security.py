@@ -28,10 +28,10 @@ from kvclient import (
     TLSError,
     Unknown,
 )
-from kvclient.cli import main
-from kvclient.conversation import Conversation
-from kvclient.output import Form, Output
-from kvclient.shell import Shell
+from kvclient.cli.commands import main
+from kvclient.cli.conversation import Conversation
+from kvclient.cli.output import Form, Output
+from kvclient.cli.shell import Shell
 from kvclient.wire import in_background
 from tests.support.certificates import Authority
 from tests.support.cluster.forking import run_in_child

@@ -5,7 +5,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from kvclient.cli import main as kvclient
+from kvclient.cli.commands import main as kvclient
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import eventually
 from tests.support.cluster.restoring import NAME, done, kvnode, restore

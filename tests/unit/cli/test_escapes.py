@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kvclient.cli import main as kvclient
-from kvclient.terminal import escaped, joined, styled
+from kvclient.cli.commands import main as kvclient
+from kvclient.cli.terminal import escaped, joined, styled
 from kvnode.cli import main as kvnode
 from tests.support.cli.small_logs import append, open_or_make
 from tests.support.kvclient.fake_node import bulk, fake_node
@@ -80,4 +80,4 @@ def test_no_command_prints_without_escaping():
     sources = [*root.glob("kvnode/cli/*.py"), *root.glob("kvclient/**/*.py")]
     printing = [path.name for path in sources if re.search(r"click\.s?echo\(|\bprint\(", path.read_text())]
     # `init` prints shell commands with the exact bytes of its own arguments.
-    assert printing == ["init.py", "terminal.py"], "use kvclient.terminal.echo"
+    assert printing == ["init.py", "terminal.py"], "use kvclient.cli.terminal.echo"

@@ -8,10 +8,10 @@ from click.testing import CliRunner
 
 from kvclient import TLS, AuthenticationError, KVClient, KVError, NotApplied, PermissionDenied, requests
 from kvclient.attempts import REFUSED_WAIT_S, Attempts
-from kvclient.cli import main
+from kvclient.cli.commands import main
+from kvclient.cli.options import Options
 from kvclient.credentials import Credentials, choose_credentials, parse_password, read_password_file
 from kvclient.nodes import Node, parse_node, parse_nodes
-from kvclient.options import Options
 from kvclient.tls import choose_tls
 from kvnode.config import parsing
 from tests.support.certificates import Authority

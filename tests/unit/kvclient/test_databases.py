@@ -8,10 +8,10 @@ import pytest
 from click.testing import CliRunner
 
 from kvclient import AsyncKVClient, CommandError, KVClient
-from kvclient.cli import main
-from kvclient.output import Form, Output
-from kvclient.shell import Shell
-from kvclient.words import split
+from kvclient.cli.commands import main
+from kvclient.cli.output import Form, Output
+from kvclient.cli.shell import Shell
+from kvclient.cli.words import split
 from tests.support.kvclient.fake_node import fake_node, unused_address
 
 pytestmark = pytest.mark.system

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvclient import CommandError, KVClient, NotApplied, Timeouts, Unknown
-from kvclient.conversation import Conversation
+from kvclient.cli.conversation import Conversation
 from tests.support.kvclient.fake_node import fake_node
 
 pytestmark = pytest.mark.system

@@ -23,10 +23,10 @@ from kvclient import (
     Unknown,
     requests,
 )
-from kvclient.cli import main
-from kvclient.conversation import Conversation
-from kvclient.output import Form, Output
-from kvclient.shell import Shell
+from kvclient.cli.commands import main
+from kvclient.cli.conversation import Conversation
+from kvclient.cli.output import Form, Output
+from kvclient.cli.shell import Shell
 from tests.support.kvclient.fake_node import bulk, fake_node, unused_address
 
 pytestmark = pytest.mark.system

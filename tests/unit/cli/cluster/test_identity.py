@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from kvclient.status import checked_state, strangers, why_no_leader
+from kvclient.cli.status import checked_state, strangers, why_no_leader
 from kvnode.cli import main
 from kvnode.config.config import ConfigError, load
 from kvnode.log.errors import ForeignLogError

@@ -12,7 +12,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from kvclient.cli import main
+from kvclient.cli.commands import main
 from tests.support.kvclient.fake_node import FakeNode, bulk, fake_node, unused_address
 
 pytestmark = pytest.mark.system

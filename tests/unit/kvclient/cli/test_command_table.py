@@ -6,8 +6,8 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
-from kvclient.command_table import OWN_COMMANDS, Command, choices, describe, hint, overview, parse
-from kvclient.prompt import CommandCompleter, hint_after
+from kvclient.cli.command_table import OWN_COMMANDS, Command, choices, describe, hint, overview, parse
+from kvclient.cli.prompt import CommandCompleter, hint_after
 
 
 def argument(name: bytes, kind: bytes = b"string", **more: object) -> dict[bytes, object]:

@@ -3,8 +3,8 @@
 import pytest
 from click.testing import CliRunner
 
-from kvclient.cli import main
-from kvclient.prompt import BestEffortHistory
+from kvclient.cli.commands import main
+from kvclient.cli.prompt import BestEffortHistory
 from kvclient.redaction import is_secret
 from tests.support.kvclient.fake_node import fake_node
 from tests.unit.kvclient.cli.test_shell import CTRL_D, ENTER, answer, type_into

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvclient.output import DONE, FAILED, NOTHING, status_of
+from kvclient.cli.output import DONE, FAILED, NOTHING, status_of
 from kvclient.replies import ErrorReply
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvclient.render import as_json, pretty, printable, raw
+from kvclient.cli.render import as_json, pretty, printable, raw
 from kvclient.replies import ErrorReply, Status, Verbatim
 
 REPLIES: list[tuple[Any, str, bytes, str]] = [

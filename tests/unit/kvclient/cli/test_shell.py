@@ -14,10 +14,10 @@ from prompt_toolkit.application import create_app_session
 from prompt_toolkit.input import create_pipe_input
 from prompt_toolkit.output import DummyOutput
 
+from kvclient.cli.output import Form, Output
+from kvclient.cli.prompt import BestEffortHistory
+from kvclient.cli.shell import Shell
 from kvclient.client import KVClient
-from kvclient.output import Form, Output
-from kvclient.prompt import BestEffortHistory
-from kvclient.shell import Shell
 from tests.support.kvclient.fake_node import FakeNode, bulk, fake_node, unused_address
 
 pytestmark = pytest.mark.system

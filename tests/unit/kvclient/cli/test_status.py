@@ -1,6 +1,6 @@
 """Tests for the explanations that both status commands print."""
 
-from kvclient.status import why_no_leader
+from kvclient.cli.status import why_no_leader
 
 
 def test_a_leader_that_has_followers_but_does_not_answer_is_named():

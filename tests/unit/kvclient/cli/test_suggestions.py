@@ -7,12 +7,12 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner
 
-from kvclient.cli import main
+from kvclient.cli.command_table import Command
+from kvclient.cli.commands import main
+from kvclient.cli.output import Form, Output
+from kvclient.cli.shell import Shell
+from kvclient.cli.words import COMMANDS, did_you_mean
 from kvclient.client import KVClient
-from kvclient.command_table import Command
-from kvclient.output import Form, Output
-from kvclient.shell import Shell
-from kvclient.words import COMMANDS, did_you_mean
 from tests.differential.differences import redis_commands
 from tests.support.kvclient.fake_node import fake_node
 

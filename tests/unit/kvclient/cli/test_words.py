@@ -6,8 +6,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvclient.render import quoted
-from kvclient.words import COMMANDS, SplitError, command_start_lines, lines, look_alikes, split, typed
+from kvclient.cli.render import quoted
+from kvclient.cli.words import COMMANDS, SplitError, command_start_lines, lines, look_alikes, split, typed
 from kvnode.node.commands.table import COMMANDS as TABLE
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from kvclient.cli.status import details
 from kvclient.errors import NotApplied, from_reply
-from kvclient.status import details
 from kvnode.config.config import MIB, ConfigError, load
 from tests.support.small_cluster import led_by
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from kvclient.status import details
+from kvclient.cli.status import details
 from kvnode.log.space import UNLIMITED
 from kvnode.node.disk.disk_health import COPIES_SHARE
 from kvnode.node.service.receipts import HOLD_MS, SCAN_MS, WORKER_PATIENCE_MS

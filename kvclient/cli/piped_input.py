@@ -3,7 +3,7 @@
 UTF-8 and arbitrary bytes are read line by line. PowerShell and Windows editors write UTF-16 or UTF-32, sometimes
 appended to UTF-8 lines. From the first such line, the rest of the input is read to its end and decoded at once.
 
-Lines may end with LF, CR LF or CR. `kvclient.words` handles a lone CR, because it knows whether the CR is quoted.
+Lines may end with LF, CR LF or CR. `kvclient.cli.words` handles a lone CR, because it knows whether the CR is quoted.
 """
 
 from __future__ import annotations

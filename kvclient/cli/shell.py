@@ -15,20 +15,20 @@ from typing import Any
 
 import click
 
-from kvclient import command_table, words
+from kvclient.cli import command_table, words
+from kvclient.cli.conversation import Conversation
+from kvclient.cli.listening import listen
+from kvclient.cli.output import DONE, FAILED, Output, status_of
+from kvclient.cli.piped_input import read_lines
+from kvclient.cli.render import printable
+from kvclient.cli.streams import exit_if_output_closed
+from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
-from kvclient.conversation import Conversation
 from kvclient.credentials import credentials_in
 from kvclient.errors import AuthenticationError, KVError, PermissionDenied
-from kvclient.listening import listen
-from kvclient.output import DONE, FAILED, Output, status_of
 from kvclient.redaction import HIDDEN, is_secret
-from kvclient.render import printable
 from kvclient.replies import ErrorReply
 from kvclient.request_base import READS, STREAMS
-from kvclient.script import read_lines
-from kvclient.streams import exit_if_output_closed
-from kvclient.terminal import echo
 
 # Like redis-cli, the shell prints the elapsed time after a reply this slow, for example during a failover.
 SLOW_REPLY_S = 0.5
@@ -143,7 +143,7 @@ class Shell:
 
     def run(self) -> None:
         # Imported here so that one-shot commands and piped input start faster.
-        from kvclient.prompt import new_session
+        from kvclient.cli.prompt import new_session
 
         self._greet()
         session = new_session(self._table, self._prompt)

@@ -18,10 +18,10 @@ from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.layout.processors import AfterInput
 from prompt_toolkit.styles import Style
 
-from kvclient.command_table import Table, choices, hint
+from kvclient.cli.command_table import Table, choices, hint
+from kvclient.cli.terminal import echo
+from kvclient.cli.words import command_start_lines, typed
 from kvclient.redaction import has_unknown_command, is_secret
-from kvclient.terminal import echo
-from kvclient.words import command_start_lines, typed
 
 
 def new_session(table: Table, prompt: Callable[[], str]) -> PromptSession[str]:

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from kvclient import render
+from kvclient.cli import render
 from kvclient.replies import ErrorReply
 
 DONE, FAILED, NOTHING = 0, 1, 3

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any
 
-from kvclient.render import plain
+from kvclient.cli.render import plain
 
 
 @dataclass(frozen=True, slots=True)

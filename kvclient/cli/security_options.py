@@ -21,6 +21,7 @@ from typing import Any
 
 import click
 
+from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
 from kvclient.credentials import (
     NODE_PASSWORD_VARIABLE,
@@ -30,7 +31,6 @@ from kvclient.credentials import (
     parse_password,
     read_password_file,
 )
-from kvclient.terminal import echo
 from kvclient.tls import CA_VARIABLE, CERT_VARIABLE, KEY_VARIABLE, TLS, TLS_VARIABLE
 from kvclient.wire import Timeouts
 

@@ -16,11 +16,11 @@ from typing import Any
 import click
 
 from kvclient import collection_requests, requests
-from kvclient.listening import listen
-from kvclient.options import COMMON_OPTIONS, Group, Options, pass_options, word
-from kvclient.output import Form, status_of
+from kvclient.cli.listening import listen
+from kvclient.cli.options import COMMON_OPTIONS, Group, Options, pass_options, word
+from kvclient.cli.output import Form, status_of
+from kvclient.cli.streams import exit_if_output_closed
 from kvclient.request_base import STREAMS, Request
-from kvclient.streams import exit_if_output_closed
 
 
 def _version() -> str:
@@ -88,7 +88,7 @@ def shell(options: Options, ends_at_error: bool) -> None:
     Piped input has one command per line. The shell prints each reply and exits with the exit code of the last command.
     It stops after a SELECT that fails.
     """
-    from kvclient.shell import Shell, run_pipe
+    from kvclient.cli.shell import Shell, run_pipe
 
     output = options.output()
     with options.client() as client:
@@ -424,7 +424,7 @@ def status(options: Options, writes: bool) -> None:
     Given a single node, the command discovers the others from it. The exit code is 1 unless one of the given nodes is
     the leader.
     """
-    from kvclient.status import is_leader, others, show
+    from kvclient.cli.status import is_leader, others, show
 
     with options.client() as client:
         statuses = client.status()

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from math import inf
 from typing import Any, NoReturn
 
+from kvclient.cli.output import Output
+from kvclient.cli.streams import exit_if_output_closed
+from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
 from kvclient.errors import CommandError, SubscriptionLost
-from kvclient.output import Output
 from kvclient.replies import Status
-from kvclient.streams import exit_if_output_closed
 from kvclient.subscription import Message, Subscription
-from kvclient.terminal import echo
 from kvclient.wire import Link, finish
 
 _PARAMETERS = {b"SUBSCRIBE": "channels", b"PSUBSCRIBE": "patterns", b"SSUBSCRIBE": "shard_channels"}

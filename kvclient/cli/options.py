@@ -12,16 +12,16 @@ from typing import Any
 
 import click
 
+from kvclient.cli.output import Form, Output
+from kvclient.cli.security_options import OPTIONS, SecurityOptions
+from kvclient.cli.streams import standard_streams
+from kvclient.cli.terminal import echo, styled
+from kvclient.cli.words import did_you_mean
 from kvclient.client import KVClient
 from kvclient.errors import KVError
 from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, NODES_VARIABLE, clean
-from kvclient.output import Form, Output
 from kvclient.redaction import HIDDEN, is_secret, without_urls
-from kvclient.security_options import OPTIONS, SecurityOptions
-from kvclient.streams import standard_streams
-from kvclient.terminal import echo, styled
 from kvclient.wire import Timeouts
-from kvclient.words import did_you_mean
 
 _TIMES = Timeouts()
 TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.05, 86_400

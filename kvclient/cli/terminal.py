@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from kvclient.render import printable
+from kvclient.cli.render import printable
 
 _UNUSUAL = re.compile(r"[^\t\n -~]+")
 

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from kvclient.calls import NodeStatus
+from kvclient.cli.output import Form, Output
+from kvclient.cli.render import printable
 from kvclient.client import KVClient
 from kvclient.errors import KVError
-from kvclient.output import Form, Output
-from kvclient.render import printable
 from kvclient.requests import Fields
 
 _COLUMNS = ("node", "role", "leader", "term", "last_seq", "durable_seq", "commit_seq", "applied_seq", "state")
