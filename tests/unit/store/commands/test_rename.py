@@ -61,7 +61,7 @@ def test_rename_logs_a_copy_unless_the_value_is_large_and_all_members_support_it
     is_moved = name in LARGE and version >= versions.RENAME_EFFECT
     assert leader.commit() == [("RENAME", b"k", b"to") if is_moved else ("TX", copy)]
     assert leader.content() == {b"to": (before[b"k"][0], expires_ms)}
-    assert leader.keyspace.version == leader.follower.level == version
+    assert leader.keyspace.version == leader.follower.version == version
 
 
 @pytest.mark.parametrize("name", VALUES)
