@@ -77,7 +77,7 @@ def test_a_data_directory(command):
 
 def test_no_command_prints_without_escaping():
     root = Path(__file__).parents[3]
-    sources = [*root.glob("kvnode/cli/*.py"), *root.glob("kvclient/**/**/*.py")]
+    sources = [*root.glob("kvnode/cli/**/*.py"), *root.glob("kvclient/**/*.py")]
     printing = [path.name for path in sources if re.search(r"click\.s?echo\(|\bprint\(", path.read_text())]
     # `init` prints shell commands with the exact bytes of its own arguments.
     assert printing == ["init.py", "terminal.py"], "use kvclient.cli.terminal.echo"
