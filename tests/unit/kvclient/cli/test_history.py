@@ -7,7 +7,7 @@ from kvclient.cli.commands import main
 from kvclient.cli.prompt import BestEffortHistory
 from kvclient.redaction import is_secret
 from tests.support.kvclient.fake_node import fake_node
-from tests.unit.kvclient.cli.test_shell import CTRL_D, ENTER, answer, type_into
+from tests.support.kvclient.shell import CTRL_D, ENTER, answer, type_into
 
 SECRET_LINES = [
     *(f"{start} hunter2" for start in ("AUTH", " auth app", "\tAuTh", '"AUTH"', "# AUTH", "a:1> AUTH", "\ufeffAUTH")),
