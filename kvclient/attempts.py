@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from kvclient.advice import Problem
 from kvclient.errors import (
     FAILOVER_CODES,
     AuthenticationError,
@@ -55,7 +56,7 @@ class Attempts:
         self._is_read = is_read
         self._deadline = deadline
         self._next_at = 0.0
-        self._failures: list[tuple[Node, object]] = []
+        self._failures: list[tuple[Node, Problem]] = []
         self._started_at = 0.0
         self._is_admitted = False
         """Whether a node has admitted the client and failed for another reason, so that a retry may succeed."""
@@ -74,7 +75,7 @@ class Attempts:
             return self._left.pop()
         if connecting and not is_late and (self._left or now < self._connect_by()):
             return None
-        self._failures += [(node, "timed out") for node in connecting]
+        self._failures += [(node, Problem("timed out")) for node in connecting]
         raise self._error()
 
     def _connect_by(self) -> float:
@@ -83,17 +84,19 @@ class Attempts:
 
     def _error(self) -> NotApplied:
         """Return the error of a call that has failed at every node. Nodes with the same Refusal are listed together."""
-        refusals = [reason for _, reason in self._failures if isinstance(reason, Refusal)]
-        for refusal in refusals:
+        refusals = [(node, problem) for node, problem in self._failures if isinstance(problem, Refusal)]
+        for node, refusal in refusals:
             if refusal.error is PermissionDenied:
-                return PermissionDenied(str(refusal))
-        parts = [f"{node}: {reason}" for node, reason in self._failures if not isinstance(reason, Refusal)]
-        for refusal in dict.fromkeys(refusals):
-            parts.append(f"{', '.join(str(node) for node, reason in self._failures if reason == refusal)}: {refusal}")
-        kinds = {refusal.error for refusal in refusals if not self._is_admitted}
+                return PermissionDenied(str(refusal), address=str(node))
+        parts = [f"{node}: {problem}" for node, problem in self._failures if not isinstance(problem, Refusal)]
+        for refusal in dict.fromkeys(problem for _, problem in refusals):
+            parts.append(f"{', '.join(str(node) for node, problem in refusals if problem == refusal)}: {refusal}")
         # A node that checked the password has passed TLS, so its reason is the one that the other nodes share.
-        kind = AuthenticationError if AuthenticationError in kinds else next(iter(kinds), NotApplied)
-        return kind("no node accepted the command: " + "; ".join(parts))
+        refusals.sort(key=lambda each: each[1].error is not AuthenticationError)
+        node, cause = refusals[0] if refusals else self._failures[-1]
+        kind = cause.error if isinstance(cause, Refusal) and not self._is_admitted else NotApplied
+        text = "no node accepted the command: " + "; ".join(parts)
+        return kind(text, address=str(node), reason=cause.reason, advice=cause.advice)
 
     def wait_s(self, now: float) -> float:
         """Return how many seconds to wait for a connection before calling `next_node` again."""
@@ -109,13 +112,13 @@ class Attempts:
 
     def not_applied(self, node: Node, reason: object) -> None:
         """Record a failure that certainly had no effect, such as a failed connection or a rejected command."""
-        self._failures.append((node, reason))
+        self._failures.append((node, Problem.of(reason)))
         self._next_at = 0.0
 
     def lost(self, node: Node, reason: object) -> None:
         """Record that the command was at least partly sent but got no reply. Raises Unknown unless it is a read."""
         if not self._is_read:
-            raise Unknown(f"no reply from {node} ({reason}): the command may have been applied")
+            raise Unknown(f"no reply from {node} ({reason}): the command may have been applied", address=str(node))
         self._is_admitted = True
         self.not_applied(node, reason)
 
@@ -126,6 +129,7 @@ class Attempts:
             self.not_applied(node, Refusal(text, type(error)))
             return
         if error.code not in FAILOVER_CODES and not (self._is_read and isinstance(error, Unknown)):
+            error.address = str(node)
             raise error
         self._is_admitted = True
         self.not_applied(node, text)

@@ -11,7 +11,7 @@ import os
 import ssl
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from inspect import Parameter, signature
 from time import monotonic
 from typing import Any, TypeVar
@@ -45,12 +45,14 @@ class NodeStatus:
     """The status of one node, as returned by the clients' `status` method.
 
     `node` is its address. `fields` holds the fields of INFO raft. If the request failed, `fields` is None and `error`
-    gives the reason.
+    is the message. `reason` and `advice` are its parts, as in KVError.
     """
 
     node: str
     fields: Fields | None
     error: str | None
+    reason: str = field(default="", compare=False, repr=False)
+    advice: str = field(default="", compare=False, repr=False)
 
 
 class Calls:
@@ -332,7 +334,7 @@ class Calls:
             fields = await self._execute(requests.info("raft"), str(node))
             return NodeStatus(str(node), fields, None)
         except KVError as error:
-            return NodeStatus(str(node), None, error.text)
+            return NodeStatus(str(node), None, error.text, error.reason, error.advice)
 
 
 def _frame(request: Request[Any]) -> tuple[list[bytes], list[bytes]]:

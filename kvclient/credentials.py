@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kvclient.advice import SEND_PASSWORD
 from kvclient.errors import AuthenticationError, Refusal
 from kvclient.nodes import INVISIBLE, Node, clean
 
@@ -19,8 +20,6 @@ NODE_PASSWORD_VARIABLE = "KVNODE_PASSWORD"
 DEFAULT_USER = b"default"
 PASSWORD_BYTES_MAX = 4096
 FILE_BYTES_MAX = 1024 * 1024
-
-_HOW = f"pass --password-file or --ask-password (password= in Python), or set {PASSWORD_VARIABLE}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,17 +41,16 @@ class Credentials:
 
     def explain(self, reply: str) -> Refusal:
         """Return a node's NOAUTH or WRONGPASS reply together with what to do about it."""
+        reason, advice = reply, ""
         if reply.startswith("NOAUTH"):
-            text = f"NOAUTH the node requires a password; {_HOW}"
+            reason, advice = "NOAUTH the node requires a password", SEND_PASSWORD
         elif not self.password:
-            text = f"{reply} No password was given; {_HOW}"
-        elif not self.source:
-            text = reply
-        elif self.username == DEFAULT_USER:
-            text = f"{reply} Check {self.source}, or name a user with --user (username= in Python){self.hint}"
-        else:
-            text = f"{reply} Check the user's name and {self.source}"
-        return Refusal(text, AuthenticationError)
+            reason, advice = f"{reply} No password was given", SEND_PASSWORD
+        elif self.source and self.username == DEFAULT_USER:
+            advice = f"Check {self.source}, or name a user with --user (username= in Python){self.hint}"
+        elif self.source:
+            advice = f"Check the user's name and {self.source}"
+        return Refusal(reason, AuthenticationError, advice)
 
 
 ANONYMOUS = Credentials()

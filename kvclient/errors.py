@@ -15,19 +15,34 @@ from __future__ import annotations
 
 import re
 
+from kvclient.advice import Problem
+
+
+def code_of(reply: str) -> str:
+    """Return the code with which an error reply starts, such as LOADING, or "" if it has none."""
+    word = reply.partition(" ")[0]
+    return word if word.isupper() else ""
+
 
 class KVError(Exception):
-    """Base class of the client's errors. `text` is the full message, on one line."""
+    """Base class of the client's errors. `text` is the full message, on one line.
 
-    def __init__(self, text: str) -> None:
+    `address` is the node at which the call failed, or "" if it is not known. `reason` says what went wrong there, and
+    `advice` says what to do about it, or is "". If several nodes failed, `text` lists them all, and these three fields
+    describe one that refused the client, or else the last one.
+    """
+
+    def __init__(self, text: str, *, address: str = "", reason: str = "", advice: str = "") -> None:
         super().__init__(text)
         self.text = text
+        self.address = address
+        self.reason = reason or str(text)
+        self.advice = advice
 
     @property
     def code(self) -> str:
         """The error code, such as ERR, WRONGTYPE or CLUSTERDOWN, or "" if the message does not start with one."""
-        word = self.text.partition(" ")[0]
-        return word if word.isupper() else ""
+        return code_of(self.text)
 
 
 class CommandError(KVError):
@@ -51,7 +66,7 @@ class AuthenticationError(NotApplied):
 
     @property
     def code(self) -> str:
-        found = re.search(r"\b(?:NOAUTH|WRONGPASS)\b", self.text)
+        found = re.search(r"\b(?:NOAUTH|WRONGPASS)\b", self.reason)
         return found[0] if found else ""
 
 
@@ -74,13 +89,13 @@ class SubscriptionLost(KVError):
     """A subscription's connection ended. A new subscription does not receive the messages published in between."""
 
 
-class Refusal(str):
+class Refusal(Problem):
     """The reason why a node does not admit this client. `error` is the exception to raise if no other node does."""
 
     error: type[NotApplied]
 
-    def __new__(cls, text: str, error: type[NotApplied]) -> Refusal:
-        refusal = super().__new__(cls, text)
+    def __new__(cls, reason: str, error: type[NotApplied], advice: str = "") -> Refusal:
+        refusal = super().__new__(cls, reason, advice)
         refusal.error = error
         return refusal
 

@@ -15,6 +15,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from urllib.parse import unquote_to_bytes
 
+from kvclient.advice import USE_TLS_OPTIONS, Problem
+
 DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 3000
 NODES_VARIABLE = "KVCLIENT_NODES"
@@ -66,10 +68,10 @@ def clean(text: str) -> str:
     return text
 
 
-def parse_node(text: str) -> Node:
-    """Parse one address. Raises ValueError with a message for the user, which never quotes a URL."""
+def parse_node(text: str, url_name: str = _NOT_QUOTED) -> Node:
+    """Parse one address. Raises ValueError with a message for the user, which has `url_name` in place of a URL."""
     address, logins = _take_credentials(clean(text))
-    node = _parse_address(address, _NOT_QUOTED if logins or "://" in address else repr(text))
+    node = _parse_address(address, url_name if logins or "://" in address else repr(text))
     return replace(node, username=logins[0][0], password=logins[0][1]) if logins else node
 
 
@@ -77,7 +79,8 @@ def _parse_address(address: str, shown: str) -> Node:
     found = _ADDRESS.fullmatch(address)
     port = int(found["port"] or DEFAULT_PORT) if found else 0
     if not address or found is None or not 0 < port < 65536:
-        raise ValueError(f"{shown} is not a valid address: {_why_invalid(address)}")
+        why = Problem.of(_why_invalid(address))
+        raise ValueError(Problem(f"{shown} is not a valid address: {why.reason}", why.advice))
     host = found["ipv6"] or found["host"] or DEFAULT_HOST
     if host.isdigit():
         raise ValueError(f"{shown} is not a valid address: the port has no host; use host:port")
@@ -116,7 +119,7 @@ def _why_invalid(address: str) -> str:
         if database := _DATABASE.search(address):
             return f"put the database in the path, as in {scheme}://host:port/{database[1]}"
         if re.search(r"[?&]ssl_", address):
-            return "URL query parameters are not supported; use options such as --tls-ca-file (tls= in Python)"
+            return Problem("URL query parameters are not supported", USE_TLS_OPTIONS)
         if "?" in address:
             return "URL query parameters are not supported"
         return f"expected host:port or [::1]:port in {_URL_FORM}, with special characters percent-encoded"

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
+from kvclient.advice import OMIT_TLS, SEND_CERTIFICATE, TRUST_CA, TRY_CERTIFICATE, Problem
 from kvclient.errors import Refusal, TLSError
 from kvclient.nodes import Node, clean
 
@@ -20,9 +21,6 @@ CERT_VARIABLE = "KVCLIENT_TLS_CERT_FILE"
 KEY_VARIABLE = "KVCLIENT_TLS_KEY_FILE"
 SLICE_BYTES = 256 * 1024
 """A large command is encrypted in slices of this size, which bounds the extra memory."""
-USE_TLS = "pass --tls or --tls-ca-file (tls= in Python), or use a rediss:// URL"
-OMIT_TLS = f"if the node has no certificate, omit the TLS options, rediss:// and the {TLS_VARIABLE} variables"
-SEND_CERTIFICATE = "pass --tls-cert-file and --tls-key-file (cert_file= and key_file= of TLS in Python)"
 
 File = str | os.PathLike[str]
 _SWITCHES = {"": None, **dict.fromkeys(("1", "true", "yes", "on"), True)}
@@ -78,7 +76,7 @@ class TLS:
         if self.cert_file is not None:
             _load_certificate(context, self.cert_file, self.key_file)
         elif self.key_file is not None:
-            raise ValueError(f"a TLS key file was given without a certificate; {SEND_CERTIFICATE}")
+            raise ValueError(Problem("a TLS key file was given without a certificate", SEND_CERTIFICATE))
         return context
 
 
@@ -106,8 +104,8 @@ def _load_certificate(context: ssl.SSLContext, cert_file: File, key_file: File |
     except OSError as error:
         if getattr(error, "reason", "") in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
             raise ValueError(f"the TLS key in {key} does not belong to the certificate in {cert}") from None
-        hint = f"; {SEND_CERTIFICATE}" if key_file is None else ""
-        raise ValueError(f"expected a certificate in {cert} and a private key in {key}, in PEM format{hint}") from None
+        reason = f"expected a certificate in {cert} and a private key in {key}, in PEM format"
+        raise ValueError(Problem(reason, SEND_CERTIFICATE if key_file is None else "")) from None
 
 
 def choose_tls(
@@ -190,34 +188,37 @@ class Cipher:
         return b"".join(pieces)
 
 
-def explain(error: ssl.SSLError, host: str) -> Refusal:
-    """Say why a TLS connection could not be set up, and what to do about it."""
-    reason = getattr(error, "reason", None) or "unknown error"
-    words = reason.lower().replace("_", " ")
+def explain(error: ssl.SSLError, host: str, server: str = "the node") -> Refusal:
+    """Say why a TLS connection could not be set up, and what to do about it. `server` names the other side."""
+    code = getattr(error, "reason", None) or "unknown error"
+    words = code.lower().replace("_", " ")
     if isinstance(error, ssl.SSLCertVerificationError):
-        text = f"the node's certificate {_why_invalid(error, host)}"
-    elif reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"):
-        text = f"the node did not answer with TLS; {OMIT_TLS}"
-    elif reason.endswith("ALERT_CERTIFICATE_REQUIRED"):
-        text = f"the node requires a client certificate; {SEND_CERTIFICATE}"
-    elif reason.endswith("ALERT_CERTIFICATE_EXPIRED"):
-        text = "the client certificate has expired; renew it with `kvnode cert renew`"
-    elif "ALERT" in reason and reason.endswith(("CERTIFICATE", "CERTIFICATE_UNKNOWN", "UNKNOWN_CA", "DECRYPT_ERROR")):
-        text = f"the node rejected the client certificate ({words}); pass one that the cluster's CA has signed"
-    elif reason.endswith("ALERT_HANDSHAKE_FAILURE"):  # This is all that TLS 1.2 says about a missing certificate.
-        text = f"the node refused the TLS handshake; if it requires a client certificate, {SEND_CERTIFICATE}"
+        flaw, advice = _why_invalid(error, host)
+        reason = f"{server}'s certificate {flaw}"
+    elif code in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"):
+        reason, advice = f"{server} did not answer with TLS", OMIT_TLS
+    elif code.endswith("ALERT_CERTIFICATE_REQUIRED"):
+        reason, advice = f"{server} requires a client certificate", SEND_CERTIFICATE
+    elif code.endswith("ALERT_CERTIFICATE_EXPIRED"):
+        reason, advice = "the client certificate has expired", "renew it with `kvnode cert renew`"
+    elif "ALERT" in code and code.endswith(("CERTIFICATE", "CERTIFICATE_UNKNOWN", "UNKNOWN_CA", "DECRYPT_ERROR")):
+        reason = f"{server} rejected the client certificate ({words})"
+        advice = "pass one that the cluster's CA has signed"
+    elif code.endswith("ALERT_HANDSHAKE_FAILURE"):  # This is all that TLS 1.2 says about a missing certificate.
+        reason, advice = f"{server} refused the TLS handshake", TRY_CERTIFICATE
     else:
-        text = f"the TLS handshake failed ({words})"
-    return Refusal(text, TLSError)
+        reason, advice = f"the TLS handshake failed ({words})", ""
+    return Refusal(reason, TLSError, advice)
 
 
-def _why_invalid(error: ssl.SSLCertVerificationError, host: str) -> str:
+def _why_invalid(error: ssl.SSLCertVerificationError, host: str) -> tuple[str, str]:
+    """Return what is wrong with a certificate, and the advice."""
     if error.verify_code == _EXPIRED:
-        return "or its CA has expired; renew it, or correct this machine's clock"
+        return "or its CA has expired", "renew it, or correct this machine's clock"
     if error.verify_code == _NOT_YET_VALID:
-        return "is not valid yet; check this machine's clock"
+        return "is not valid yet", "check this machine's clock"
     if error.verify_code in _WRONG_HOST:
-        return f"is not valid for {host}; connect with a hostname or IP address that the certificate lists"
+        return f"is not valid for {host}", "connect with a hostname or IP address that the certificate lists"
     if error.verify_code in _UNTRUSTED:
-        return f"is not signed by a trusted CA; pass --tls-ca-file (ca_file= of TLS in Python), or set {CA_VARIABLE}"
-    return f"is invalid ({error.verify_message})"
+        return "is not signed by a trusted CA", TRUST_CA
+    return f"is invalid ({error.verify_message})", ""

@@ -23,12 +23,13 @@ from weakref import WeakSet
 import hiredis
 from hiredis import ProtocolError
 
+from kvclient.advice import OMIT_TLS, USE_TLS, WRONG_PORT_REPLIES, Problem
 from kvclient.credentials import ANONYMOUS, Credentials
 from kvclient.errors import AuthenticationError, Refusal, TLSError, from_reply
 from kvclient.nodes import Node
 from kvclient.redaction import without_echo
 from kvclient.replies import INCOMPLETE, ErrorReply, Reader
-from kvclient.tls import OMIT_TLS, USE_TLS, Cipher, explain
+from kvclient.tls import Cipher, explain
 
 T = TypeVar("T")
 
@@ -162,7 +163,7 @@ class Link:
     def open(self) -> Future[str]:
         """Start connecting in the background, or return the attempt that was already started.
 
-        The future's result is "" on success, or else the reason for the failure, which may be a Refusal.
+        The future's result is "" on success, or else the reason for the failure, which may be a Problem.
         """
         if self._opening is None:
             self._opening = in_background(self._open)
@@ -193,7 +194,7 @@ class Link:
         try:
             self._cipher.shake_hands(self._socket)
         except (TimeoutError, ConnectionError) as failure:  # This is no Refusal: the node may be busy or restarting.
-            return f"{reason_of(failure)} during the TLS handshake; {OMIT_TLS}"
+            return Problem(f"{reason_of(failure)} during the TLS handshake", OMIT_TLS)
         return ""
 
     def _greet(self) -> str:
@@ -207,8 +208,8 @@ class Link:
             return credentials.explain(greeting)
         reason = without_echo(greeting)  # Safety: a server without HELLO repeats the password.
         if self._tls is None and "TLS" in reason:
-            return Refusal(f"the node requires TLS; {USE_TLS}", TLSError)
-        return reason
+            return Refusal("the node requires TLS", TLSError, USE_TLS)
+        return WRONG_PORT_REPLIES.get(reason, reason)
 
     def is_open(self) -> bool:
         """Whether the connection is ready for a command.

@@ -74,6 +74,7 @@ def one_shot(name: str, request: Callable[..., Request[Any]], text: str, *parame
 KEY, VALUE = argument("key"), argument("value")
 KEYS = argument("keys", nargs=-1, required=True)
 FROM_INPUT = '\n\nIf VALUE is "-", the value is read from standard input.'
+FIRST_FROM_INPUT = '\n\nIf the first VALUE is "-", the value is read from standard input.'
 
 
 # --- the shell ---
@@ -215,7 +216,7 @@ def pop(name: str, text: str) -> None:
 
 
 for end, where in (("l", "head"), ("r", "tail")):
-    text = f"Add values at the {where} of a list; print its length." + FROM_INPUT.replace("If", "If the first")
+    text = f"Add values at the {where} of a list; print its length." + FIRST_FROM_INPUT
     one_shot(f"{end}push", partial(push_request, f"{end.upper()}PUSH"), text, KEY, VALUE, MORE)
     pop(f"{end}pop", f"Remove and print the element at the {where} of a list.")
 one_shot("llen", collection_requests.llen, "Print the length of a list.", KEY)

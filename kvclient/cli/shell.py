@@ -25,7 +25,7 @@ from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
 from kvclient.credentials import credentials_in
-from kvclient.errors import AuthenticationError, KVError, PermissionDenied
+from kvclient.errors import AuthenticationError, KVError, PermissionDenied, code_of
 from kvclient.redaction import HIDDEN, is_secret
 from kvclient.replies import ErrorReply
 from kvclient.request_base import READS, STREAMS
@@ -251,8 +251,11 @@ class Shell:
     def _send(self, command: list[bytes]) -> None:
         sys.stdout.flush()  # Show the output of earlier pasted lines, because this command may block.
         node, began = self._client.node, time.monotonic()
+        error = None
         try:
-            reply = execute(self._conversation, command)
+            reply = self._conversation.command(command)
+        except KVError as failure:
+            error, reply = failure, ErrorReply(failure.text)
         except KeyboardInterrupt:
             is_read = command[0].upper() in READS
             self._output.error("interrupted" if is_read else "interrupted: the command may have been applied")
@@ -270,13 +273,13 @@ class Shell:
         if self._client.node != node:
             kept = " except for the database" if self._client.db else ""
             self._output.note(f"switched to {self._client.node}; connection settings were reset{kept}")
-        error = reply if isinstance(reply, ErrorReply) else ""
-        refusal = AuthenticationError(error).code
-        if refusal == "NOAUTH":
+        code = code_of(error.reason) if error else ""
+        is_refused = code in ("NOAUTH", "WRONGPASS")
+        if code == "NOAUTH":
             self._output.note(HOW_TO_LOG_IN)
-        self._is_connected = not error or bool(refusal or KVError(error).code)
+        self._is_connected = not error or is_refused or bool(error.code)
         self._needs_table |= not error and credentials_in(command) is not None
-        if self._is_connected and self._needs_table and not refusal:
+        if self._is_connected and self._needs_table and not is_refused:
             self._load_table()
 
     def _help(self, topics: list[str]) -> None:

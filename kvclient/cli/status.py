@@ -6,11 +6,12 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from kvclient.advice import Problem
 from kvclient.calls import NodeStatus
 from kvclient.cli.output import Form, Output
 from kvclient.cli.render import printable
 from kvclient.client import KVClient
-from kvclient.errors import KVError
+from kvclient.errors import KVError, code_of
 from kvclient.requests import Fields
 
 _COLUMNS = ("node", "role", "leader", "term", "last_seq", "durable_seq", "commit_seq", "applied_seq", "state")
@@ -101,7 +102,7 @@ def others(client: KVClient, statuses: Sequence[NodeStatus]) -> str:
     if len(statuses) > 1:
         return ""
     fields = statuses[0].fields or {}
-    if "LOADING" in (statuses[0].error or ""):
+    if code_of(statuses[0].reason) == "LOADING":
         try:
             fields = client.info("persistence")  # This section is available while the node is loading.
         except KVError:
@@ -255,5 +256,5 @@ def show(statuses: Sequence[NodeStatus], output: Output) -> None:
 def _row(status: NodeStatus) -> list[str]:
     """Return a node's address and columns, or its address and the error if the query failed."""
     if status.fields is None:
-        return [status.node, (status.error or "").rpartition(f"{status.node}: ")[2]]
+        return [status.node, Problem(status.reason or status.error or "", status.advice)]
     return [status.node, *(str(status.fields.get(column, "-")) for column in _COLUMNS)]

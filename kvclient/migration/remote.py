@@ -10,6 +10,7 @@ import os
 import re
 from dataclasses import dataclass, replace
 
+from kvclient.advice import Problem
 from kvclient.credentials import (
     DEFAULT_USER,
     Credentials,
@@ -19,7 +20,7 @@ from kvclient.credentials import (
     url_hint,
 )
 from kvclient.migration.connection import Endpoint
-from kvclient.migration.server import REMOTE_PASSWORD_VARIABLE
+from kvclient.migration.server import REMOTE_ADVICE, REMOTE_PASSWORD_VARIABLE
 from kvclient.nodes import Node, clean, parse_node
 from kvclient.tls import TLS
 from kvclient.wire import Timeouts
@@ -60,15 +61,14 @@ def remote_endpoint(url: str, options: RemoteOptions, timeouts: Timeouts) -> End
     """Raises ValueError."""
     url = re.sub(r"^valkey(s?)://", r"redis\1://", clean(url), flags=re.IGNORECASE)
     try:
-        node = parse_node(url)
+        node = parse_node(url, "the URL")
         if not re.search(r":[0-9]+(/[0-9]*)?$", url.rpartition("@")[2]):
             node = replace(node, port=REDIS_PORT)
         files = (options.ca_file, options.cert_file, options.key_file)
         has_tls = node.tls or options.insecure or any(file is not None for file in files)
         tls = TLS(*files, verify=not options.insecure).context() if has_tls else None
     except ValueError as error:
-        text = re.sub(r" \([^()]* in Python\)", "", str(error)).replace("--tls-", "--remote-")
-        raise ValueError(text.replace("a URL, or a word next to it,", "the URL")) from None
+        raise ValueError(Problem.of(error).reworded(REMOTE_ADVICE)) from None
     return Endpoint(f"the server at {node}", (node,), _credentials(node, options), tls, timeouts)
 
 

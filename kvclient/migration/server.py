@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
+from kvclient.advice import OMIT_TLS, SEND_CERTIFICATE, TRUST_CA, TRY_CERTIFICATE, USE_TLS, USE_TLS_OPTIONS, Problem
 from kvclient.credentials import ANONYMOUS
 from kvclient.migration.connection import Connection, Endpoint, ReplyTooLarge
 from kvclient.migration.pieces import MigrationError, Uncopyable
@@ -17,11 +18,20 @@ from kvclient.nodes import Node, parse_nodes
 from kvclient.redaction import without_echo
 from kvclient.replies import ErrorReply
 from kvclient.requests import parse_info
-from kvclient.tls import OMIT_TLS, USE_TLS, explain
+from kvclient.tls import explain
 from kvclient.wire import FAILURES, INTRODUCTION, pack, reason_of
 
 T = TypeVar("T")
 REMOTE_PASSWORD_VARIABLE = "KVCLIENT_REMOTE_PASSWORD"
+REMOTE_ADVICE = {
+    USE_TLS: "use a rediss:// URL",
+    USE_TLS_OPTIONS: "use options such as --remote-ca-file",
+    OMIT_TLS: "use a redis:// URL",
+    TRUST_CA: "pass --remote-ca-file",
+    SEND_CERTIFICATE: "pass --remote-cert-file and --remote-key-file",
+    TRY_CERTIFICATE: "if it requires a client certificate, pass --remote-cert-file and --remote-key-file",
+}
+"""The client's advice, in terms of the options for the other server."""
 WINDOW_MAX = 4000
 """The most commands in one pipeline. kvnode gives a whole pipeline one `request_timeout_ms`."""
 PATIENCE = 3
@@ -45,16 +55,20 @@ class Interrupted(Exception):
     """An exchange failed in a way that a retry may cure. Any of its commands may have been applied, or be later."""
 
 
-class NoDatabase(Uncopyable):
-    """SELECT failed."""
-
-
-class RequestTooLarge(Uncopyable):
-    """The server has closed the connection after the error `reply`. Earlier commands of the pipeline were applied."""
+class Rejected(Uncopyable):
+    """The server sent the error `reply`."""
 
     def __init__(self, text: str, reply: ErrorReply) -> None:
         super().__init__(text)
         self.reply = reply
+
+
+class NoDatabase(Rejected):
+    """SELECT failed."""
+
+
+class RequestTooLarge(Rejected):
+    """The server has closed the connection after its reply. Earlier commands of the pipeline were applied."""
 
 
 class Server:
@@ -137,7 +151,7 @@ class Server:
             # Safety: SELECT is never pipelined, because after a failure the commands would run in another database.
             [reply] = self._exchange(connection, [pack((b"SELECT", db))], None)
             if isinstance(reply, ErrorReply):
-                raise NoDatabase(f"database {db} is not available in {self.name}: {reply}")
+                raise NoDatabase(f"database {db} is not available in {self.name}: {reply}", reply)
             connection.db = db
         return self._exchange(connection, commands, bytes_max)
 
@@ -303,8 +317,8 @@ class Server:
 
     def _explain_login(self, reply: str) -> str:
         if not reply.startswith(("NOAUTH", "WRONGPASS")):
-            hint = f"; {'use a rediss:// URL' if self.endpoint.is_remote else USE_TLS}" if "TLS" in reply else ""
-            return without_echo(reply) + hint
+            problem = Problem(without_echo(reply), USE_TLS if "TLS" in reply else "")
+            return problem.reworded(REMOTE_ADVICE) if self.endpoint.is_remote else problem
         credentials = self.endpoint.credentials
         if not self.endpoint.is_remote:
             return credentials.explain(reply)
@@ -314,11 +328,9 @@ class Server:
 
     def _explain_failure(self, failure: Exception, address: Node | str) -> str:
         if isinstance(failure, ssl.SSLError) and isinstance(address, Node):
-            text: str = explain(failure, address.host)
             if not self.endpoint.is_remote:
-                return text
-            text = text.replace(OMIT_TLS, "use a redis:// URL").replace("--tls-", "--remote-")
-            return re.sub(r" \([^()]* in Python\)|, or set \w+", "", text).replace("the node", "the server")
+                return explain(failure, address.host)
+            return explain(failure, address.host, "the server").reworded(REMOTE_ADVICE)
         is_mismatch = self.endpoint.is_remote and isinstance(failure, TimeoutError | ConnectionError)
         if not is_mismatch or isinstance(failure, ConnectionRefusedError):
             return reason_of(failure)

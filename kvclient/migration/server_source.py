@@ -91,7 +91,7 @@ class ServerSource:
             try:
                 size = server.ask(db, b"DBSIZE")
             except NoDatabase as error:
-                if "out of range" not in str(error) and report is not None:
+                if "out of range" not in error.reply and report is not None:
                     report.cannot_check("databases", f"for more databases, because {error}; allow SELECT, or pass --db")
                 break
             if size:

@@ -9,7 +9,6 @@ Safety: Only local settings decide whether TLS is used. No reply or failure make
 from __future__ import annotations
 
 import os
-import re
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -19,19 +18,29 @@ from typing import Any, Protocol, TypeVar
 
 import click
 
-from kvclient import TLS, AuthenticationError, KVClient, KVError, PermissionDenied, Timeouts, TLSError, requests
+from kvclient import TLS, AuthenticationError, KVClient, KVError, PermissionDenied, Timeouts, TLSError, advice, requests
+from kvclient.advice import Problem
 from kvclient.cli.security_options import SecurityOptions, security_options
-from kvclient.credentials import ANONYMOUS, Credentials, choose_credentials, read_password_file
+from kvclient.credentials import ANONYMOUS, PASSWORD_VARIABLE, Credentials, choose_credentials, read_password_file
 from kvclient.nodes import DEFAULT_NODES, Node, clean, parse_nodes
 from kvclient.request_base import Request
-from kvclient.tls import OMIT_TLS, TLS_VARIABLE, choose_tls
+from kvclient.tls import CA_VARIABLE, TLS_VARIABLE, choose_tls
 from kvnode.cli.common import Refusal, warn
 from kvnode.config.config import ConfigError, load_access_files, load_members
 
 T = TypeVar("T")
 
-NO_TLS_ADVICE = "if it has no certificate yet, pass --no-tls instead of any TLS option or rediss:// URL"
-_PYTHON_HINT = re.compile(r" \([^()]* in Python\)")
+TOOL_ADVICE = {
+    advice.SEND_PASSWORD: f"pass --password-file or --ask-password, or set {PASSWORD_VARIABLE}",
+    advice.USE_TLS: "pass --tls or --tls-ca-file, or a node's --config",
+    advice.USE_TLS_OPTIONS: "use options such as --tls-ca-file",
+    advice.OMIT_TLS: "if it has no certificate yet, pass --no-tls instead of any TLS option or rediss:// URL",
+    advice.TRUST_CA: f"pass --tls-ca-file, or set {CA_VARIABLE}",
+    advice.SEND_CERTIFICATE: "pass --tls-cert-file and --tls-key-file",
+    advice.TRY_CERTIFICATE: "if it requires a client certificate, pass --tls-cert-file and --tls-key-file",
+}
+"""The client's advice, in terms of the tools' options."""
+SENTINEL_PORT = Problem("is a Sentinel port", advice.USE_CLIENT_PORT)
 
 
 class NoAnswer(Exception):
@@ -81,9 +90,9 @@ class Connector:
             except PermissionDenied as error:
                 raise Denied(address, f"{error.text}; pass another --user, or change this one's rules") from None
             except AuthenticationError as error:
-                raise Denied(address, _advise_on_login(_reason(address, error), self.credentials)) from None
+                raise Denied(address, _explain_login(error, self.credentials)) from None
             except TLSError as error:
-                raise Denied(address, _reason(address, error)) from None
+                raise Denied(address, explain(error)) from None
 
     def info(self, address: str, sections: str, timeout: float) -> dict[str, str | int]:
         """Return the fields of the given INFO sections, with node ids as strings.
@@ -93,9 +102,9 @@ class Connector:
         try:
             fields = self.execute(address, requests.info(*sections.split()), timeout)
         except KVError as error:
-            raise NoAnswer(_reason(address, error)) from None
+            raise NoAnswer(explain(error)) from None
         if fields.get("redis_mode") == "sentinel" or ("node" not in fields and self._is_sentinel(address, timeout)):
-            raise NoAnswer("is a Sentinel port; use the node's client port")
+            raise NoAnswer(SENTINEL_PORT)
         if "node" not in fields:
             raise NoAnswer("is not a kvnode")
         return fields | {name: str(fields[name]) for name in ("node", "leader") if name in fields}
@@ -132,23 +141,26 @@ class Connector:
         """Return what to do if a peer port's `problem` concerns TLS, or else "". `certificate` is the one it needs."""
         if "TLS" not in problem and "certificate" not in problem:
             return ""
-        advice = f"Pass {certificate} with --tls-cert-file, --tls-key-file and --tls-ca-file, or with a --config"
-        return f"{advice}; for a member without a certificate, pass --no-tls" if self.has_certificate else advice
+        return self.certificate_advice(certificate)
+
+    def certificate_advice(self, certificate: str) -> str:
+        """Return what to do if TLS with a peer port fails. `certificate` describes the one that the port needs."""
+        text = f"Pass {certificate} with --tls-cert-file, --tls-key-file and --tls-ca-file, or with a --config"
+        return f"{text}; for a member without a certificate, pass --no-tls" if self.has_certificate else text
 
 
-def _reason(address: str, error: KVError) -> str:
-    """Return the client's explanation with only the advice that applies to a tool."""
-    text = error.text.rpartition(f"{address}: ")[2].replace(OMIT_TLS, NO_TLS_ADVICE)
-    return _PYTHON_HINT.sub("", text).replace("or use a rediss:// URL", "or a node's --config")
+def explain(error: KVError) -> Problem:
+    """Return why a request failed, without the node's address, and with the advice that applies to a tool."""
+    return Problem(error.reason, error.advice).reworded(TOOL_ADVICE)
 
 
-def _advise_on_login(reason: str, credentials: Credentials) -> str:
+def _explain_login(error: AuthenticationError, credentials: Credentials) -> str:
     """Complete the client's advice. Only the tool knows where the password came from."""
-    if reason.startswith("NOAUTH"):
-        return f"{reason}, with --user unless it is the default user's"
-    if not reason.startswith("WRONGPASS") or not credentials.password:
-        return reason
-    return f"{reason.partition(' Check ')[0]} Check --user and {credentials.source}{credentials.hint}"
+    if error.code == "NOAUTH":
+        return f"{explain(error)}, with --user unless it is the default user's"
+    if not credentials.password:
+        return explain(error)
+    return Problem(error.reason, f"Check --user and {credentials.source}{credentials.hint}")
 
 
 def is_url(text: str) -> bool:
@@ -201,7 +213,7 @@ def _connect(
         credentials = or_node_password(credentials, files.get("password_file", ""))
         return Connector(credentials, tls, None if tls is None else tls.context())
     except ValueError as error:
-        raise Refusal(_PYTHON_HINT.sub("", str(error))) from None
+        raise Refusal(Problem.of(error).reworded(TOOL_ADVICE)) from None
 
 
 def given_credentials(security: SecurityOptions, url: Node = DEFAULT_NODES[0]) -> Credentials:

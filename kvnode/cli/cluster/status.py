@@ -17,12 +17,14 @@ from typing import Any
 
 import click
 
+from kvclient.advice import HTTP_PORT, PEER_PORT
 from kvclient.cli.status import OTHER_CLUSTER, checked_state, details, state_label, strangers, why_no_leader
 from kvclient.cli.terminal import echo, joined, styled
+from kvclient.errors import code_of
 from kvclient.nodes import NODES_VARIABLE
 from kvnode.cli.cluster.security_status import compare_users, security_warnings, without_own_connection
 from kvnode.cli.common import Refusal, cluster_option, config_option, warn
-from kvnode.cli.connecting import Connect, Connector, Denied, NoAnswer, connection_options
+from kvnode.cli.connecting import SENTINEL_PORT, Connect, Connector, Denied, NoAnswer, connection_options
 from kvnode.cli.node_addresses import node_option, nodes_in_environment, parse_addresses, refuse_node_and_cluster
 from kvnode.config.config import ConfigError, load_members, parse_members
 
@@ -261,8 +263,7 @@ def _why_unknown(statuses: Sequence[Status]) -> str:
     """Return why nothing is known about a cluster whose nodes are running, or ""."""
     if _is_denied(statuses):
         return "no member granted access"
-    # The errors for the peer port, the HTTP port and the Sentinel port all point to the client port.
-    if all(member.get("problem", "").endswith("client port") for member in statuses):
+    if all(member.get("problem") in (PEER_PORT, HTTP_PORT, SENTINEL_PORT) for member in statuses):
         return "no address is a client port"
     return ""
 
@@ -301,7 +302,7 @@ def _ask(connector: Connector, target: Target, timeout: float) -> Status:
         return {"id": id or "?", "address": address, "alive": False, "problem": error.reason, "denied": True}
     except NoAnswer as error:
         problem = str(error)
-        if problem.startswith("LOADING"):  # INFO raft is unavailable during recovery and in repair mode.
+        if code_of(problem) == "LOADING":  # INFO raft is unavailable during recovery and in repair mode.
             with suppress(NoAnswer, Denied):
                 fields = connector.info(address, "persistence security", timeout)
     about: Status = {"id": id or fields.get("node", "?"), "address": address, "alive": not problem}

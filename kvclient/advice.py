@@ -1,0 +1,48 @@
+"""A problem as a reason and a piece of advice, and the advice that depends on how a program is configured.
+
+The constants address users of `kvclient` and of the library. A program with other options, such as `kvnode status`,
+maps them to its own wording with `Problem.reworded`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Self
+
+SEND_PASSWORD = "pass --password-file or --ask-password (password= in Python), or set KVCLIENT_PASSWORD"
+USE_TLS = "pass --tls or --tls-ca-file (tls= in Python), or use a rediss:// URL"
+USE_TLS_OPTIONS = "use options such as --tls-ca-file (tls= in Python)"
+OMIT_TLS = "if the node has no certificate, omit the TLS options, rediss:// and the KVCLIENT_TLS variables"
+TRUST_CA = "pass --tls-ca-file (ca_file= of TLS in Python), or set KVCLIENT_TLS_CA_FILE"
+SEND_CERTIFICATE = "pass --tls-cert-file and --tls-key-file (cert_file= and key_file= of TLS in Python)"
+TRY_CERTIFICATE = f"if it requires a client certificate, {SEND_CERTIFICATE}"
+USE_CLIENT_PORT = "use the node's client port"
+
+
+class Problem(str):
+    """A message that keeps its two parts: the `reason` for a failure, and `advice` on what to do, which may be ""."""
+
+    reason: str
+    advice: str
+
+    def __new__(cls, reason: str, advice: str = "") -> Self:
+        separator = " " if advice[:1].isupper() else "; "  # Advice is either a sentence or a clause.
+        problem = super().__new__(cls, reason + separator + advice if advice else reason)
+        problem.reason, problem.advice = str(reason), advice
+        return problem
+
+    @staticmethod
+    def of(cause: object) -> Problem:
+        """Return a message, or the message of an exception, as a Problem. Plain text has no advice."""
+        message = cause.args[0] if isinstance(cause, Exception) and cause.args else cause
+        return message if isinstance(message, Problem) else Problem(str(cause))
+
+    def reworded(self, wording: Mapping[str, str]) -> Problem:
+        """Return the problem with its advice replaced, if `wording` has a replacement."""
+        return Problem(self.reason, wording.get(self.advice, self.advice))
+
+
+PEER_PORT = Problem("ERR this is a kvnode peer port", USE_CLIENT_PORT)
+HTTP_PORT = Problem("ERR this is the node's HTTP port", "connect to its client port")
+WRONG_PORT_REPLIES = {str(reply): reply for reply in (PEER_PORT, HTTP_PORT)}
+"""The exact replies of a node's other ports. They have no error code of their own."""
