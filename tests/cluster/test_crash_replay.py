@@ -38,8 +38,8 @@ def test_killed_node_replays_its_log_and_fetches_only_missed_entries(cluster: Cl
     cluster.start(node)
     check_everywhere(cluster, told)
     assert len(told.acknowledged) >= 3000
-    # The node must receive exactly the entries that were not in its own log, each of them once.
-    # A leader may have been killed after it wrote entries and before it sent them. It must cut those.
+    # The node must receive exactly the entries that were not in its own log, each of them once. A leader may have been
+    # killed after it wrote entries and before it sent them. It must truncate those.
     restart_log = cluster.log_text(node)[len(log) :]
     cut = re.search(r"records cut.* after_seq=(\d+)", restart_log) if killed == "leader" else None
     recovered = int(cut[1]) if cut else recovered_seq(restart_log)

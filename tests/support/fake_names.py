@@ -13,7 +13,7 @@ real_getaddrinfo = socket.getaddrinfo
 
 
 class FakeNames:
-    """Who asks for a host waits until the test has told its addresses, or the error."""
+    """A lookup blocks until the test provides the host's addresses or an error."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -28,7 +28,7 @@ class FakeNames:
             self._changed.notify_all()
 
     def tell_once(self, host: str, *addresses: str) -> None:
-        """Only who waits for it now hears it."""
+        """Answer only the pending lookup. Later lookups block again."""
         self.tell(host, *addresses)
         with self._changed:
             assert self._changed.wait_for(lambda: host in self._answered, 10), f"{host}: nobody waits"
@@ -48,7 +48,7 @@ class FakeNames:
             self._changed.notify_all()
 
     def getaddrinfo(self, host: str, port: Any, *arguments: Any, flags: int = 0, **options: Any) -> list[Any]:
-        host.encode("idna")  # as the real one does: it can fail
+        host.encode("idna")  # This raises for an invalid hostname, as the real function does.
         try:
             return real_getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         except socket.gaierror:
@@ -62,7 +62,7 @@ class FakeNames:
             self._answered.append(host)
             self._changed.notify_all()
         if isinstance(answer, Exception):
-            raise type(answer)(*answer.args)  # a new one: it keeps those alive who hear it
+            raise type(answer)(*answer.args)  # Raise a copy, because a traceback keeps its callers alive.
         return [entry for address in answer for entry in self.getaddrinfo(address, port)]
 
 

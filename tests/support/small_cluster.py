@@ -52,12 +52,12 @@ from tests.simulation.machine import EPOCH_MS, Machine
 DIRECTORY = Path("/data")
 RECORDS_AT_ONCE = 1000
 ROUNDS_MAX = 5000
-"""Nodes that talk this long at one time would talk for ever."""
+"""A cluster that is still busy after this many steps, without time passing, is in a livelock."""
 
 
 @cache
 def _disk_with_a_past(id: str, members: tuple[Member, ...]) -> MemoryDisk:
-    """Of a member that may vote, and has not yet."""
+    """Return the disk of a voter that has an empty log and has not voted yet."""
     machine = Machine(id, members, MemoryDisk(), DIRECTORY)
     log = open_log(DIRECTORY, **machine.whose, options=LogOptions(reserve_bytes=0), files=machine.disk).log
     log.save_identity(replace(log.identity, may_vote=True))
@@ -66,7 +66,7 @@ def _disk_with_a_past(id: str, members: tuple[Member, ...]) -> MemoryDisk:
 
 
 class Link:
-    """One connection that `sender` dialed. `on_its_way`: what is, by receiver, one write after the other."""
+    """A connection that `sender` has dialed. `in_flight` holds the undelivered writes for each end, in order."""
 
     def __init__(self, sender: Host, receiver: Host, channel: str) -> None:
         self.sender, self.receiver, self.channel = sender, receiver, channel
@@ -87,7 +87,7 @@ class Link:
 
 
 class Host(Machine):
-    """A machine that does at each step what there is to do, unless it is told not to."""
+    """A node and its disk. Each step of the cluster performs its pending work, unless the test has paused that."""
 
     def __init__(self, cluster: Cluster, id: str, *, may_vote: bool) -> None:
         self.cluster = cluster
@@ -104,7 +104,7 @@ class Host(Machine):
         self.disk_is_stopped = self.reader_is_stopped = False
         self.disk_ms = 0.0
         self.disk_is_full = self.disk_space_changed = False
-        self.reserve = 0  # records for which a full disk has room
+        self.reserve = 0  # The number of records that still fit on a full disk.
 
     def _forget(self) -> None:
         super()._forget()
@@ -129,7 +129,7 @@ class Host(Machine):
 
     @property
     def due_ms(self) -> float:
-        """When it has something to do, if nothing happens before."""
+        """The time of the next timer or disk completion."""
         is_writing = self.disk_ms and not self.disk_is_stopped
         return min(self.outputs.deadline_ms, self.disk_due_ms if is_writing else inf) - self.monotonic_offset_ms
 
@@ -146,7 +146,7 @@ class Host(Machine):
         self.turn()
 
     def end(self) -> None:
-        """What was not durable is lost."""
+        """Crash the node. Data that is not durable is lost."""
         for link in list(self.connections.values()):
             link.close()
         for client in self.clients.values():
@@ -160,7 +160,7 @@ class Host(Machine):
         self._forget()
 
     def turn(self) -> None:
-        """One turn of the node with what has been posted."""
+        """Run one turn of the node with the posted events."""
         events, self.events = self.events, []
         outputs = self.outputs = self.up.turn(self.now_ms, self.wall_ms, events)
         self.ops += outputs.disk
@@ -180,10 +180,10 @@ class Host(Machine):
     def hang_up(self, connection: Link | Client) -> None:
         connection.close()
 
-    # Its disk
+    # Disk
 
     def work_on_disk(self, count: int | None = None) -> bool:
-        """Perform the first `count` deeds (all: None); whether there were any."""
+        """Perform the first `count` disk operations, or all of them. Return whether there were any."""
         if self.disk_space_changed:
             self.disk_space_changed = False
             self.writing.pause()
@@ -193,7 +193,7 @@ class Host(Machine):
         return bool(ops)
 
     def work_slowly(self) -> bool:
-        """What was there when it began is done at once, `disk_ms` later."""
+        """Start the pending disk operations as one batch, and complete it `disk_ms` later."""
         if self.now_ms >= self.disk_due_ms:
             self.disk_due_ms = inf
             return self.work_on_disk(self._ops_begun)
@@ -215,7 +215,7 @@ class Host(Machine):
 
     @contextmanager
     def open_log(self) -> Iterator[WriteAheadLog]:
-        """For a test that changes what is on the disk: the node's log, or while that is down its next one."""
+        """Yield the log so that a test can modify it. If the node is down, the log is opened temporarily."""
         if self.machine is not None:
             yield self.log
             return
@@ -227,7 +227,7 @@ class Host(Machine):
 
     @property
     def records(self) -> list[Record]:
-        """What is in the log, all of it good."""
+        """All records in the log, which must be intact."""
         parts, at = [], 0
         while (piece := self.log.read(at, 1 << 30))[0]:
             parts.append(piece[0])
@@ -248,7 +248,7 @@ class Host(Machine):
                 log.append(records[start : start + RECORDS_AT_ONCE])
 
     def corrupt(self, seq: int, data: bytes = b"") -> Record:
-        """The disk gives other bytes of the record that holds `seq`: `data`, or a wrong one at its end. What it was."""
+        """Overwrite the record that contains `seq` with `data`, or flip a bit at its end. Return the original."""
         for segment, start, end, last_seq in self._places():
             if last_seq >= seq:
                 file = self.disk.file(segment.path)
@@ -260,7 +260,7 @@ class Host(Machine):
 
     @property
     def rotten(self) -> set[int]:
-        """Records, by their last seq, of which the disk gives other bytes."""
+        """The last seq of each record that is corrupt on disk."""
         return {last_seq for segment, start, end, last_seq in self._places() if not self._is_good(segment, start, end)}
 
     def _places(self) -> Iterator[tuple[Any, int, int, int]]:
@@ -277,7 +277,7 @@ class Host(Machine):
 
 
 class Client:
-    """A connection of a client. `replies`: bytes, int, None, lists; an error as a string that begins with '-'."""
+    """A client connection. A reply is bytes, an int, None or a list. An error is a string that starts with '-'."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -289,7 +289,7 @@ class Client:
         host.post("on_client", self.id, f"client:{self.id}")
 
     def send(self, *requests: str | list[bytes]) -> Client:
-        """One pending reply of bytes with these requests."""
+        """Send the requests in one write. The node does not process them yet."""
         self.send_bytes(b"".join(map(_encode, requests)))
         return self
 
@@ -297,7 +297,7 @@ class Client:
         self.host.hear("on_client_bytes", self.id, data)
 
     def ask(self, request: str | list[bytes]) -> Any:
-        """Send, settle, and return the one reply."""
+        """Send a request, settle the cluster, and return the reply."""
         assert not self.replies, f"there are replies already: {self.replies}"
         self.send(request)
         self.host.cluster.settle()
@@ -305,7 +305,7 @@ class Client:
         return self.replies.pop()
 
     def take(self) -> list[Any]:
-        """The replies so far, each told once."""
+        """Return the replies received so far, and clear them."""
         replies, self.replies = self.replies, []
         return replies
 
@@ -332,8 +332,11 @@ def _plain(reply: Any) -> Any:
 
 
 class Cluster:
-    """`settings`: keys of the configuration. `may_vote=False`: disks without a past. `data`: where real files
-    are to be, else the disks are in memory. `down`: members that are not started yet."""
+    """Nodes that are connected by in-memory links and share a virtual clock.
+
+    `settings` configure every node. With `may_vote=False`, the nodes start with empty data directories. Disks are in
+    memory unless `data` names a directory for real files. The members in `down` are not started.
+    """
 
     def __init__(
         self,
@@ -375,12 +378,12 @@ class Cluster:
         self.settle()
 
     def crash(self, *ids: str) -> None:
-        """The process ends; what was not durable is lost, and so is what it had not sent."""
+        """Crash the nodes. Data that is not durable and undelivered messages are lost."""
         for id in ids:
             self.hosts[id].end()
 
     def wipe(self, member_id: str) -> None:
-        """A new disk in a machine that is down."""
+        """Replace the disk of a stopped node with an empty one."""
         self.hosts[member_id].disk = MemoryDisk()
 
     def stop_disk(self, *ids: str) -> None:
@@ -396,7 +399,7 @@ class Cluster:
             self.hosts[id].disk_ms = ms
 
     def fill_disk(self, *ids: str, reserve: int = 0) -> None:
-        """`reserve`: how many records can still be written."""
+        """Make the disks full, except for space for `reserve` more records."""
         for id in ids:
             self.hosts[id].disk_is_full, self.hosts[id].reserve = True, reserve
             self.hosts[id].disk_space_changed = True
@@ -406,7 +409,7 @@ class Cluster:
             self.hosts[id].disk_is_full, self.hosts[id].disk_space_changed = False, True
 
     def log(self, member_id: str) -> list[tuple[Any, ...]]:
-        """The entries on the disk of a member."""
+        """Return the entries on a member's disk."""
         return [tuple(entry) for record in self.hosts[member_id].records for entry in record.entries]
 
     # Links
@@ -425,7 +428,7 @@ class Cluster:
                         self.links[name] = Link(sender, receiver, channel)
 
     def _between(self, pairs: str) -> Iterable[tuple[str, str]]:
-        """`A>B` one way, `A-B` both ways, `A` to and from everybody; several separated by spaces."""
+        """Parse space-separated links: `A>B` is one direction, `A-B` is both, and `A` is every link of A."""
         for pair in pairs.split():
             if len(pair) == 1:
                 for other in self.hosts:
@@ -437,27 +440,27 @@ class Cluster:
                     yield (pair[2], pair[0])
 
     def hold(self, pairs: str) -> None:
-        """Keep what is sent from now on in the links."""
+        """Delay the messages on these links until `release` or `heal`."""
         self._held.update(self._between(pairs))
 
     def release(self, pairs: str) -> None:
         self._held.difference_update(self._between(pairs))
 
     def hold_link(self, link: Link) -> None:
-        """One channel alone."""
+        """Delay the messages of a single channel."""
         self._held_links.add(link)
 
     def let_go_link(self, link: Link) -> None:
         self._held_links.discard(link)
 
     def lose(self, pairs: str) -> None:
-        """Break the links with all that is in them; they are dialed again when time passes."""
+        """Close the links and drop their messages. They reconnect when time advances."""
         for sender, receiver in self._between(pairs):
             for channel in wire.CHANNELS:
                 self.links[sender, receiver, channel].close()
 
     def cut_off(self, pairs: str) -> None:
-        """Close the links that the first of each pair has dialed, and let nobody dial again."""
+        """Close the links that the first member of each pair has dialed, and keep them closed until `heal`."""
         for sender, receiver in self._between(pairs):
             self._cut.add((sender, receiver))
             for channel in wire.CHANNELS:
@@ -472,7 +475,7 @@ class Cluster:
         self.settle()
 
     def messages(self, pair: str, kind: type[Any] | None = None) -> list[Any]:
-        """What is held back between two, in order: the control channel first."""
+        """Return the undelivered messages from one node to another in order, starting with the control channel."""
         (sender, receiver), *_ = self._between(pair)
         found = []
         for channel in wire.CHANNELS:
@@ -481,14 +484,14 @@ class Cluster:
         return [message for message in found if kind is None or isinstance(message, kind)]
 
     def inject(self, sender: str, receiver: str, message: Any) -> None:
-        """A message of `sender`, after those that are on their way."""
+        """Queue a message from `sender` behind those that are already in flight."""
         data = wire.encode(message)
         self.links[sender, receiver, wire.channel_of(message)].on_its_way[self.hosts[receiver]].append(data)
 
     # Time
 
     def settle(self) -> None:
-        """Everything that follows without time passing."""
+        """Deliver messages and complete disk operations until the cluster is idle. No time passes."""
         for _ in range(ROUNDS_MAX):
             if not self._step():
                 return
@@ -517,7 +520,7 @@ class Cluster:
         return (link.other(receiver).id, receiver.id) not in self._held and link not in self._held_links
 
     def run(self, ms: float) -> None:
-        """Let time pass; links that were closed are dialed again."""
+        """Advance the time by `ms`. Closed links reconnect."""
         end_ms = self.now_ms + ms
         self.settle()
         while True:
@@ -536,7 +539,7 @@ class Cluster:
     # Roles
 
     def campaign(self, member_id: str) -> None:
-        """It campaigns at once, as if its leader had asked it to, and no message has been delivered yet."""
+        """Start an election immediately, as in a leader transfer. No message is delivered yet."""
         self[member_id].raft.become(Campaign(transfer=True, real=True))
         self.hosts[member_id].turn()
 
@@ -555,7 +558,7 @@ class Cluster:
         return Client(self.hosts[member_id])
 
     def local(self, member_id: str, key: str) -> Any:
-        """The value that is applied at a node."""
+        """Return a key's value directly from a node's keyspace."""
         return string_of(self[member_id].applier.keyspace.lookup(key.encode()))
 
 

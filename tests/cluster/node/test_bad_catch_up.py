@@ -26,13 +26,13 @@ MIB = 1024 * 1024
 PLAYED = "C"
 VALUE = b"x" * 60_000
 WRITES = 200
-"""12 MB in all: more than a leader keeps in memory, so that it has to read the disk."""
+"""The writes total 12 MB. A leader keeps less in memory, so it must read from disk."""
 HUNDRED = 100
 RISE_MAX = 24 * MIB
-"""How much more memory a node may hold for all that, answers on their way included."""
+"""The allowed growth of a node's memory during a test, including replies in flight."""
 NO_NUMBERS = [2**63, 2**64 - 1, -1, 1.0, "1", True, None]
 POSITION, FETCH = 6, 20
-"""Their codes on the wire (node/peers/wire.py)."""
+"""The message codes in node/peers/wire.py."""
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,7 @@ def _two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         pipeline.execute()
         cluster.wait_until_equal()
         yield cluster
-        cluster.start(PLAYED)  # the real one is none the worse for what was said in its name
+        cluster.start(PLAYED)  # The fake peer's messages must not keep the real member from catching up.
         cluster.wait_until_equal()
     finally:
         cluster.close()
@@ -60,14 +60,14 @@ def _two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def two(_two: Cluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """The same nodes serve in the same term after the test as before it, and hold hardly more memory."""
+    """Check after the test that no node has restarted, the term is unchanged and memory has barely grown."""
     request.node.stash[CLUSTERS] = [_two]
     pids, term = {id: _two.pid(id) for id in _two.running}, _two.info("A")["term"]
     before = {id: _two.resident_bytes(id) for id in _two.running}
     yield _two
     assert {id: _two.pid(id) for id in _two.running} == pids
     assert _two.client("A").set("well", "1")
-    assert _two.info("A")["term"] == term, "whoever led has gone on"
+    assert _two.info("A")["term"] == term, "the leader has changed"
     for id in _two.running:
         assert _two.resident_bytes(id) - before[id] < RISE_MAX
     _two.wait_until_equal()
@@ -96,7 +96,7 @@ def ask(channel: Channel, fetch: Fetch) -> Fetched:
 
 
 def fetch_all(played: PlayedMember, node: str) -> list[Record]:
-    """The node's whole log, asked for piece by piece."""
+    """Fetch the node's whole log in chunks."""
     records: list[Record] = []
     seq = checksum = 0
     with played.dial(node, RECORDS) as channel:
@@ -115,7 +115,7 @@ def place(record: Record) -> tuple[int, int, int]:
 
 
 def check_dropped(played: PlayedMember, node: str, channel_name: str, arrays: list[list[Any]]) -> None:
-    """Each costs its connection, and nothing else comes of it. That this is told: test_bad_peers.py."""
+    """Check that each message closes its connection without a reply. test_bad_peers.py checks the server log."""
     for array in arrays:
         with played.dial(node, channel_name) as channel:
             channel.send(array)
@@ -126,11 +126,11 @@ def descriptors(cluster: Cluster, node: str) -> int:
     return len(list(Path(f"/proc/{cluster.pid(node)}/fd").iterdir()))
 
 
-# What makes no sense
+# Invalid requests
 
 
 def test_positions_that_are_not_there(played: PlayedMember, leader: str) -> None:
-    """They are answered with where to back up to, or not at all; records are sent for a true one alone."""
+    """Some invalid positions get no reply at all. Only a valid position starts replication."""
     records = fetch_all(played, leader)
     term = played.cluster.info(leader)["term"]
     end, middle = records[-1], records[len(records) // 2]
@@ -160,7 +160,7 @@ def test_positions_that_are_not_there(played: PlayedMember, leader: str) -> None
         channel.send(m.ReadIndexRequest(term, 77))
         played.hears(m.ReadIndexReply)
         assert played.count(m.ConflictHint, since) == 0
-        assert not any(isinstance(each, m.Append) and each.records for _, each in played.heard)  # or a mere question
+        assert not any(isinstance(each, m.Append) and each.records for _, each in played.heard)  # Probes are fine.
         channel.send(m.LogPosition(term, *place(middle), voting=True))
         append = played.hears(m.Append, fits=lambda append: bool(append.records))
         assert (append.prev_seq, append.prev_term) == (middle.last_seq, middle.term)
@@ -208,7 +208,7 @@ def test_fetches_that_are_no_numbers(played: PlayedMember, leader: str) -> None:
     check_dropped(played, leader, RECORDS, [good[:-1], *bad])
 
 
-# A hundred at once
+# Floods of requests
 
 
 def test_a_hundred_positions_are_answered_by_one_stream(played: PlayedMember, leader: str) -> None:
@@ -222,14 +222,14 @@ def test_a_hundred_positions_are_answered_by_one_stream(played: PlayedMember, le
         played.hears(m.ReadIndexReply)
         played.hears(m.Append)
     heard = (each for _, each in played.heard if isinstance(each, m.Append))
-    appends = list(dropwhile(lambda append: append.prev_seq, heard))  # a probe may have been under way before
+    appends = list(dropwhile(lambda append: append.prev_seq, heard))  # Skip any earlier probe.
     assert [append.prev_seq for append in appends] == [0, *(append.last_seq for append in appends)][:-1]
     sent = [record.raw for append in appends for record in append.records]
     assert sent == [record.raw for record in records][: len(sent)]
 
 
 def test_a_hundred_fetches_in_one_write(played: PlayedMember, leader: str) -> None:
-    """Some are not heard, as node/peers/links.py says; all that are have the right answer, and then it goes on."""
+    """The node may drop some of the requests (see node/peers/links.py), but it must serve later ones."""
     records = fetch_all(played, leader)
     asked = [Fetch(token, *place(records[token])[::2], MIB) for token in range(HUNDRED)]
     answered: list[int] = []
@@ -247,13 +247,13 @@ def test_a_hundred_fetches_in_one_write(played: PlayedMember, leader: str) -> No
 
 
 def let_turns_pass(cluster: Cluster, node: str) -> None:
-    """The node has taken what was sent, and most likely has read what that asks for."""
+    """Wait until the node has received the request, and has most likely read the records for it."""
     until = cluster.info(node, "stats")["turns"] + 2
     eventually(lambda: cluster.info(node, "stats")["turns"] >= until, "turns pass")
 
 
 def test_fetches_whose_answers_are_not_read(played: PlayedMember, leader: str) -> None:
-    """Each is asked when the one before may have been answered already; the answers do not pile up."""
+    """The requests are paced, so that the node can answer each one before the next arrives."""
     cluster = played.cluster
     before = cluster.resident_bytes(leader)
     with played.dial(leader, RECORDS) as channel:
@@ -266,7 +266,6 @@ def test_fetches_whose_answers_are_not_read(played: PlayedMember, leader: str) -
 
 @pytest.mark.parametrize("channel_name", [CONTROL, RECORDS])
 def test_a_hundred_connections_that_ask_at_once(played: PlayedMember, leader: str, channel_name: str) -> None:
-    """The last one stays, the others are closed."""
     cluster, node = played.cluster, leader
     term = cluster.info(node)["term"]
     played.hears(m.Heartbeat)

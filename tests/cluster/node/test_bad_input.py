@@ -82,7 +82,7 @@ REFUSED = [
 
 @pytest.fixture(params=["leader", "follower"])
 def node(request: pytest.FixtureRequest, shared: Cluster, is_timed: bool) -> Iterator[str]:
-    """A node that must be as well after the test as before it."""
+    """A node that must still be healthy after the test."""
     id = shared.wait_for_leader() if request.param == "leader" else shared.followers()[0]
     shared.client(id).set("well", "1")
     before = shared.resident_bytes(id)
@@ -98,7 +98,7 @@ def node(request: pytest.FixtureRequest, shared: Cluster, is_timed: bool) -> Ite
 
 
 def test_broken_framing(shared: Cluster, node: str) -> None:
-    """The commands before it are answered, then the error, then the end; whoever else is connected notices nothing."""
+    """Earlier commands get their replies. The error follows, and then the connection closes."""
     with shared.connect(node) as other:
         for name, (data, text) in BROKEN.items():
             for before in (b"", PING + b"GET well\r\n"):
@@ -115,14 +115,12 @@ def test_broken_framing(shared: Cluster, node: str) -> None:
 
 
 def test_what_is_passed_over(shared: Cluster, node: str) -> None:
-    """Empty lines and empty arrays are no requests and no errors."""
     with shared.connect(node) as connection:
         for data in (b"\r\n", b"\n", b"*0\r\n", b"*-1\r\n", b"*-10\r\n", b"   \r\n", b"\r\n\r\n*0\r\n"):
             assert connection.ask(data + PING) == PONG, data
 
 
 def test_refused_commands(shared: Cluster, node: str) -> None:
-    """Redis's texts, and the connection stays usable."""
     with shared.connect(node) as connection:
         for data, text in REFUSED:
             answer = connection.ask(data)
@@ -135,7 +133,7 @@ def test_refused_commands(shared: Cluster, node: str) -> None:
 
 
 def test_errors_are_one_line(shared: Cluster, node: str) -> None:
-    """What is echoed cannot split a reply or move a cursor, and is not as long as what was sent."""
+    """Echoed input is escaped and truncated, so it cannot split a reply or control a terminal."""
     with shared.connect(node) as connection:
         for name in (b"a\r\n+OK\r\nb", b"\x1b[2J", b"\x00\x07", b"x" * MIB, b"\xff\xfe"):
             answer = connection.ask(b"*2\r\n$%d\r\n%b\r\n$3\r\n\r\n-\r\n" % (len(name), name))
@@ -147,7 +145,6 @@ def test_errors_are_one_line(shared: Cluster, node: str) -> None:
 
 
 def test_announced_and_never_sent(shared: Cluster, node: str) -> None:
-    """Nothing is kept ready for what has only been announced."""
     before = shared.resident_bytes(node)
     announced = [
         b"*1048576\r\n",
@@ -171,7 +168,6 @@ def test_announced_and_never_sent(shared: Cluster, node: str) -> None:
 
 
 def test_noise(shared: Cluster, node: str) -> None:
-    """Bytes of any kind: an answer or an end."""
     rng = random.Random(4)
     alphabet = [
         b"*",
@@ -210,7 +206,6 @@ def test_half_a_command_and_the_end(shared: Cluster, node: str) -> None:
 
 
 def test_resets_in_the_middle(shared: Cluster, node: str) -> None:
-    """Clients that vanish with commands under way."""
     for number in range(200):
         connection = shared.connect(node)
         connection.send(b"SET reset %d\r\nGET reset\r\n" % number * 20 + b"*3\r\n$3\r\nSET\r\n")
@@ -252,13 +247,13 @@ def test_sizes_up_to_the_caps(make_cluster: MakeCluster, at: str) -> None:
     assert client.mset({"big1": value, "big2": value[: 15 * MIB]})
     assert client.mget("big1", "big2") == [value, value[: 15 * MIB]]
     assert client.strlen("big") == 16 * MIB
-    assert client.client_id() == connection_id, "the connection has stayed"
+    assert client.client_id() == connection_id, "the connection must stay open"
     assert client.delete("big", "big1", "big2", "big3", key) == 4
     cluster.wait_until_equal()
 
 
 def test_a_request_over_the_cap_is_read_to_its_end(shared: Cluster, node: str) -> None:
-    """The commands before and after it are answered; its bytes are not kept."""
+    """The commands before and after the oversized request get their replies."""
     before = shared.resident_bytes(node)
     with shared.connect(node) as connection:
         connection.send(PING + b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % (100 * MIB))
@@ -279,7 +274,6 @@ def test_many_arguments(shared: Cluster, node: str) -> None:
 
 
 def test_pattern_bombs(shared: Cluster, node: str, is_timed: bool) -> None:
-    """They take no longer than any pattern, and nobody waits for them."""
     client = shared.client(node)
     client.mset({f"{'a' * 200}{number}": "v" for number in range(200)})
     began = time.monotonic()

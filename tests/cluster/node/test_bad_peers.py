@@ -19,7 +19,7 @@ from tests.support.cluster.wire import Wire
 MIB = 1024 * 1024
 IDENTITY = cluster_id(("A", "B", "C"), "")
 DROPPED: list[int] = []
-"""How many links A has to tell of when all is over."""
+"""The sum is the number of dropped links that A must have logged after the last test."""
 
 
 def length(size: int) -> bytes:
@@ -101,7 +101,7 @@ AFTER_THE_HANDSHAKE = {
 
 @pytest.fixture(scope="module")
 def _pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A and B run, A's peer port can be talked to as C."""
+    """A and B are running. C is stopped, so a test can connect to A's peer port as C."""
     cluster = Cluster(tmp_path_factory.mktemp("peers") / "cluster")
     try:
         cluster.start()
@@ -111,7 +111,9 @@ def _pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.wait_for_leader()
         before = links_dropped(cluster.log_text("A"))
         yield cluster
-        eventually(lambda: links_dropped(cluster.log_text("A")) >= before + sum(DROPPED), "all dropped links are told")
+        eventually(
+            lambda: links_dropped(cluster.log_text("A")) >= before + sum(DROPPED), "all dropped links are logged"
+        )
         assert links_dropped(cluster.log_text("A")) == before + sum(DROPPED)
     finally:
         cluster.close()
@@ -119,19 +121,19 @@ def _pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def pair(_pair: Cluster) -> Iterator[Cluster]:
-    """A must be as well after the test as before it."""
+    """Check that A is still healthy after the test."""
     pid, before, term = _pair.pid("A"), _pair.resident_bytes("A"), _pair.info("A")["term"]
     yield _pair
     assert _pair.running == ["A", "B"]
     assert _pair.pid("A") == pid
     assert _pair.client("A").set("well", "1")
-    assert _pair.info("A")["term"] == term, "whoever led has gone on"
+    assert _pair.info("A")["term"] == term, "the leader has changed"
     assert _pair.resident_bytes("A") - before < 16 * MIB
     _pair.wait_until_equal()
 
 
 def check_dropped(connection: Wire, data: bytes) -> None:
-    """The connection ends, which is told: in a line of its own, or some seconds later in one for several."""
+    """Check that the node closes the connection. The log is checked later, because the node aggregates its lines."""
     connection.send(data)
     connection.rest()
     DROPPED.append(1)
@@ -141,7 +143,7 @@ def test_before_the_handshake(pair: Cluster) -> None:
     for data in BEFORE_THE_HANDSHAKE.values():
         with pair.connect_to_peer_port("A") as connection:
             check_dropped(connection, data)
-    DROPPED.append(-1)  # of another cluster are two, from one host: told once an hour
+    DROPPED.append(-1)  # Two cases are cluster mismatches from one host, which are logged once an hour.
 
 
 def test_after_the_handshake(pair: Cluster) -> None:
@@ -154,7 +156,6 @@ def test_after_the_handshake(pair: Cluster) -> None:
 
 
 def test_in_pieces_and_at_once(pair: Cluster) -> None:
-    """A handshake byte by byte, and one with its first message in the same bytes."""
     with pair.connect_to_peer_port("A") as connection:
         for byte in hello():
             connection.send(bytes((byte,)))
@@ -165,7 +166,7 @@ def test_in_pieces_and_at_once(pair: Cluster) -> None:
 
 
 def test_announced_and_never_sent(pair: Cluster) -> None:
-    """A member may announce a frame as large as a record: nothing is kept ready for it."""
+    """A member may declare a frame as large as the largest record."""
     before = pair.resident_bytes("A")
     connections = []
     try:
@@ -182,14 +183,14 @@ def test_announced_and_never_sent(pair: Cluster) -> None:
 
 
 def test_another_cluster_in_earnest(pair: Cluster, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """A node of another cluster that was given the wrong address dials for ever: one line each time, at most."""
+    """The misconfigured node keeps redialing."""
     other = Cluster(tmp_path_factory.mktemp("other") / "cluster")
     other.peer_ports["B"] = pair.peer_ports["B"]
     other.options["cluster_name"] = "another"
     other.client_ports["B"] = pair.client_ports["B"]
     try:
         other.start("A")
-        eventually(lambda: "refused by member" in other.log_text("A"), "it is told why")
+        eventually(lambda: "refused by member" in other.log_text("A"), "the refusal is logged")
         assert other.log_text("A").count("refused by member") == 1
         other.wait_for_log("A", "another cluster")
     finally:

@@ -13,11 +13,11 @@ from tests.support.cluster.load import load
 from tests.support.cluster.recovery import check_everywhere
 
 LAG_MAX = 1000
-"""Entries; far more than are on their way to a member that keeps up."""
+"""A lag in entries, far above that of a member that keeps up."""
 
 
 class Stopwatch:
-    """One client that writes, waits for the answer and writes again; how long each took, in seconds."""
+    """Measures the latency of one client's sequential writes."""
 
     def __init__(self, cluster: Cluster, id: str) -> None:
         self._took: list[float] = []
@@ -40,14 +40,14 @@ class Stopwatch:
             self._took.append(time.monotonic() - began)
 
     def slow_s(self) -> float:
-        """99 of 100 writes since the last time took no longer."""
+        """Return the 99th percentile of the latencies since the previous call."""
         took, self._took = sorted(self._took), []
         return took[len(took) * 99 // 100]
 
 
 @pytest.mark.timing
 def test_it_ends_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> None:
-    """They are held up hardly longer than they hold each other up: measured, 99 of 100 writes within 15 ms, not 9."""
+    """Catch-up must add little write latency. In one measurement, the 99th percentile rose from 9 ms to 15 ms."""
     cluster = started(make_cluster(options=PRODUCT_TIMEOUTS))
     node = cluster.followers()[0]
     others = [id for id in cluster.ids if id != node]
@@ -62,9 +62,9 @@ def test_it_ends_while_clients_write_at_full_rate(make_cluster: MakeCluster) -> 
         writers.wait_for(3000)
         alone_s = stopwatch.slow_s()
         cluster.start(node)
-        eventually(lambda: "caught up" in cluster.log_text(node)[said_before:], "it has caught up", 30)
+        eventually(lambda: "caught up" in cluster.log_text(node)[said_before:], "the node catches up", 30)
         meanwhile_s = stopwatch.slow_s()
-        eventually(lambda: cluster.info(leader)[f"member_{node}"]["lag"] < LAG_MAX, "and keeps up")
+        eventually(lambda: cluster.info(leader)[f"member_{node}"]["lag"] < LAG_MAX, "the node keeps up")
         writers.wait_for(3000)
         told = writers.stop()
     assert cluster.info(node)["catch_up_entries_received"] >= len(missed.acknowledged)

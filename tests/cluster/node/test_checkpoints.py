@@ -31,11 +31,13 @@ def checkpoints(cluster: Cluster) -> dict[str, tuple[int, str]]:
 
 def test_logs_get_shorter_and_members_agree(cluster: Cluster) -> None:
     with load(cluster, "key", value_bytes=100, **PACED) as writers:
-        eventually(lambda: oldest(cluster) > 1, "the first entries go")
+        eventually(lambda: oldest(cluster) > 1, "the logs are compacted")
         told = writers.stop()
     client = cluster.client("A")
     assert client.bgsave()
-    eventually(lambda: len(set(checkpoints(cluster).values())) == 1 and min(checkpoints(cluster).values())[0], "as one")
+    eventually(
+        lambda: len(set(checkpoints(cluster).values())) == 1 and min(checkpoints(cluster).values())[0], "all match"
+    )
     told.check(client)
     before = cluster.wait_until_equal()
     for id in cluster.ids:
@@ -88,7 +90,7 @@ def test_a_node_killed_while_it_fetches_a_checkpoint_catches_up(cluster: Cluster
 
 def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
     with load(cluster, "key", value_bytes=100, **PACED) as writers:
-        eventually(lambda: oldest(cluster) > 1, "the first entries go")
+        eventually(lambda: oldest(cluster) > 1, "the logs are compacted")
         told = writers.stop()
     leader = cluster.wait_for_leader()
     wiped, rotten = (id for id in cluster.ids if id != leader)
@@ -103,6 +105,6 @@ def test_an_empty_disk_and_a_bad_checkpoint(cluster: Cluster) -> None:
         data[len(data) // 2] ^= 1
         path.write_bytes(data)
     cluster.start(rotten)
-    eventually(lambda: "Installed a checkpoint" in cluster.log_text(rotten), "it has another one")
+    eventually(lambda: "Installed a checkpoint" in cluster.log_text(rotten), "a checkpoint is installed")
     cluster.wait_until_equal()
     told.check(cluster.client(rotten))

@@ -70,7 +70,7 @@ def test_writes_resume_within_3_s_after_the_leader_is_killed(make_cluster: MakeC
 
 @dataclass(slots=True)
 class Contest:
-    """Clients that increment one counter, and race for keys with SET NX; what they were told."""
+    """The outcomes seen by clients that increment one counter and race for keys with SET NX."""
 
     counts: list[int] = field(default_factory=list)
     unknown_counts: int = 0
@@ -132,7 +132,7 @@ class Contest:
 
 
 def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Contest:
-    """Run the contest at the nodes while `disturb` runs, and a little longer; its outcome, checked."""
+    """Run the clients before, during and after `disturb`. Check and return their outcomes."""
     result, ends = Contest(), threading.Event()
     keys: list[str] = []
 
@@ -154,7 +154,7 @@ def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Co
         eventually(lambda: len(result.counts) > 200, "increments run")
         disturb()
         more = len(result.counts) + 200
-        eventually(lambda: len(result.counts) > more, "increments go on")
+        eventually(lambda: len(result.counts) > more, "increments continue")
     finally:
         ends.set()
         for thread in threads:
@@ -166,7 +166,6 @@ def contest(cluster: Cluster, ids: list[str], disturb: Callable[[], None]) -> Co
 
 @pytest.mark.long
 def test_increments_and_creations_survive_takeovers(cluster: Cluster) -> None:
-    """None is lost and none is doubled, whoever leads."""
 
     def kill_leaders() -> None:
         for _ in range(3):
@@ -181,7 +180,7 @@ def test_increments_and_creations_survive_takeovers(cluster: Cluster) -> None:
 
 
 def test_a_frozen_leader_wakes_up_deposed(cluster: Cluster) -> None:
-    """What it reads after that is not stale, and what it was about to write is not doubled."""
+    """The writes that were pending during the pause must not be applied twice either."""
     frozen = cluster.wait_for_leader()
     others = [id for id in cluster.ids if id != frozen]
     seen: list[tuple[int, int]] = []
@@ -192,8 +191,8 @@ def test_a_frozen_leader_wakes_up_deposed(cluster: Cluster) -> None:
             reader = cluster.client(frozen, socket_timeout=HANG_S, protocol=2)
             answers: list[int] = []
             with cluster.connect(frozen) as late:
-                late.send(b"GET counter\r\n" * 3)  # read when it wakes up, asked now
-                eventually(lambda: cluster.info(others[0])["leader"] in others, "another leads")
+                late.send(b"GET counter\r\n" * 3)  # The node receives these when it resumes.
+                eventually(lambda: cluster.info(others[0])["leader"] in others, "a new leader is elected")
                 before = int(cluster.client(others[0], socket_timeout=HANG_S).get("counter") or 0)
                 cluster.send_signal(frozen, signal.SIGCONT)
                 for _ in range(3):
@@ -249,7 +248,7 @@ def test_sigterm_under_load(cluster: Cluster, who: str) -> None:
         assert cluster.stop(stopped) == 0
         writers.wait_for(300)
         told, told_by_stopped = writers.stop(), cut_off.stop()
-    assert not told.unknown, "handing over leaves nothing in doubt"
+    assert not told.unknown, "a leader transfer must leave no outcome unknown"
     assert not told.refused
     assert ("handing over leadership" in cluster.log_text(stopped)) == (who == "leader")
     told.check(cluster.client(others[0]))
@@ -260,7 +259,7 @@ def test_sigterm_under_load(cluster: Cluster, who: str) -> None:
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
 def test_sigterm_fails_no_request(cluster: Cluster, who: str) -> None:
-    """Clients of the node that stops: each hears of its end with the last answer, and asks another one."""
+    """The node closes each connection with its last reply, and the client moves to another node."""
     stopped = cluster.wait_for_leader() if who == "leader" else cluster.followers()[0]
     ids = [stopped, *(id for id in cluster.ids if id != stopped)]
     nodes = [f"127.0.0.1:{cluster.client_ports[id]}" for id in ids]
@@ -274,12 +273,12 @@ def test_sigterm_fails_no_request(cluster: Cluster, who: str) -> None:
                 while not is_over.is_set():
                     client.set(f"key{number}", counts[number])
                     counts[number] += 1
-        except BaseException as error:  # whatever it is fails the test
+        except BaseException as error:  # Any error fails the test.
             faults.append(error)
 
     def all_went_on(more: int) -> None:
         wanted = [count + more for count in counts]
-        eventually(lambda: faults or all(map(int.__ge__, counts, wanted)), "all write")
+        eventually(lambda: faults or all(map(int.__ge__, counts, wanted)), "all clients make progress")
 
     writers = [threading.Thread(target=write, args=(number,)) for number in range(CLOSED_LOOPS)]
     for writer in writers:

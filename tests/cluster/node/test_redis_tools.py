@@ -94,7 +94,7 @@ def test_modes(shared: Cluster, node: str) -> None:
 
 
 def test_interactive(shared: Cluster, node: str) -> None:
-    """In a terminal: it starts with COMMAND DOCS, which must not confuse it, and has hints and help from there."""
+    """On a terminal, redis-cli first sends COMMAND DOCS, and builds its hints and help from the reply."""
     host, port = shared.address(node)
     pid, terminal = pty.fork()
     if pid == 0:
@@ -122,7 +122,7 @@ def test_interactive(shared: Cluster, node: str) -> None:
         os.write(terminal, b" b\r")
         shown += read_until(terminal, "(empty array)", prompt)
         os.write(terminal, b"exit\r")
-        status = eventually(lambda: ended(pid, terminal), "it ends")[1]
+        status = eventually(lambda: ended(pid, terminal), "redis-cli exits")[1]
     except BaseException:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)
@@ -134,7 +134,7 @@ def test_interactive(shared: Cluster, node: str) -> None:
 
 
 def read_until(terminal: int, *texts: str, timeout_s: float = HANG_S) -> str:
-    """What the terminal shows, up to texts that must come one after the other; colours and cursor moves apart."""
+    """Read from the terminal until `texts` have appeared in order. Matching ignores escape sequences."""
     pattern = re.compile(".*".join(map(re.escape, texts)), re.DOTALL)
     shown, deadline = "", time.monotonic() + timeout_s
     while not pattern.search(re.sub(r"\x1b\[[0-9;?]*[A-Za-z]|\r", "", shown)):
@@ -146,9 +146,9 @@ def read_until(terminal: int, *texts: str, timeout_s: float = HANG_S) -> str:
 
 
 def ended(pid: int, terminal: int) -> tuple[int, int] | None:
-    """(pid, status) of a child that has ended. What it still shows is read, so that it is not held up."""
+    """Return (pid, status) if the child has exited. Drain its output so that it cannot block."""
     ready, _, _ = select.select([terminal], [], [], 0)
-    with suppress(OSError):  # how a pty ends
+    with suppress(OSError):  # Reading a closed pty raises an error.
         if ready:
             os.read(terminal, 65536)
     done = os.waitpid(pid, os.WNOHANG)
@@ -157,7 +157,7 @@ def ended(pid: int, terminal: int) -> tuple[int, int] | None:
 
 @pytest.mark.parametrize("options", [("-c", "50"), ("-c", "20", "-P", "16"), ("-c", "10", "-3")], ids=" ".join)
 def test_benchmark(shared: Cluster, node: str, options: tuple[str, ...]) -> None:
-    """Any error reply would end it."""
+    """redis-benchmark exits on any error reply."""
     arguments = ("-t", "ping,set,get,incr,mset", "-n", "500", "-r", "1000", "-d", "64", "--csv", *options)
     host, port = shared.address(node)
     done = subprocess.run(

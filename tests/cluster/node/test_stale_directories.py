@@ -17,7 +17,7 @@ SET_BACK = ("A", "B")
 
 
 def set_back(cluster: Cluster) -> None:
-    """All are stopped in the end; C alone has what was written last."""
+    """Stop the cluster and roll two data directories back, so that only C has the latest writes."""
     client = cluster.client(cluster.wait_for_leader())
     for number in range(50):
         client.set("key", f"old {number}")

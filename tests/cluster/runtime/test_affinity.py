@@ -19,10 +19,10 @@ pytestmark = pytest.mark.skipif(
 
 
 def bound_to(cluster: Cluster, id: str) -> list[int]:
-    """The CPUs of the node's threads that may use one only."""
+    """Return the CPU of each of the node's threads that is pinned to a single CPU."""
     bound = []
     for path in Path(f"/proc/{cluster.pid(id)}/task").iterdir():
-        with suppress(ProcessLookupError):  # it has ended meanwhile
+        with suppress(ProcessLookupError):  # The thread has exited.
             cpus = os.sched_getaffinity(int(path.name))
             if len(cpus) == 1:
                 bound.append(min(cpus))
@@ -42,8 +42,8 @@ def test_loop_and_writer_stay_on_one_cpu_while_records_are_written(make_cluster:
         return len(bound) == 2 and bound[0] == bound[1]
 
     with load(cluster, "key", leader, clients=1):
-        eventually(is_staying, "two threads of the leader stay on one CPU")
-        eventually(is_free, "all its threads are free", poll_s=0.0005)
+        eventually(is_staying, "two threads of the leader are pinned to one CPU")
+        eventually(is_free, "the leader's threads are unpinned", poll_s=0.0005)
     for id in cluster.ids:
         eventually(partial(is_free, id), f"without records all threads of {id} are free")
 
@@ -57,7 +57,7 @@ def test_never_if_so_configured(make_cluster: MakeCluster) -> None:
 
 
 def test_a_new_life_begins_free(make_cluster: MakeCluster) -> None:
-    """The writer of a node that heals its log is another thread than the one that it has afterwards."""
+    """After repairing its log, a node starts a new writer thread."""
     cluster = started(make_cluster(options={"segment_bytes": "4KiB", "cpu_stay_ms": 1_000}))
     client = cluster.client(cluster.wait_for_leader())
     for number in range(100):
@@ -68,6 +68,6 @@ def test_a_new_life_begins_free(make_cluster: MakeCluster) -> None:
     segment = sorted(cluster.data(damaged).glob("*.log"))[1]
     segment.write_bytes(segment.read_bytes().replace(b"v" * 200, b"w" * 200))
     cluster.start(damaged)
-    eventually(lambda: "opening the log anew" in cluster.log_text(damaged), "it heals its log")
+    eventually(lambda: "opening the log anew" in cluster.log_text(damaged), "the node repairs its log")
     cluster.wait_until_equal()
-    eventually(lambda: len(bound_to(cluster, damaged)) in (0, 2), "no thread but these two is bound")
+    eventually(lambda: len(bound_to(cluster, damaged)) in (0, 2), "only the event loop and the writer are pinned")

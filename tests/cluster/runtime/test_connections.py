@@ -40,7 +40,7 @@ def node(request: pytest.FixtureRequest, shared: Cluster) -> str:
 
 
 def slowest_s(cluster: Cluster, node: str, count: int = 50) -> float:
-    """How long the slowest of some writes and reads of a well-behaved client takes."""
+    """Return the highest latency that a well-behaved client sees for a write followed by a read."""
     client, slowest = cluster.client(node), 0.0
     client.ping()
     for number in range(count):
@@ -57,18 +57,18 @@ def test_a_thousand_idle_connections(shared: Cluster, follower: str, is_timed: b
     idle = [shared.connect(follower) for _ in range(1000)]
     try:
         if is_timed:
-            assert time.monotonic() - began < 1, "a full queue of connections costs a second each time"
+            assert time.monotonic() - began < 1, "a full accept queue delays a connection by a second"
         for connection in idle:
             connection.send(PING)
         assert all(connection.line() == PONG for connection in idle)
         assert shared.info(follower, "clients")["connected_clients"] >= 1000
         assert slowest_s(shared, follower) < (1 if is_timed else HANG_S)
         assert shared.resident_bytes(follower) - before < 64 * MIB
-        assert all(connection.ask(PING) == PONG for connection in idle[::100]), "they have stayed"
+        assert all(connection.ask(PING) == PONG for connection in idle[::100]), "idle connections must stay open"
     finally:
         for connection in idle:
             connection.close()
-    eventually(lambda: shared.info(follower, "clients")["connected_clients"] < 100, "they are forgotten")
+    eventually(lambda: shared.info(follower, "clients")["connected_clients"] < 100, "the connections are released")
 
 
 def test_more_clients_than_allowed(make_cluster: Callable[..., Cluster]) -> None:
@@ -90,11 +90,11 @@ def test_more_clients_than_allowed(make_cluster: Callable[..., Cluster]) -> None
         except (redis.ConnectionError, redis.ResponseError):
             return False
 
-    eventually(is_let_in, "there is room again")
+    eventually(is_let_in, "a new client is accepted")
 
 
 def test_clients_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluster]) -> None:
-    """More clients than there may be open files: the log makes its next segments all the same."""
+    """The log must create new segments even when more clients connect than the open file limit allows."""
     cluster = make_cluster("A", {"segment_bytes": 4096})
     cluster.prefixes["A"] = ["prlimit", "--nofile=150:150"]
     started(cluster)
@@ -114,7 +114,7 @@ def test_clients_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluste
 
 
 def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster: Callable[..., Cluster]) -> None:
-    """More connections that say nothing than there may be open files."""
+    """The idle connections outnumber the open file limit."""
     cluster = make_cluster("ABC", {"segment_bytes": 4096})
     cluster.prefixes = {id: ["prlimit", "--nofile=150:150"] for id in cluster.ids}
     started(cluster)
@@ -129,7 +129,7 @@ def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster
         told = [line for line in log.splitlines() if "do not say who they are" in line]
         assert len(told) == 1
         assert "handshakes_max" in told[0]
-        cluster.restart(cluster.followers()[0])  # a member still gets in
+        cluster.restart(cluster.followers()[0])  # A member can still connect.
         cluster.wait_until_equal()
     finally:
         for connection in crowd:
@@ -138,7 +138,7 @@ def test_strangers_at_the_members_port_leave_descriptors_to_the_log(make_cluster
 
 @pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="needs Linux")
 def test_a_silent_client_is_asked_whether_it_is_there(shared: Cluster, node: str) -> None:
-    """After five minutes: the kernel says when."""
+    """The kernel must show a keepalive timer of five minutes."""
     with shared.connect(node) as connection:
         assert connection.ask(PING) == PONG
 
@@ -148,7 +148,7 @@ def test_a_silent_client_is_asked_whether_it_is_there(shared: Cluster, node: str
             found = [row[5] for row in rows if row[1].endswith(own) and row[2].endswith(other)]
             return [each for each in found if each.startswith("02:") and 29_000 < int(each[3:], 16) <= 30_000]
 
-        eventually(timer, "a timer of the connection runs for 300 s")
+        eventually(timer, "the connection has a keepalive timer of 300 s")
 
 
 def test_a_value_over_a_lowered_limit_is_read(make_cluster: Callable[..., Cluster]) -> None:
@@ -163,7 +163,7 @@ def test_a_value_over_a_lowered_limit_is_read(make_cluster: Callable[..., Cluste
 
 
 def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., Cluster]) -> None:
-    """Each leaves less than one may, together they would take 400 MiB. Who reads gets its replies."""
+    """Each client stays below its own limit, but together they would use 400 MiB. A client that reads is served."""
     limits = dict.fromkeys(("output_bytes_max", "script_memory_bytes_max"), 32 * MIB)
     cluster = started(make_cluster("A", {"client_memory_bytes_max": 64 * MIB, **limits}))
     value = random.Random(10).randbytes(10 * MIB)
@@ -184,7 +184,7 @@ def test_what_all_clients_leave_unread_has_a_limit(make_cluster: Callable[..., C
 
 
 def slow_wire(cluster: Cluster, node: str) -> Wire:
-    """A connection with a small receive buffer, so that the node notices soon that it is not read."""
+    """Open a connection with a small receive buffer, so that unread replies soon back up in the node."""
     connection = Wire.__new__(Wire)
     connection.socket = socket.socket()
     connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
@@ -195,7 +195,7 @@ def slow_wire(cluster: Cluster, node: str) -> Wire:
 
 
 def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str, is_timed: bool) -> None:
-    """1000 times a value of 1 MiB is asked for and not taken: the follower keeps a few of them, not all."""
+    """A client requests a 1 MiB value 1,000 times without reading. The follower may buffer only a few replies."""
     value = random.Random(6).randbytes(MIB)
     shared.client(follower).set("large", value)
     before = shared.resident_bytes(follower)
@@ -206,7 +206,7 @@ def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str
             assert slowest_s(shared, follower, 10) < (1 if is_timed else HANG_S)
             worst = max(worst, shared.resident_bytes(follower) - before)
         assert worst < 64 * MIB, f"{worst / MIB:.0f} MiB for one client that does not read"
-        # Now it reads: what it gets is right, up to where its time was up or it was cut off.
+        # The replies must be correct up to the timeout or the disconnect.
         answered = 0
         while line := connection.line():
             if line.startswith(b"-CLUSTERDOWN"):
@@ -221,7 +221,6 @@ def test_a_client_that_does_not_read_large_values(shared: Cluster, follower: str
 
 
 def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str, is_timed: bool) -> None:
-    """At once: its connection does not wait until it has read."""
     other = shared.client(node)
     other.set("large", "x" * 10 * MIB)
     with slow_wire(shared, node) as connection:
@@ -230,13 +229,15 @@ def test_a_client_that_does_not_read_can_be_ended(shared: Cluster, node: str, is
         assert connection.line() == b"$%d\r\n" % (10 * MIB)
         assert other.client_kill_filter(_id=str(client_id)) == 1
         timeout_s = 5 if is_timed else HANG_S
-        eventually(lambda: f"id={client_id} " not in str(other.execute_command("CLIENT LIST")), "it is gone", timeout_s)
+        eventually(
+            lambda: f"id={client_id} " not in str(other.execute_command("CLIENT LIST")), "it is closed", timeout_s
+        )
         assert len(connection.rest()) < 10 * MIB
     other.delete("large")
 
 
 def test_large_replies_in_a_pipeline(shared: Cluster, node: str) -> None:
-    """A client that asks for far more than a node may keep, and reads it as it comes, gets all of it."""
+    """The replies total far more than the node may buffer, but the client keeps reading them."""
     value = random.Random(8).randbytes(MIB)
     shared.client(node).set("large", value)
     count = 200
@@ -251,7 +252,7 @@ def test_large_replies_in_a_pipeline(shared: Cluster, node: str) -> None:
 
 
 def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[..., Cluster]) -> None:
-    """While the leader cannot reach anybody, one client asks for 3 GiB: they are not made ready."""
+    """A client requests 3 GiB from a leader without a quorum, which must not build those replies."""
     cluster = started(make_cluster())
     leader, others = cluster.wait_for_leader(), cluster.followers()
     cluster.client(leader).set("large", "x" * MIB)
@@ -262,7 +263,7 @@ def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[...
     try:
         with cluster.connect(leader) as connection:
             connection.send(b"GET large\r\n" * 3000)
-            eventually(lambda: cluster.info(leader)["role"] != "leader", "it steps down")
+            eventually(lambda: cluster.info(leader)["role"] != "leader", "the leader steps down")
             more = cluster.peak_bytes(leader) - before
             assert more < 64 * MIB, f"{more / MIB:.0f} MiB"
     finally:
@@ -273,7 +274,7 @@ def test_reads_that_can_not_be_confirmed_take_no_room(make_cluster: Callable[...
 
 
 def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: str, is_timed: bool) -> None:
-    """It keeps sending pings and reads no reply. The node takes them up to the memory budget, and disconnects it."""
+    """The client keeps sending PING, and the node buffers the requests until the budget is reached."""
     before, chunk = shared.resident_bytes(follower), PING * (MIB // len(PING))
     with slow_wire(shared, follower) as connection:
         for _ in range(64):
@@ -286,7 +287,7 @@ def test_a_client_that_does_not_read_small_replies(shared: Cluster, follower: st
 
 
 def test_a_client_that_reads_slowly_gets_everything(shared: Cluster, node: str) -> None:
-    """Replies of 20 MiB through a small window, while it goes on sending."""
+    """The client receives 20 MiB through a small window while it keeps sending."""
     value = random.Random(7).randbytes(100 * 1024)
     shared.client(node).set("medium", value)
     count = 200
@@ -307,14 +308,13 @@ def test_a_client_that_reads_slowly_gets_everything(shared: Cluster, node: str) 
 
 
 def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
-    """A full pipe on standard error stops the lines, not the node."""
     cluster = make_cluster("A")
     process = subprocess.Popen(
         cluster.command("A"), stderr=subprocess.PIPE, cwd=cluster.directory, env=node_environment()
     )
     try:
-        eventually(lambda: (cluster.maybe_info("A") or {}).get("role") == "leader", "it leads")
-        for _ in range(1000):  # a line for each: more than a pipe holds
+        eventually(lambda: (cluster.maybe_info("A") or {}).get("role") == "leader", "A is the leader")
+        for _ in range(1000):  # Each connection logs a line, which fills the pipe.
             with cluster.connect("A") as connection:
                 connection.send(b"*x\r\n")
                 assert connection.rest().startswith(b"-ERR Protocol error")
@@ -329,7 +329,7 @@ def test_a_log_that_nobody_reads(make_cluster: Callable[..., Cluster]) -> None:
 
 
 def test_writes_that_nobody_waits_for(shared: Cluster, follower: str, is_timed: bool) -> None:
-    """A client that sends 20 MiB of writes, then closes without reading: the follower and its neighbours are well."""
+    """A client sends 20 MiB of writes and disconnects without reading."""
     value = b"x" * 10_000
     with shared.connect(follower) as connection:
         for number in range(2000):
@@ -342,7 +342,7 @@ def test_writes_that_nobody_waits_for(shared: Cluster, follower: str, is_timed: 
 
 @pytest.mark.timing
 def test_long_reads_hold_up_nobody(shared: Cluster, follower: str) -> None:
-    """Reads of the whole key space are done in slices: none takes 50 ms, four times that is for a busy machine."""
+    """Keyspace reads run in slices of under 50 ms. The test allows four times that for a busy machine."""
     loader = shared.client(shared.wait_for_leader())
     count = 200_000
     for start in range(0, count, 4000):

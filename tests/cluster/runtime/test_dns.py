@@ -12,7 +12,7 @@ from tests.support.cluster.harness import HANG_S, Cluster, node_environment, pro
 from tests.support.cluster.names import Names
 
 SLOW_MS = 2200
-"""Longer than a node waits for a look-up before it dials by what it knows."""
+"""Longer than a node waits for a DNS lookup before it dials the cached addresses."""
 SILENT_MS = 600_000
 """Longer than any wait of a test."""
 
@@ -24,7 +24,7 @@ def names(tmp_path: Path) -> Names:
 
 @pytest.fixture
 def named(make_cluster: MakeCluster, names: Names) -> Cluster:
-    """Three nodes that know each other by name; not started."""
+    """Three stopped nodes whose peer addresses are hostnames."""
     cluster = make_cluster()
     members = [f"{id}=127.0.0.1:{cluster.client_ports[id]}/{id.lower()}.test:{cluster.peer_ports[id]}" for id in "ABC"]
     cluster.options |= {"cluster": ",".join(members), "listen": "127.0.0.1"}
@@ -42,15 +42,15 @@ def test_members_with_names_that_are_found_late_or_never(named: Cluster, names: 
     name = f"{away.lower()}.test"
 
     names.set(SLOW_MS, "unknown", name)
-    names.wait_for(f"{name} unknown", 6)  # by all three channels of both nodes, later than any of them waits
+    names.wait_for(f"{name} unknown", 6)  # The lookups of all three channels of both nodes fail after their timeout.
     assert named.running == [id for id in "ABC" if id != away]
     named.client(leader).set("key", "value")
 
     names.set(SILENT_MS, "silent", name)
     names.wait_for(f"{name} asked", 6)
     named.start(away)
-    named.wait_until_equal()  # by the address that was known before
-    assert named.stop(other) == 0  # which does not wait for the look-ups that are under way
+    named.wait_until_equal()  # The nodes use the cached address.
+    assert named.stop(other) == 0  # Shutdown does not wait for pending lookups.
 
 
 @pytest.mark.parametrize(

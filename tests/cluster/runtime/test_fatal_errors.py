@@ -26,7 +26,6 @@ def test_a_turn_that_never_ends_ends_the_node(make_cluster: MakeCluster) -> None
 
 
 def test_it_ends_when_it_says_so(make_cluster: MakeCluster, is_timed: bool) -> None:
-    """Whatever goes on in its threads."""
     cluster = make_cluster("A")
     cluster.modules["A"] = ["tests.support.cluster.planted", "thread_that_goes_on"]
     started(cluster)
@@ -49,7 +48,7 @@ def test_checksums_in_python_are_told_of_in_one_line(make_cluster: MakeCluster) 
 
 
 def test_without_standard_error_its_number_is_no_file_of_the_log(make_cluster: MakeCluster) -> None:
-    """What libraries write to number 2 would stand in that file."""
+    """Otherwise a log file could get descriptor 2, and library warnings would corrupt it."""
     cluster = make_cluster("A")
     cluster.prefixes["A"] = ["sh", "-c", 'exec "$@" 2>&-', "sh"]
     started(cluster)

@@ -13,7 +13,7 @@ KEYS = 50_000
 
 
 def fill(cluster: Cluster, prefix: str) -> int:
-    """The bytes of what is written."""
+    """Write keys, and return the total size of their values."""
     pipe = cluster.client(cluster.wait_for_leader()).pipeline(transaction=False)
     for number in range(KEYS):
         pipe.set(f"{prefix}{number}", f"{number:0100}")
@@ -34,7 +34,7 @@ def test_memory_is_in_huge_pages_as_it_grows(make_cluster: MakeCluster) -> None:
         for id, held in before.items():
             wanted = held + size
             eventually(lambda id=id, n=wanted: huge_bytes(cluster.pid(id)) >= n, f"{id} has these keys there, too")
-    assert huge_bytes(cluster.pid("C")) < PIECE, "C was told not to"
+    assert huge_bytes(cluster.pid("C")) < PIECE, "huge pages are disabled on C"
     cluster.wait_until_equal()
     assert cluster.client("A").get("first49999") == f"{49_999:0100}".encode()
     for id in cluster.ids:

@@ -17,7 +17,7 @@ LOADING = re.compile(rb"-LOADING this node is reading its log(: \d+ %)?; the com
 
 @pytest.fixture
 def loading(make_cluster: Callable[..., Cluster], tmp_path: Path) -> Cluster:
-    """A cluster of one, which has a key, and is loaded when `file(cluster)` is there."""
+    """A single node with one key. It stays in the loading state until `loaded_flag(cluster)` exists."""
     cluster = make_cluster("A")
     cluster.start()
     cluster.wait_for_leader()
@@ -49,8 +49,8 @@ def test_info_tells_that_it_loads_and_when_it_has_loaded(loading: Cluster) -> No
         assert int(told[b"loading_eta_seconds"]) >= 1
         assert all(LOADING.fullmatch(connection.ask(request)) for request in (b"PING\r\n", b"GET key\r\n"))
         file(loading).touch()
-        eventually(lambda: info(connection)[b"loading"] == b"0", "it has loaded")
-        eventually(lambda: info(connection)[b"role"] == b"master", "it leads")
+        eventually(lambda: info(connection)[b"loading"] == b"0", "loading completes")
+        eventually(lambda: info(connection)[b"role"] == b"master", "A is the leader")
         assert bulk(connection, b"GET key\r\n") == b"value"
 
 
@@ -58,11 +58,11 @@ def test_what_a_connection_has_set_holds_when_the_node_has_loaded(loading: Clust
     with loading.connect("A") as connection, loading.connect("A") as silent:
         assert connection.ask(b"HELLO 3 SETNAME me\r\n") == b"%7\r\n"
         connection.send(b"READONLY\r\nCLIENT SETINFO LIB-NAME tests\r\nECHO end\r\nGET k")
-        eventually(lambda: connection.line() == b"end\r\n", "all is answered")
+        eventually(lambda: connection.line() == b"end\r\n", "all replies arrive")
         silent.send(b"CLIENT REPLY OFF\r\nECHO nothing\r\n")
         file(loading).touch()
         loading.wait_for_leader()
-        assert connection.ask(b"ey\r\n") == b"$5\r\n", "the rest of a command that was on its way"
+        assert connection.ask(b"ey\r\n") == b"$5\r\n", "a partly received command must complete"
         assert connection.line() == b"value\r\n"
         assert connection.ask(b"GET none\r\n") == b"_\r\n", "RESP3"
         connection.send(b"CLIENT INFO\r\nQUIT\r\n")
@@ -73,7 +73,7 @@ def test_what_a_connection_has_set_holds_when_the_node_has_loaded(loading: Clust
 
 
 def test_a_log_that_takes_long_is_told_of_while_it_is_read(loading: Cluster) -> None:
-    eventually(lambda: loading.log_text("A").count("reading the log: ") == 1, "it says so")
+    eventually(lambda: loading.log_text("A").count("reading the log: ") == 1, "the progress is logged")
     file(loading).touch()
     loading.wait_for_leader()
     assert loading.log_text("A").count("reading the log: ") == 1

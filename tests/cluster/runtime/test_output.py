@@ -38,7 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def run(cluster: Cluster, command: str, into: str = "", **variables: str) -> tuple[int, str, str]:
-    """Exit code, standard output and standard error of a shell with pipefail."""
+    """Run the command in bash with pipefail. Return the exit code, standard output and standard error."""
     name, *words = command.split()
     node = "{}:{}".format(*cluster.address("A"))
     words = [word.format(node=node, members=cluster.spec, data=cluster.data("A")) for word in words]

@@ -50,7 +50,7 @@ def test_a_loopback_address_among_others_is_told(one: Cluster) -> None:
 
 
 def test_leaving_the_terminal_ends_it_unless_that_was_to_be_ignored(one: Cluster) -> None:
-    one.prefixes["A"] = ["env", "--default-signal=HUP"]  # whatever the tests were started with
+    one.prefixes["A"] = ["env", "--default-signal=HUP"]  # The test runner itself may ignore SIGHUP.
     one.start()
     lock = one.data("A") / "lock"
     assert lock.read_text() == f"{one.pid('A')}\n"
@@ -66,7 +66,7 @@ def test_leaving_the_terminal_ends_it_unless_that_was_to_be_ignored(one: Cluster
 @pytest.mark.root
 @pytest.mark.skipif(not shutil.which("unshare"), reason="unshare is not installed")
 def test_process_1_ends_before_it_has_begun(one: Cluster) -> None:
-    """As in a container: what has no handler there is ignored."""
+    """As in a container, PID 1 ignores any signal for which it has no handler."""
     with closing(open(one.output("A"), "wb")) as out:  # noqa: PTH123
         outer = subprocess.Popen(
             ["unshare", "--pid", "--fork", "--kill-child", *one.command("A")],
@@ -83,7 +83,7 @@ def test_process_1_ends_before_it_has_begun(one: Cluster) -> None:
             return outer.poll() is not None
 
         try:
-            eventually(has_ended, "it ends")
+            eventually(has_ended, "the node exits")
         finally:
             outer.kill()
     assert (outer.wait(), one.log_text("A")) == (0, "")

@@ -21,7 +21,7 @@ MakeCluster = Callable[..., Cluster]
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directories of three nodes that have run."""
+    """The data directories of a three-node cluster that has committed a write."""
     cluster = Cluster(tmp_path_factory.mktemp("template") / "cluster")
     try:
         started(cluster)
@@ -36,7 +36,7 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def stopped(make_cluster: MakeCluster, template: Path) -> Cluster:
-    """Three nodes whose directories hold a log, and who do not run."""
+    """Three stopped nodes with existing logs."""
     cluster = make_cluster()
     for id in cluster.ids:
         shutil.copytree(template / id, cluster.data(id))
@@ -44,7 +44,7 @@ def stopped(make_cluster: MakeCluster, template: Path) -> Cluster:
 
 
 def tree(directory: Path) -> dict[str, tuple[int, int, bytes]]:
-    """Mode, time of change and content of everything in a directory, but for the lock: that tells who looked last."""
+    """Return each file's mode, mtime and content. Skip the lock file, which names the last process to open it."""
     found = {}
     for path in sorted([directory, *directory.rglob("*")]):
         if path.name != "lock":
@@ -57,7 +57,7 @@ def tree(directory: Path) -> dict[str, tuple[int, int, bytes]]:
 def check_refused(
     nodes: Cluster, id: str, /, *words: str, data: Path | None = None, expected: int = 2, **options: object
 ) -> str:
-    """The node ends with this code, one line that holds the words, and its directory as it was."""
+    """Check that the node exits with `expected`, prints one line containing `words`, and changes no file."""
     directory = data or nodes.data(id)
     before = tree(directory) if directory.is_dir() else None
     code, text = nodes.refused_start(id, data=directory, **options)
@@ -68,7 +68,7 @@ def check_refused(
     for word in words:
         assert word in lines[0], text
     if before is not None:
-        assert tree(directory) == before, "something was touched"
+        assert tree(directory) == before, "the data directory was modified"
     return lines[0]
 
 
@@ -81,12 +81,12 @@ def test_a_second_process_on_a_directory(cluster: Cluster) -> None:
     assert (code, len(text.splitlines())) == (2, 1), text
     assert str(cluster.data(node)) in text
     assert "another process" in text.lower()
-    cluster.client(node).set("key", "value")  # the first one goes on
+    cluster.client(node).set("key", "value")  # The first process keeps serving.
     cluster.wait_until_equal()
 
 
 def test_the_same_command_twice(cluster: Cluster) -> None:
-    """The port is refused before the directory is looked at."""
+    """The node binds its ports before it opens the data directory."""
     node = cluster.followers()[0]
     code, text = cluster.refused_start(node)
     assert (code, len(text.splitlines())) == (2, 1), text
@@ -110,7 +110,6 @@ def test_another_cluster(stopped: Cluster) -> None:
 
 
 def test_other_addresses_of_the_same_members(stopped: Cluster) -> None:
-    """Those may change."""
     ports = free_ports(6)
     stopped.client_ports = dict(zip("ABC", ports[:3], strict=True))
     stopped.peer_ports = dict(zip("ABC", ports[3:], strict=True))
@@ -148,7 +147,7 @@ def test_bad_configuration(stopped: Cluster, options: dict[str, object], words: 
 
 
 def test_a_host_that_is_not_here(stopped: Cluster) -> None:
-    """It may come with the network."""
+    """The address may appear once the network is up, so the exit code is not that of a configuration error."""
     check_refused(stopped, "A", "192.0.2.1", expected=5, cluster=stopped.spec.replace(f"A={HOST}", "A=192.0.2.1"))
 
 
@@ -158,7 +157,7 @@ def test_a_name_that_does_not_resolve(stopped: Cluster) -> None:
 
 
 def test_a_name_that_can_not_be_one(stopped: Cluster) -> None:
-    for id in ("A", "B"):  # its own, and another member's
+    for id in ("A", "B"):  # A is the node itself, and B is a peer.
         spec = stopped.spec.replace(f"{id}={HOST}", f"{id}=node-b..internal")
         check_refused(stopped, "A", "bad configuration", f"member {id}", "node-b..internal", cluster=spec)
 
@@ -177,7 +176,7 @@ def test_data_below_a_file(stopped: Cluster) -> None:
 
 
 def test_links_in_the_directory(stopped: Cluster) -> None:
-    """Somebody else's file must not be written to."""
+    """The node must not write to the link's target."""
     other = stopped.directory / "elsewhere"
     path = next(stopped.data("A").rglob("*.log"))
     path.rename(other)

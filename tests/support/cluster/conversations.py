@@ -19,7 +19,7 @@ def is_cursor_and_all(expected: set[bytes]) -> Callable[[Any], bool]:
 
 
 def as_pairs(reply: Any) -> dict[bytes, Any]:
-    """A map: a dict in RESP3, a flat list in RESP2."""
+    """Convert a map reply to a dict. It is a dict in RESP3 and a flat list in RESP2."""
     return reply if isinstance(reply, dict) else dict(zip(reply[::2], reply[1::2], strict=True))
 
 

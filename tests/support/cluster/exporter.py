@@ -15,7 +15,7 @@ METRICS_MIN = 45
 
 
 class Exporter:
-    """`series()`: name, with its labels, and value of all that it tells of the node now."""
+    """An exporter process. `series()` scrapes it, and maps each metric's name and labels to its value."""
 
     def __init__(self, node: tuple[str, int], output: Path, scheme: str = "redis", **variables: str) -> None:
         self.output = output

@@ -18,7 +18,7 @@ HAS_FAILED = pytest.StashKey[bool]()
 
 @pytest.fixture
 def clusters(request: pytest.FixtureRequest) -> Iterator[list[Cluster]]:
-    """What is put there ends with the test, and is shown when it fails."""
+    """Clusters in this list are closed after the test. If the test fails, their server logs are shown."""
     found: list[Cluster] = []
     request.node.stash[CLUSTERS] = found
     yield found
@@ -28,7 +28,7 @@ def clusters(request: pytest.FixtureRequest) -> Iterator[list[Cluster]]:
 
 @pytest.fixture
 def make_cluster(tmp_path: Path, clusters: list[Cluster]) -> MakeCluster:
-    """`make_cluster(ids, options)`: a cluster that is not started. It ends with the test."""
+    """`make_cluster(ids, options)` returns a cluster that is not started yet. It is closed after the test."""
 
     def make(ids: str = "ABC", options: dict[str, object] | None = None) -> Cluster:
         cluster = Cluster(tmp_path / f"cluster{len(clusters)}", ids, options)
@@ -39,18 +39,21 @@ def make_cluster(tmp_path: Path, clusters: list[Cluster]) -> MakeCluster:
 
 
 class ReusedCluster:
-    """One cluster for one test after the other. Whom a test has stopped, killed, wiped or changed comes back before the
-    next one. A test that fails leaves its cluster to nobody, and so does one that has written very much."""
+    """Shares one cluster between consecutive tests.
+
+    Nodes that a test has stopped, killed, wiped or modified are restarted before the next test. The cluster is
+    discarded if a test fails or the log grows too large.
+    """
 
     def __init__(self, make: Callable[[], Cluster], log_bytes_max: int = 32 * 1024 * 1024) -> None:
-        """`log_bytes_max`: each start of a node reads its log."""
+        """`log_bytes_max` keeps restarts fast, because a node replays its log at each start."""
         self._make = make
         self._log_bytes_max = log_bytes_max
         self._cluster: Cluster | None = None
 
     @contextmanager
     def borrow(self, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-        """All nodes run, one leads, and there is no key."""
+        """Yield the cluster with all nodes running, an elected leader and no keys."""
         cluster, self._cluster = self._cluster or self._make(), None
         request.node.stash[CLUSTERS] = [cluster]
         try:
@@ -78,18 +81,18 @@ def _reused_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reused
 
 @pytest.fixture
 def cluster(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three nodes with a leader, for a test that may do with them what they recover from. Others have used them."""
+    """A reused three-node cluster with a leader. The test may inject any fault from which the nodes can recover."""
     with _reused_cluster.borrow(request) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def shared(_reused_cluster: ReusedCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """The same for a test that disturbs nobody: the nodes must all have lived on when it ends."""
+    """Like `cluster`, for a test that injects no faults. The test fails if a node exits or restarts."""
     with _reused_cluster.borrow(request) as cluster:
         pids = {id: cluster.pid(id) for id in cluster.ids}
         yield cluster
-        assert cluster.running == list(cluster.ids), "a node has ended"
+        assert cluster.running == list(cluster.ids), "a node has exited"
         assert {id: cluster.pid(id) for id in cluster.ids} == pids
 
 

@@ -51,7 +51,7 @@ Info = dict[str, Any]
 
 
 def eventually(condition: Callable[[], T], what: str, timeout_s: float = HANG_S, poll_s: float = POLL_S) -> T:
-    """Ask until the answer is true and return it; fail with `what` after `timeout_s`."""
+    """Poll `condition` until its result is true, and return that result. Fail with `what` after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
     while True:
         answer = condition()
@@ -63,8 +63,10 @@ def eventually(condition: Callable[[], T], what: str, timeout_s: float = HANG_S,
 
 
 def _own_ports() -> Iterator[int]:
-    """Each once, then from the first again. Tests that run side by side have ports of their own, and none is given out
-    soon again: either could be that of a node that is down for a while. The first is random, for others may test too.
+    """Cycle through this pytest worker's share of the ports.
+
+    A port that looks free may belong to a stopped node, so workers share no ports and reuse them as late as possible.
+    The first port is random because other test runs may use the same machine.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     own = PORTS[worker :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
@@ -76,7 +78,7 @@ _OWN_PORTS = _own_ports()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports on which nothing listens."""
+    """Return `count` ports that are not in use."""
     ports: list[int] = []
     while len(ports) < count:
         port = next(_OWN_PORTS)
@@ -87,7 +89,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def node_environment() -> dict[str, str]:
-    """The environment of a node: ours without the variables that would configure it."""
+    """Return this process's environment without the variables that would configure a node."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("KVNODE_", "PYTHONPATH"))}
     if not is_installed_as_it_stands():
         environment["PYTHONPATH"] = str(ROOT)
@@ -96,20 +98,19 @@ def node_environment() -> dict[str, str]:
 
 
 def program(name: str) -> list[str]:
-    """How to run kvnode or kvclient: what is installed, or the source if that has changed, from its own directory."""
+    """Return the command for kvnode or kvclient. It runs the compiled build if that is current, or else the source."""
     return [sys.executable, *(["-P"] if is_installed_as_it_stands() else []), "-m", name]
 
 
 def huge_bytes(pid: int) -> int:
-    """The memory that a process has in huge pages."""
+    """Return how much of a process's memory is in huge pages."""
     told = Path(f"/proc/{pid}/smaps_rollup").read_text()
     return 1024 * int(next(line for line in told.splitlines() if line.startswith("AnonHugePages:")).split()[1])
 
 
 @cache
 def is_installed_as_it_stands() -> bool:
-    """Whether the kvnode that is installed, compiled, was made from the source as it is now: then it is what is tested,
-    and the source itself otherwise."""
+    """Return whether a compiled build is installed and matches the source. If not, the tests run the source."""
     installed = Path(sysconfig.get_path("platlib"))
     for package in ("kvnode", "kvclient"):
         source, copy = ROOT / package, installed / package
@@ -120,7 +121,7 @@ def is_installed_as_it_stands() -> bool:
 
 
 def parse_info(text: str) -> Info:
-    """INFO as a dict: numbers as int, `member_A:alive=1,lag=0` as a dict of its own."""
+    """Parse an INFO reply. Numbers become ints, and a line like `member_A:alive=1,lag=0` becomes a nested dict."""
     info: Info = {}
     for line in text.splitlines():
         name, colon, value = line.partition(":")
@@ -134,16 +135,16 @@ def parse_info(text: str) -> Info:
 
 
 def links_dropped(log: str) -> int:
-    """How many connections of members a node has told of: a line may be about several."""
+    """Count the dropped peer connections in a server log. One line may report several."""
     lines = [line for line in log.splitlines() if 'event="link dropped"' in line]
     return sum(int(line.partition(" times=")[2].partition(" ")[0] or 1) for line in lines)
 
 
 class Cluster:
-    """The members of one cluster, their processes, and clients for them.
+    """Manages the processes of one cluster and creates clients for them.
 
-    `options` are those of `kvnode start` without the dashes, the same for all: {"request_timeout_ms": 1000}.
-    They override STABLE_TIMEOUTS, which are in the environment so that they also reach nodes with a config file.
+    `options` are flags of `kvnode start` for all nodes, such as {"request_timeout_ms": 1000}. They override
+    STABLE_TIMEOUTS, which are in the environment so that they also reach nodes with a config file.
     """
 
     def __init__(
@@ -158,11 +159,11 @@ class Cluster:
         self.peer_ports = dict(zip(self.ids, ports[1::2], strict=True))
         self.http_ports: dict[str, int] = {}
         self.environments: dict[str, dict[str, str]] = {}
-        """What a node has in its environment beside what all have."""
+        """Additional environment variables for each node."""
         self.modules: dict[str, list[str]] = {}
-        """What a node runs instead of `kvnode`, with its arguments."""
+        """The module and arguments that a node runs instead of `kvnode`."""
         self.prefixes: dict[str, list[str]] = {}
-        """A command that becomes the node's process: `prlimit …`, `setpriv …`."""
+        """A wrapper command that execs the node, such as `prlimit` or `setpriv`."""
         self.credentials: dict[str, Any] = {}
         """The redis-py options (`password`, `ssl`, …) with which the harness itself queries the nodes."""
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -179,7 +180,7 @@ class Cluster:
         self.http_ports = dict(zip(self.ids, free_ports(len(self.ids)), strict=True))
         return self
 
-    # Where things are
+    # Addresses and paths
 
     @property
     def spec(self) -> str:
@@ -197,7 +198,7 @@ class Cluster:
         return self.host, self.peer_ports[id]
 
     def data(self, id: str) -> Path:
-        """The data directory."""
+        """Return the node's data directory."""
         return self.directory / id
 
     def wipe(self, id: str) -> None:
@@ -207,7 +208,7 @@ class Cluster:
             shutil.rmtree(self.data(id))
 
     def output(self, id: str) -> Path:
-        """What the node has printed, in all its lives."""
+        """Return the file that collects the node's output across restarts."""
         return self.directory / f"{id}.out"
 
     def log_text(self, id: str) -> str:
@@ -215,18 +216,18 @@ class Cluster:
         return path.read_text(errors="replace") if path.exists() else ""
 
     def logs(self) -> dict[str, str]:
-        """The end of what each node has printed."""
+        """Return the end of each node's server log."""
         return {id: self.log_text(id)[-LOG_CHARACTERS_SHOWN:] for id in self.ids}
 
     @property
     def log_bytes(self) -> int:
-        """The largest log."""
+        """The size of the largest write-ahead log of any node."""
         return max(sum(path.stat().st_size for path in self.data(id).glob("*.log")) for id in self.ids)
 
     # Processes
 
     def command(self, id: str, **options: object) -> list[str]:
-        """The command line of a node; `options` go before those of the cluster, `data` and `cluster` included."""
+        """Return a node's command line. `options` override those of the cluster, including `data` and `cluster`."""
         http = {"http": f"{self.host}:{self.http_ports[id]}"} if id in self.http_ports else {}
         merged = {"id": id, "data": self.data(id), "cluster": self.spec, **http, **self.options, **options}
         flags = [text for name, value in merged.items() for text in ("--" + name.replace("_", "-"), str(value))]
@@ -234,14 +235,14 @@ class Cluster:
         return [*run, "start", *flags]
 
     def start(self, *ids: str, **options: object) -> None:
-        """Start nodes (all that do not run) and wait until each accepts connections."""
+        """Start the given nodes, or all stopped nodes, and wait until each one accepts connections."""
         chosen = ids or tuple(id for id in self.ids if id not in self.running)
         self.launch(*chosen, **options)
         for id in chosen:
             eventually(lambda id=id: self._accepts(id), f"{id} accepts connections")  # type: ignore[misc]
 
     def launch(self, *ids: str, **options: object) -> None:
-        """Start processes, and wait for nothing."""
+        """Start the nodes without waiting for them."""
         for id in ids:
             assert id not in self.running, f"{id} runs already"
             self._paused.discard(id)
@@ -259,7 +260,7 @@ class Cluster:
         return f"{os.getpid()}:{self.output(id)}"
 
     def environment(self, id: str) -> dict[str, str]:
-        # A module of the tests changes what it finds: it must find the source.
+        # A wrapper module patches kvnode, which works only on the uncompiled source.
         path = {"PYTHONPATH": str(ROOT)} if id in self.modules else {}
         return node_environment() | STABLE_VARIABLES | path | self.environments.get(id, {})
 
@@ -269,7 +270,7 @@ class Cluster:
         return self.maybe_info(id) is not None
 
     def refused_start(self, id: str, **options: object) -> tuple[int, str]:
-        """Run a node that is expected to end by itself: its exit code and what it printed on standard error."""
+        """Run a node that is expected to refuse to start. Return its exit code and standard error."""
         done = subprocess.run(
             self.command(id, **options),
             capture_output=True,
@@ -309,39 +310,41 @@ class Cluster:
         return code
 
     def stop(self, id: str, number: int = signal.SIGTERM) -> int:
-        """Ask a node to end, and wait for it; its exit code."""
+        """Shut a node down with a signal, wait for it, and return its exit code."""
         self.send_signal(id, number)
         return self.wait_for_exit(id)
 
     def kill(self, *ids: str) -> None:
-        """SIGKILL, at the same moment as far as possible."""
+        """Send SIGKILL to all the given nodes, and then wait for them to exit."""
         for id in ids:
             self._processes[id].kill()
         for id in ids:
             self.wait_for_exit(id)
 
     def restart(self, *ids: str, **options: object) -> None:
-        """Start nodes again, killing those that run."""
+        """Kill the given nodes if they are running, and start them again."""
         self.kill(*(id for id in ids if id in self.running))
         self.start(*ids, **options)
 
     def resident_bytes(self, id: str) -> int:
-        """The memory that the process of a node holds."""
+        """Return the node's resident memory."""
         pages = int(Path(f"/proc/{self.pid(id)}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
     def peak_bytes(self, id: str) -> int:
-        """The most memory that the process of a node has ever held."""
+        """Return the node's peak resident memory."""
         status = Path(f"/proc/{self.pid(id)}/status").read_text()
         return 1024 * int(next(line for line in status.splitlines() if line.startswith("VmHWM:")).split()[1])
 
     def descriptors(self, id: str) -> int:
-        """How many the process of a node has open."""
+        """Return the node's number of open file descriptors."""
         return len(list(Path(f"/proc/{self.pid(id)}/fd").iterdir()))
 
     def recover(self) -> None:
-        """Undo what a test has done to the processes; `start` then starts those that have ended. What they have printed
-        is forgotten."""
+        """Prepare for the next test: resume paused nodes, kill modified ones and clear the server logs.
+
+        The caller must then call `start`.
+        """
         self._hang_up()
         for id in self.running:
             self.send_signal(id, signal.SIGCONT)
@@ -359,7 +362,7 @@ class Cluster:
         self._probes.clear()
 
     def close(self) -> None:
-        """End every process and connection of this cluster."""
+        """Close all connections and kill all nodes."""
         self._hang_up()
         self.kill(*self._processes)
 
@@ -374,7 +377,7 @@ class Cluster:
         return client
 
     def connect(self, id: str, timeout_s: float = HANG_S) -> Wire:
-        """A bare connection to the client port; the caller closes it."""
+        """Open a raw connection to the client port. The caller closes it."""
         return Wire(self.address(id), timeout_s)
 
     def is_listening(self, id: str) -> bool:
@@ -386,7 +389,7 @@ class Cluster:
         return True
 
     def connect_to_peer_port(self, id: str, timeout_s: float = HANG_S) -> Wire:
-        """A bare connection to the port for members; the caller closes it."""
+        """Open a raw connection to the peer port. The caller closes it."""
         return Wire(self.peer_address(id), timeout_s)
 
     def _probe(self, id: str) -> redis.Redis:
@@ -404,12 +407,12 @@ class Cluster:
             probe.close()
 
     def info(self, id: str, section: str = "raft") -> Info:
-        """One section of INFO."""
+        """Return one section of INFO."""
         text: Any = self._probe(id).execute_command("INFO", section)
         return parse_info(text.decode() if isinstance(text, bytes) else str(text))
 
     def maybe_info(self, id: str, section: str = "raft") -> Info | None:
-        """One section of INFO, or None if the node is down, paused or still loading."""
+        """Return one section of INFO, or None if the node is down, paused or still loading."""
         if id in self._paused:
             return None
         try:
@@ -419,7 +422,7 @@ class Cluster:
             return None
 
     def digest(self, id: str) -> str:
-        """DEBUG DIGEST."""
+        """Return the node's reply to DEBUG DIGEST."""
         answer: Any = self._probe(id).execute_command("DEBUG", "DIGEST")
         return answer.decode() if isinstance(answer, bytes) else str(answer)
 
@@ -449,8 +452,8 @@ class Cluster:
         return seen
 
     def wait_for_leader(self, timeout_s: float = HANG_S) -> str:
-        """Wait until all running nodes name the same leader, which has committed in its term; its id."""
-        return eventually(self.maybe_leader, "all running nodes name one leader", timeout_s)
+        """Wait until all running nodes agree on a leader that has committed in its term, and return its ID."""
+        return eventually(self.maybe_leader, "all running nodes agree on a leader", timeout_s)
 
     def maybe_leader(self) -> str | None:
         infos = [self.maybe_info(id) for id in self.running]
@@ -462,23 +465,23 @@ class Cluster:
         return leader if info and info["role"] == "leader" and info["commit_seq"] == info["last_seq"] else None
 
     def wait_until_all_vote(self, timeout_s: float = HANG_S) -> None:
-        """Wait until every running node has the right to vote."""
+        """Wait until every running node is a voter."""
 
         def all_vote() -> bool:
             infos = [self.maybe_info(id) for id in self.running]
             return all(info and info["may_vote"] for info in infos)
 
-        eventually(all_vote, "every running node may vote", timeout_s)
+        eventually(all_vote, "every running node is a voter", timeout_s)
 
     def followers(self) -> list[str]:
-        """The running nodes that do not lead."""
+        """Wait for a leader, and return the other running nodes."""
         leader = self.wait_for_leader()
         return [id for id in self.running if id != leader]
 
     def wait_until_equal(self, *ids: str, timeout_s: float = HANG_S) -> str:
-        """Wait until the nodes (all that run) have applied the same log to its end; their digest.
+        """Wait until the given nodes, or all running nodes, have applied the same complete log. Return their digest.
 
-        Two nodes that differ at the same applied seq fail at once: no waiting could mend that.
+        Fail immediately if two nodes differ at the same applied seq, because waiting cannot fix that.
         """
         chosen = ids or tuple(self.running)
         before: list[Info] = []

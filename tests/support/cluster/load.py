@@ -22,7 +22,7 @@ CERTAINLY_NOT = ("CLUSTERDOWN", "LOADING", "MISCONF")
 
 
 def code_of(error: BaseException) -> str:
-    """The first word of an error reply. redis-py takes it off where it has a class for it."""
+    """Return the code of an error reply. redis-py strips the code if it has an exception class for it."""
     if isinstance(error, redis.exceptions.ClusterDownError):
         return "CLUSTERDOWN"
     if isinstance(error, redis.BusyLoadingError):
@@ -32,16 +32,16 @@ def code_of(error: BaseException) -> str:
 
 @dataclass(slots=True)
 class Told:
-    """What the clients were told about each write, and when the acknowledged ones were: (monotonic s, write)."""
+    """The outcome of each write as its client saw it. `times` has the monotonic time of each acknowledgment."""
 
     acknowledged: dict[str, Any] = field(default_factory=dict)
     unknown: dict[str, Any] = field(default_factory=dict)
     refused: dict[str, Any] = field(default_factory=dict)
     times: list[float] = field(default_factory=list)
     cut_off: int = 0
-    """Connections that ended with writes under way."""
+    """The number of writes that were in flight when their connection failed."""
     longest_s: float = 0.0
-    """The longest that a write waited for an answer."""
+    """The highest latency of any write."""
     faults: list[BaseException] = field(default_factory=list)
 
     def take(self, key: str, value: object, error: BaseException | None) -> None:
@@ -59,7 +59,7 @@ class Told:
             self.faults.append(error)
 
     def check(self, client: redis.Redis) -> None:
-        """Ask for every write: the acknowledged ones are there, the refused ones are not, the others may be."""
+        """Check that every acknowledged write was applied, and no refused one."""
         assert not self.faults, self.faults[0]
         keys = [*self.acknowledged, *self.refused]
         found: dict[str, Any] = {}
@@ -73,7 +73,7 @@ class Told:
 
 
 class Writer:
-    """One client in one thread: SET of a new key, or a pipeline of them, again and again until `stop`."""
+    """A thread that sets new keys, singly or in pipelines, until `stop` is called."""
 
     def __init__(
         self, cluster: Cluster, id: str, prefix: str, told: Told, pipeline: int, value_bytes: int, pause_ms: int
@@ -97,7 +97,7 @@ class Writer:
     def _run(self) -> None:
         client = self._cluster.client(self._id)
         try:
-            self._write(client)  # one at least, however soon it is told to stop
+            self._write(client)  # Write at least once, even if `stop` was already called.
             while not self._ends.wait(self._pause_s):
                 self._write(client)
         except BaseException as error:
@@ -109,7 +109,7 @@ class Writer:
             self._number += 1
             batch[f"{self._prefix}:{self._number}"] = str(self._number).rjust(self._value_bytes, ".")
         try:
-            client.ping()  # connects: what is cut off from here on had been sent
+            client.ping()  # Connect first, so that a later connection error means that the writes were sent.
         except (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterDownError):
             # A node that is entering repair refuses even PING.
             self._ends.wait(POLL_S)
@@ -127,13 +127,13 @@ class Writer:
             answers = pipeline.execute(raise_on_error=False)
         except (redis.ConnectionError, redis.TimeoutError) as error:
             if isinstance(error, redis.BusyLoadingError) and len(batch) > 1:
-                error = redis.ConnectionError(str(error))  # it is of one, and those before it may have been taken
+                error = redis.ConnectionError(str(error))  # Earlier writes of the pipeline may have been applied.
             return [error] * len(batch)
         return [answer if isinstance(answer, BaseException) else None for answer in answers]
 
 
 class Load:
-    """Several writers at once, and what they were told."""
+    """Runs concurrent writers and collects their outcomes."""
 
     def __init__(self, cluster: Cluster, prefix: str, ids: tuple[str, ...], clients: int, **options: int) -> None:
         settings = {"pipeline": 1, "value_bytes": 0, "pause_ms": 0, **options}
@@ -145,15 +145,15 @@ class Load:
 
     @property
     def count(self) -> int:
-        """Acknowledged writes so far."""
+        """The number of acknowledged writes so far."""
         return sum(len(told.acknowledged) for told in self._told)
 
     def last_s(self) -> float:
-        """When the last write was acknowledged."""
+        """Return the time of the last acknowledgment."""
         return max((told.times[-1] for told in self._told if told.times), default=0.0)
 
     def wait_for(self, more: int, timeout_s: float = HANG_S) -> None:
-        """Wait until so many more writes are acknowledged."""
+        """Wait until `more` additional writes are acknowledged."""
         until = self.count + more
 
         def enough() -> bool:
@@ -173,7 +173,7 @@ class Load:
         return f"Load acknowledged={self.count} {sums} cut_off={sum(told.cut_off for told in self._told)}"
 
     def stop(self) -> Told:
-        """Let all writers end after their present write, and put together what they were told."""
+        """Stop each writer after its current write, and return the combined outcomes."""
         for writer in self._writers:
             writer.stop()
         for writer in self._writers:
@@ -193,7 +193,7 @@ class Load:
 
 @contextmanager
 def load(cluster: Cluster, prefix: str, *ids: str, clients: int = 2, **options: int) -> Iterator[Load]:
-    """Writers at each of the nodes (all), `clients` at each; they are stopped in any case."""
+    """Run `clients` writers on each of the given nodes, or on all nodes, until the block exits."""
     running = Load(cluster, prefix, ids or cluster.ids, clients, **options)
     try:
         yield running

@@ -12,7 +12,7 @@ from tests.support.cluster.harness import eventually
 
 
 class Names:
-    """What names.c answers, for all who run in `environment`."""
+    """Controls the DNS replies for every process that runs with `environment`."""
 
     def __init__(self, directory: Path) -> None:
         compiler = shutil.which("cc")
@@ -32,7 +32,7 @@ class Names:
         written.replace(self._file)
 
     def wait_for(self, what: str, times: int) -> None:
-        """Until that has been noted so many times more."""
+        """Wait until the resolver has logged `what` another `times` times."""
         log = self._file.with_suffix(".log")
         before = log.read_text().count(what)
         eventually(lambda: log.read_text().count(what) >= before + times, f"{what}, {times} times")

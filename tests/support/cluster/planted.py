@@ -11,7 +11,7 @@ from typing import Any
 
 
 def endless_turn() -> None:
-    """From SIGUSR1 on, in code that neither gives up the interpreter's lock nor lets Python handle signals."""
+    """After SIGUSR1, hang in C code that holds the GIL and does not let Python handle signals."""
     from kvnode.node.node import Node
     from kvnode.runtime import watchdog
 
@@ -44,7 +44,7 @@ def http_without_a_time_share() -> None:
 
 
 def thread_that_goes_on() -> None:
-    """As one that looks for a name, and is not told that nobody waits for it."""
+    """Start a non-daemon thread that keeps running, like an abandoned DNS lookup."""
     threading.Thread(target=time.sleep, args=(600,)).start()
 
 

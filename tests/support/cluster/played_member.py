@@ -22,11 +22,11 @@ from tests.support.cluster.wire import Wire
 T = TypeVar("T")
 
 LARGEST = 2**30
-"""Of the frames that are read: more than any node sends."""
+"""The frame size limit, which exceeds anything that a node sends."""
 
 
 class PlayedMember:
-    """`heard`: every message that came, with the member that sent it, in order of each connection."""
+    """`received` lists each message with its sender. The order is preserved within each connection."""
 
     def __init__(self, cluster: Cluster, id: str) -> None:
         self.cluster = cluster
@@ -45,20 +45,20 @@ class PlayedMember:
 
     def close(self) -> None:
         _end(self._listener)
-        self._accepting.join(10)  # nodes go on dialing: whoever was accepted last is known only now
+        self._accepting.join(10)  # Nodes keep dialing, so the list of sockets is complete only after this.
         for each in self._sockets:
             _end(each)
         for thread in self._threads:
             thread.join(10)
 
-    # What nodes say to it
+    # Receiving
 
     def _accept(self) -> None:
         while True:
             try:
                 accepted, _ = self._listener.accept()
             except OSError:
-                return  # closed
+                return  # The listener was closed.
             self._sockets.append(accepted)
             thread = threading.Thread(target=self._listen, args=(accepted,), name=f"{self.id} listens")
             self._threads.append(thread)
@@ -77,7 +77,7 @@ class PlayedMember:
                     connection.sendall(frame(["welcome", wire.VERSION, SUPPORTED, ""]))
 
     def hears(self, kind: type[T], since: int = 0, fits: Callable[[T], bool] = lambda message: True) -> T:
-        """Wait for the first message of this kind that fits, not counting those that were heard before `since`."""
+        """Wait for a matching message of this type at index `since` or later, and return the first one."""
 
         def find() -> list[T]:
             return [each for _, each in self.heard[since:] if isinstance(each, kind) and fits(each)][:1]
@@ -87,7 +87,7 @@ class PlayedMember:
     def count(self, kind: type[Any], since: int = 0) -> int:
         return sum(isinstance(each, kind) for _, each in self.heard[since:])
 
-    # What it says
+    # Sending
 
     def hello(self, receiver: str, channel: str) -> bytes:
         return frame(
@@ -95,7 +95,7 @@ class PlayedMember:
         )
 
     def dial(self, receiver: str, channel: str) -> Channel:
-        """An open channel to a node; the caller closes it."""
+        """Open a channel to a node and complete the handshake. The caller closes it."""
         connection = Wire(self.cluster.peer_address(receiver))
         connection.send(self.hello(receiver, channel))
         opened = Channel(connection)
@@ -104,7 +104,7 @@ class PlayedMember:
 
 
 class Channel:
-    """One connection that a played member has dialed."""
+    """A connection that the fake peer has dialed."""
 
     def __init__(self, connection: Wire) -> None:
         self.wire = connection
@@ -116,27 +116,27 @@ class Channel:
         self.wire.close()
 
     def send(self, *messages: Any) -> None:
-        """Messages, or arrays that are to pass for messages, in one write."""
+        """Send messages in one write. A list is framed as it is, so it can be a malformed message."""
         frames = [frame(each) if isinstance(each, list) else wire.encode(each) for each in messages]
         self.wire.send(b"".join(frames))
 
     def is_readable(self, within_s: float) -> bool:
-        """Whether something comes within this time, or the end."""
+        """Return whether data arrives or the connection closes within this time."""
         return bool(select.select([self.wire.socket], [], [], within_s)[0])
 
     def take_array(self) -> list[Any]:
-        """The array of the next frame."""
+        """Read the next frame as a raw array."""
         size = int.from_bytes(self.wire.take(4), "big")
         return unpack(self.wire.take(size))
 
     def take(self) -> Any:
-        """The next message."""
+        """Read and decode the next message."""
         size = int.from_bytes(self.wire.take(4), "big")
         return wire.decode(self.wire.take(size))
 
 
 def _end(one: socket.socket) -> None:
-    with suppress(OSError):  # it has gone already
+    with suppress(OSError):  # The socket may already be closed.
         one.shutdown(socket.SHUT_RDWR)
     one.close()
 

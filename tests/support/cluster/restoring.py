@@ -15,7 +15,7 @@ def kvnode(*words: object) -> subprocess.CompletedProcess[str]:
 
 
 def done(*words: object) -> str:
-    """What a command that succeeds has printed."""
+    """Run a command that must succeed, and return its output."""
     run = kvnode(*words)
     assert run.returncode == 0, f"{words}: {run.stderr}{run.stdout}"
     assert run.stderr == ""

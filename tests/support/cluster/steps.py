@@ -13,14 +13,14 @@ NO_INTEGER = "value is not an integer or out of range"
 
 @dataclass(frozen=True, slots=True)
 class Error:
-    """An error reply: what redis-py makes of it, without `ERR `."""
+    """An expected error reply as redis-py reports it, without the `ERR ` prefix."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """`method` of a client, called so, returns `expected`, or something that makes a callable `expected` true."""
+    """A call of a client method. `expected` is its result, an Error, or a predicate on the result."""
 
     method: str
     arguments: tuple[Any, ...]

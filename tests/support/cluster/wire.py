@@ -11,7 +11,7 @@ takes up to ten times as long on a busy machine."""
 
 
 class Wire:
-    """A blocking connection: what is expected must come within `timeout_s`."""
+    """A blocking connection on which each operation times out after `timeout_s`."""
 
     def __init__(self, address: tuple[str, int], timeout_s: float = HANG_S) -> None:
         self.socket = socket.create_connection(address, timeout_s)
@@ -30,32 +30,32 @@ class Wire:
         self.socket.close()
 
     def send(self, data: bytes) -> None:
-        """Send all of it. A peer that has closed is no error here: what it answered before is still to be read."""
+        """Send all the data. Ignore a closed connection, because its earlier replies may still be unread."""
         try:
             self.socket.sendall(data)
         except (BrokenPipeError, ConnectionResetError):
             return
 
     def send_end(self) -> None:
-        """Say that no more will be sent, and go on reading."""
+        """Half-close the connection. Replies can still be read."""
         self.socket.shutdown(socket.SHUT_WR)
 
     def line(self) -> bytes:
-        """The next line with its end; b"" when the peer has closed."""
+        """Read one line including its terminator. Return b"" if the peer has closed the connection."""
         try:
             return self._stream.readline()
         except ConnectionResetError:
             return b""
 
     def take(self, size: int) -> bytes:
-        """The next `size` bytes, fewer only when the peer closes."""
+        """Read `size` bytes, or fewer if the peer closes the connection."""
         try:
             return self._stream.read(size)
         except ConnectionResetError:
             return b""
 
     def rest(self) -> bytes:
-        """All that comes until the peer closes; TimeoutError when it does not."""
+        """Read until the peer closes the connection. Raise TimeoutError if it stays open."""
         received = []
         try:
             while data := self._stream.read1(1 << 20):
@@ -65,6 +65,6 @@ class Wire:
         return b"".join(received)
 
     def ask(self, data: bytes) -> bytes:
-        """Send, and return the line that answers."""
+        """Send a request, and return the first line of the reply."""
         self.send(data)
         return self.line()

@@ -17,7 +17,7 @@ def make(term: int = 1, segment_bytes: int = 400, preallocate_bytes: int = 1 << 
 
 
 def filled(count: int = 12) -> tuple[MemoryDisk, WriteAheadLog, list[Record]]:
-    """One record at a time, four of them to a segment."""
+    """Return a log with several small segments, to which `count` records were appended one at a time."""
     disk, log = make()
     records = chain(count)
     for record in records:

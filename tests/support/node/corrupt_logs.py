@@ -10,11 +10,11 @@ from kvnode.node.repair.repair_mode import RepairMode
 from tests.support.small_cluster import Cluster
 
 VALUE = "v" * 300
-WRITES = 60  # some segments of 4 KiB
+WRITES = 60  # This fills several 4 KiB segments.
 
 
 def filled(tmp_path: Path) -> Cluster:
-    """Three members with the same log in several segments, all stopped."""
+    """Return three stopped members that have the same log of several segments."""
     cluster = Cluster(data=tmp_path)
     cluster.run(3000)
     client = cluster.client("A")
@@ -35,7 +35,7 @@ def place_of(cluster: Cluster, member: str, seq: int) -> Found:
 
 
 def flip(cluster: Cluster, member: str, seq: int) -> None:
-    """One byte of the record with this seq is another one."""
+    """Corrupt one byte of the record that contains `seq`."""
     record, path, offset = place_of(cluster, member, seq)
     data = bytearray(path.read_bytes())
     data[offset + record.size // 2] ^= 0xFF

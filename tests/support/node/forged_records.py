@@ -6,7 +6,7 @@ from kvnode.log.record import Record, encode
 
 
 def forged(records: list[Record], seq: int, value: str = "forged") -> list[Record]:
-    """The records with another value in the entry `seq`."""
+    """Return a valid chain of records in which the entry at `seq` has a different value."""
     made: list[Record] = []
     for record in records:
         entries = [list(entry) for entry in record.entries]

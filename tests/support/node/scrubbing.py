@@ -23,7 +23,7 @@ def fill(cluster: Cluster, count: int = 30) -> None:
 
 
 def forget(cluster: Cluster, member: str) -> None:
-    """Let its newest records not be in memory any more, as after some MiB of others."""
+    """Evict the member's recent records from memory, as several MiB of later writes would."""
     tail = cluster[member].tail
     tail._bytes += TAIL_BYTES_MAX
     while tail._records:
@@ -35,7 +35,7 @@ def corrupt(cluster: Cluster, member: str, seq: int) -> Record:
 
 
 def look_away(cluster: Cluster, member: str) -> None:
-    """It does not read its own log again, and so does not notice what has become of it."""
+    """Disable the member's scrubbing, so that it does not detect changes to its log."""
     cluster.hosts[member].log.scrub = lambda *_: ([], 1)
 
 

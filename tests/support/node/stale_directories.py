@@ -8,7 +8,7 @@ OLD, FORGOTTEN = b"old", b"forgotten"
 
 
 def write(cluster: Cluster, value: bytes, records: int, entries: int) -> None:
-    """So many records of so many entries each, committed, and known to be at all members."""
+    """Commit `records` records of `entries` entries each, and let every member learn of the commit."""
     client = cluster.client(cluster.leaders[0])
     for _ in range(records):
         client.send(*[[b"SET", b"k", value]] * entries)
@@ -18,9 +18,11 @@ def write(cluster: Cluster, value: bytes, records: int, entries: int) -> None:
 
 
 def set_back(ids: str, *, of: str = "ABC", same_term: bool = False, entries: int = 1) -> Cluster:
-    """All are down; `ids` are as they were before half of the log was written, in records of `entries` entries.
+    """Return a stopped cluster in which the members `ids` have lost the second half of the log.
 
-    `same_term`: the term that they will be in next is one that the others know already."""
+    The lost records have `entries` entries each. With `same_term`, the next term of these members is one that the
+    others have already seen.
+    """
     cluster = led_by(of[-1], of)
     write(cluster, OLD, 10, 1)
     copies = {id: cluster.hosts[id].disk.copy() for id in ids}

@@ -19,9 +19,9 @@ WAIT_S = 10.0
 
 
 class FakeMember:
-    """Serves `records`, one in each answer, but those that hold an entry of `damaged`. Use it in a `with` block.
+    """A context manager that serves `records`, one per reply, except those that contain a seq in `damaged`.
 
-    After `hangs_up_after` answers on a connection it closes that. `asked`: the after_seq of every question.
+    It closes a connection after `hangs_up_after` replies. `asked` lists the after_seq of each request.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class FakeMember:
         assert not self.faults, self.faults
 
     def stop(self) -> None:
-        """Nothing listens any more."""
+        """Stop listening."""
         if not self._is_over:
             self._is_over = True
             self._listener.shutdown(socket.SHUT_RDWR)

@@ -18,12 +18,12 @@ PAGES = PIECE // PAGE
 
 
 class Memory:
-    """Fresh memory, or that of a file. `pieces`: how many of it may be in a huge page."""
+    """An anonymous or file-backed mapping. `pieces` is the number of aligned huge pages that fit in it."""
 
     def __init__(self, file: int = -1) -> None:
         anonymous = mmap.MAP_ANONYMOUS if file == -1 else 0
         self._mapping = mmap.mmap(file, SIZE, flags=mmap.MAP_PRIVATE | anonymous)
-        self._mapping.madvise(mmap.MADV_DONTDUMP)  # or it would become one with its neighbours
+        self._mapping.madvise(mmap.MADV_DONTDUMP)  # This keeps the kernel from merging adjacent mappings.
         self._held = ctypes.c_char.from_buffer(self._mapping)
         self._address = ctypes.addressof(self._held)
         self._before = -self._address % PIECE

@@ -59,7 +59,7 @@ def test_no_changed_byte_and_no_missing_end_passes() -> None:
 
 
 def test_blocks_that_are_exchanged_or_left_out_are_noticed() -> None:
-    """Each verifies by itself."""
+    """Each block still has a valid checksum."""
     disk = MemoryDisk()
     path = write(disk).path
     data = bytes(disk.file(path).data)

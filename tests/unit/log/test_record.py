@@ -27,7 +27,7 @@ from kvnode.log.record import (
 )
 from tests.crash.log_maker import chain
 
-SIZES = st.sampled_from([0, 1, 20, 254, 255, 256, 300])  # a head of msgpack grows at 256 bytes
+SIZES = st.sampled_from([0, 1, 20, 254, 255, 256, 300])  # A msgpack length prefix grows at 256 bytes.
 BINARY = st.builds(lambda byte, size: bytes([byte]) * size, st.integers(0, 255), SIZES)
 ENTRY = st.one_of(
     st.tuples(st.sampled_from(["SET", "UPD", "APPEND"]), BINARY, BINARY),

@@ -35,7 +35,7 @@ def open_real(directory: Path, **changed: Any) -> Recovered:
 
 
 def tree(directory: Path) -> dict[str, tuple[int, int, bytes]]:
-    """Everything below a directory, with times."""
+    """Return the mode, mtime and content of everything in a directory."""
     return {
         str(path): (path.lstat().st_mode, path.lstat().st_mtime_ns, path.read_bytes() if path.is_file() else b"")
         for path in [directory, *directory.rglob("*")]
@@ -201,7 +201,7 @@ HOWS = ["missing", "empty", "zeros", "flipped", "unreadable"]
 
 
 def check_set_aside(disk: MemoryDisk, records: list[Record], words: str) -> Recovered:
-    """The node is set aside, all `records` are there, and the next start finds nothing wrong."""
+    """Check that recovery keeps all `records` and makes the node a non-voter, and that the next start is clean."""
     seen: list[Record] = []
     recovered = open_memory(disk, seen=seen)
     assert raws(seen) == raws(records)
@@ -220,7 +220,7 @@ def check_set_aside(disk: MemoryDisk, records: list[Record], words: str) -> Reco
 @pytest.mark.parametrize("name", ["identity", "ballot", "mark"])
 @pytest.mark.parametrize("how", HOWS)
 def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool) -> None:
-    """Safety: It is not known what this node has promised, or whether it still has it."""
+    """Safety: The node no longer knows its votes and acknowledgments, or whether it still has those entries."""
     records = chain(5, term=3)
     disk = make_log(records)
     disk.put(DIRECTORY / "identity", encode_identity(replace(identity_of(disk), may_vote=may_vote)))
@@ -236,7 +236,7 @@ def test_a_bad_note_takes_the_right_to_vote(name: str, how: str, may_vote: bool)
 
 @pytest.mark.parametrize("name", ["ballot", "mark", "00000000000000000001.log"])
 def test_an_empty_log_with_a_file_missing_is_not_a_new_one(name: str) -> None:
-    """Safety: Every file is there before `identity` is: an identity alone is what a wiped disk looks like."""
+    """Safety: `identity` is created last, so a file that is missing beside it was lost."""
     disk = MemoryDisk()
     open_memory(disk).log.close()
     disk.remove(DIRECTORY / name)
@@ -281,7 +281,7 @@ def test_without_identity_segments_of_two_nodes_are_refused() -> None:
 
 
 def test_a_late_segment_alone_is_a_hole() -> None:
-    """The rest can be had from others; then the rest of the damage is judged."""
+    """The missing metadata is handled after the segments have been fetched from peers."""
     records = chain(9)
     disk = make_log(records)
     for name in disk.listdir(DIRECTORY):
@@ -311,7 +311,7 @@ def test_a_note_of_a_later_format_is_refused(name: str, note: str) -> None:
 
 
 def test_the_new_ballot_is_not_older_than_what_was_durable() -> None:
-    """The tail is gone, but the mark knows its term."""
+    """The tail is lost, but the durable marker has its term."""
     early = chain(6, term=2)
     late = chain(1, term=7, after=early[-1])
     disk = make_log([*early, *late])
@@ -339,7 +339,7 @@ def test_why_a_node_was_set_aside_first_stays_until_it_may_vote_again() -> None:
 
 @pytest.mark.parametrize("how", HOWS)
 def test_a_cluster_of_one_mends_its_ballot_alone(how: str) -> None:
-    """Nobody else can have had its vote."""
+    """The node cannot have voted for another member."""
     disk = MemoryDisk()
     records = chain(5, term=3)
     log = open_alone(disk).log
@@ -428,10 +428,10 @@ def test_a_segment_of_a_later_format_is_refused() -> None:
 
 
 def test_a_read_error_that_does_not_come_back_is_no_damage() -> None:
-    """Whatever the disk gave the second time, the first reading cannot be taken back."""
+    """The second read succeeds, but recovery cannot undo the effects of the first one."""
 
     class Moody(MemoryDisk):
-        errors = 2  # the second time it is read page by page
+        errors = 2  # The second attempt reads page by page.
 
         def pread(self, fd: int, count: int, offset: int) -> bytes:
             if self._open[fd][0] == segment_paths(self)[1] and self.errors:
@@ -470,7 +470,7 @@ def test_an_error_of_the_consumer_is_passed_on_and_the_lock_freed(stopped: Path)
 
 
 def test_a_directory_that_another_node_made_meanwhile_is_refused() -> None:
-    """Looking comes before locking, so that a refusal touches nothing; whoever was quicker must still be noticed."""
+    """Recovery checks the directory before locking it, so that a refusal changes nothing. It must then check again."""
 
     class Contended(MemoryDisk):
         def lock(self, path: Path) -> int:

@@ -27,7 +27,7 @@ from tests.support.log.open_logs import make
 
 
 class SlowDisk(MemoryDisk):
-    """Each fsync takes `took_s` of the time that `now_s` shows."""
+    """Each fsync advances the virtual clock `now_s` by `took_s`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -89,7 +89,7 @@ def test_slow_ones_are_kept_under_the_name_of_the_file() -> None:
     disk, log = slow_log(warn_ms=200)
     disk.took_s = 0.2
     log.append(chain(1))
-    assert not log.counters.slow_fsyncs, "as long as that is not slow yet"
+    assert not log.counters.slow_fsyncs, "an fsync at the threshold is not slow"
     disk.took_s = 1.2345
     first, second = "00000000000000000001.log", "00000000000000000003.log"
     directory = ("the directory data", 1234)
@@ -121,12 +121,12 @@ def test_only_the_newest_slow_ones_are_kept() -> None:
     assert log.counters.slow_fsyncs[-1] == ("the directory data", 1000 * SLOW_FSYNCS_MAX)
 
 
-# The real port.
+# Real files
 
 
 @pytest.fixture
 def file_bytes_max() -> Iterator[int]:
-    """No file of this process may grow beyond it: a write that reaches further is short, and the next one fails."""
+    """Limit this process's file size. A write that crosses the limit is short, and the next one fails."""
     limit, hard = 10_000, resource.getrlimit(resource.RLIMIT_FSIZE)[1]
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (limit, hard))
@@ -197,7 +197,7 @@ def test_a_file_can_be_dropped_from_the_cache(tmp_path: Path) -> None:
         REAL.drop_cache(fd)
         return not is_cached(fd, 99_999)
 
-    eventually(is_forgotten, "the pages are forgotten, but for a moment those that another processor has just used")
+    eventually(is_forgotten, "the pages are evicted, which can take a moment if another CPU has just used them")
     assert REAL.pread(fd, len(data), 0) == data
     REAL.close(fd)
 

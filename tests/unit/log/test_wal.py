@@ -27,7 +27,9 @@ def test_an_append_is_one_write_and_one_sync_then_the_mark() -> None:
     records = chain(10)
     log.append(records)
     name = segment_paths(disk)[0].name
-    assert disk.calls == [("pwrite", name), ("pwrite", name), ("fdatasync", name), ("pwrite", "mark")], "and room"
+    assert disk.calls == [("pwrite", name), ("pwrite", name), ("fdatasync", name), ("pwrite", "mark")], (
+        "one write preallocates"
+    )
     assert decode_mark(bytes(disk.file(MARK).data)).seq == log.last_seq == records[-1].last_seq
     assert (log.counters.appends, log.counters.records) == (1, 10)
     assert log.counters.bytes_written == sum(record.size for record in records)
@@ -176,11 +178,11 @@ def test_the_mark_is_lowered_durably_before_anything_is_cut() -> None:
     lowered = disk.calls.index(("pwrite", "mark"))
     assert disk.calls[lowered + 1] == ("fdatasync", "mark")
     moved = [what for name, what in disk.calls if name == "rename" and "tmp" not in what]
-    assert moved == sorted(moved, reverse=True), "back to front"
+    assert moved == sorted(moved, reverse=True), "the newest segment is moved first"
     truncated = disk.calls.index(("truncate", segment_paths(disk)[0].name))
     assert disk.calls[truncated + 1][0] == "fsync"
     assert all(disk.calls.index(("rename", what)) < truncated for what in moved)
-    assert first_change == lowered, "what needs room comes first"
+    assert first_change == lowered, "the copy, which needs disk space, comes first"
 
 
 def test_a_cut_of_nothing_does_nothing() -> None:
@@ -296,7 +298,7 @@ def test_after_a_failed_write_or_sync_nothing_is_tried_again(call: int, number: 
 
 @pytest.mark.parametrize("call", [0, 1, 2])
 def test_a_failed_sync_or_cut_while_closing_is_told_and_nothing_is_lost(call: int) -> None:
-    """Of the mark, or of the zeros that are left: cut off, and synced."""
+    """The failing call syncs the durable marker, or truncates or syncs the preallocated space."""
     disk, log = make(segment_bytes=100_000)
     records = chain(2)
     log.append(records)
@@ -332,7 +334,6 @@ def test_closed_is_closed() -> None:
 
 @pytest.mark.system
 def test_reading_while_the_log_grows_and_is_cut(tmp_path: Path) -> None:
-    """Readers in another thread get runs of whole, valid records, whatever the writer does meanwhile."""
     members = ("A",)
     log = open_log(
         tmp_path / "A",
@@ -376,7 +377,7 @@ def test_reading_while_the_log_grows_and_is_cut(tmp_path: Path) -> None:
 
 
 class SlowDisk(MemoryDisk):
-    """A reader's pread waits until a cut has truncated its file; the cut goes on when the reader is done."""
+    """Blocks the reader until its file is truncated, and then blocks the truncation until the reader is done."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -22,7 +22,7 @@ NEED_ROOM = ("create", "pwrite", "rename", "mkdir")
 SYNCS = ("fsync", "fdatasync", "fsync_dir")
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 RECORDS = 20
-"""In four segments: the second begins with records[6]."""
+"""The records fill four segments. The second one starts with records[6]."""
 
 
 def cut_three_segments(log: WriteAheadLog, records: list[Record]) -> None:
@@ -60,7 +60,7 @@ BEFORE_DURABLE = [
 
 
 def snapshot(disk: MemoryDisk) -> dict[str, bytes]:
-    """All files but two: the mark may be too low, and what `set aside` did to the identity stays."""
+    """Return all files except two that are not rolled back: `mark` may be lower, and `identity` keeps a demotion."""
     return {path: data for path, data in disk.contents().items() if not path.endswith(("/mark", "/identity"))}
 
 
@@ -76,7 +76,7 @@ def test_without_room_nothing_has_changed_and_the_same_call_can_be_made_again(op
         with pytest.raises(NoSpaceError, match=r"Cannot write .* in /data.*: No room\. .*\. Writes then resume"):
             OPS[op](log, records)
         after = snapshot(disk)
-        # A segment that was begun stays: a header alone.
+        # A newly created segment remains, with only its header.
         assert {path: data for path, data in after.items() if path in before} == before
         assert all(path.endswith(".log") and path not in begun for path in after.keys() - before.keys())
         assert (log.last_seq, read_all(log)) == (seq, raws(records))
@@ -84,7 +84,7 @@ def test_without_room_nothing_has_changed_and_the_same_call_can_be_made_again(op
         log.idle()
         assert decode_mark(disk.file(DIRECTORY / "mark").synced).seq == seq
         if set(after) != set(before):
-            return  # it is not the same call any more
+            return  # With the new segment, a retry would make different disk calls.
     OPS[op](log, records)
     end, found = log.last_seq, read_all(log)
     log.close()
@@ -112,7 +112,7 @@ def test_without_room_another_call_can_be_made_instead(op: str, n: int) -> None:
 
 @pytest.mark.parametrize(("op", "n"), [place for place in places(NEED_ROOM) if place not in BEFORE_DURABLE])
 def test_an_append_needs_no_room_for_the_mark(op: str, n: int) -> None:
-    """It is durable by then. The mark follows when there is room, at the latest before the next segment begins."""
+    """The records are already durable. The marker is written later, at the latest before the next segment."""
     disk, log, records = filled(RECORDS)
     disk.fail_at = dict.fromkeys((n, n + 1), OSError(errno.ENOSPC, "No room"))
     OPS[op](log, records)
@@ -201,13 +201,13 @@ def test_a_cut_that_can_neither_be_finished_nor_taken_back_is_final() -> None:
 
 def test_a_cut_makes_its_directory_again() -> None:
     disk, log, records = filled(RECORDS)
-    for names in (disk.cached, disk.synced):  # an operator may remove it at any time
+    for names in (disk.cached, disk.synced):  # An operator may remove the directory at any time.
         del names[str(DIRECTORY / "discarded")], names[str(DIRECTORY)]["discarded"]
     log.truncate(records[1].last_seq)
     assert len(disk.listdir(DIRECTORY / "discarded")) == 4
 
 
-# A disk that fills up, and the reserve.
+# The reserve file
 
 
 def open_with_reserve(disk: MemoryDisk, reserve_bytes: int, seen: list[Record] | None = None) -> WriteAheadLog:
@@ -270,7 +270,7 @@ def test_the_reserve_is_written_and_can_not_be_compressed() -> None:
     assert len(zlib.compress(data)) >= len(data)
     calls = len(disk.calls)
     assert log.refill_reserve()
-    assert len(disk.calls) == calls, "it is there"
+    assert len(disk.calls) == calls, "an existing reserve is not rewritten"
 
 
 @pytest.mark.parametrize("size", [0, 99, 101])
@@ -309,7 +309,7 @@ def test_the_removal_of_the_reserve_is_durable() -> None:
 
 
 def test_nothing_is_left_of_an_append_that_began_a_segment() -> None:
-    """The new segment is a header alone then, and the same append goes there."""
+    """The retried append uses that segment."""
     disk, log = make()
     records = chain(5)
     for record in records[:4]:

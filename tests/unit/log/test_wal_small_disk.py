@@ -34,7 +34,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     try:
         yield place
     finally:
-        # Lazily: a test that fails leaves its log open.
+        # Unmount lazily, because a failed test leaves its log open.
         subprocess.run(["umount", "--lazy", str(place)], check=True)
 
 
@@ -54,7 +54,7 @@ def sizes(place: Path) -> dict[str, int]:
 
 
 def fill_with_ballast(place: Path) -> Path:
-    """To the last byte, so that not even a ballot fits."""
+    """Fill the file system completely, so that not even the hard state fits."""
     ballast = place / "ballast"
     free = os.statvfs(place).f_bavail * os.statvfs(place).f_frsize
     ballast.write_bytes(bytes(free))
@@ -63,7 +63,7 @@ def fill_with_ballast(place: Path) -> Path:
 
 
 class Filling:
-    """Appends `batch` records at a time until there is no room; the acknowledged ones are in `records`."""
+    """Appends records until the disk is full. `records` holds the acknowledged ones."""
 
     def __init__(self, place: Path, value_bytes: int) -> None:
         self.place = place
@@ -71,7 +71,7 @@ class Filling:
         self.records: list[Record] = []
 
     def fill_up(self, log: WriteAheadLog, batch: int = 10) -> int:
-        """The number of appends."""
+        """Append `batch` records at a time, and return the number of successful appends."""
         appends = 0
         while True:
             more: list[Record] = []
@@ -84,8 +84,8 @@ class Filling:
                 log.append(more)
             except NoSpaceError:
                 after = sizes(self.place)
-                assert {name: after[name] for name in before} == before, "no half record stays"
-                assert set(after) - set(before) <= {f"{log.last_seq + 1:020d}.log"}, "a segment that is a header alone"
+                assert {name: after[name] for name in before} == before, "no partial record remains"
+                assert set(after) - set(before) <= {f"{log.last_seq + 1:020d}.log"}, "only an empty segment may appear"
                 return appends
             self.records += more
             appends += 1
@@ -104,7 +104,7 @@ def test_a_disk_that_fills_up(small_disk: Path, value_bytes: int) -> None:
             log.save_hard_state(term, None)
         assert log.release_reserve()
         log.save_hard_state(term, "B")
-        assert log.refill_reserve(), "a ballot takes the room of the one before"
+        assert log.refill_reserve(), "the new hard state frees the space of the old one"
     ballast.unlink()
     filling.fill_up(log, batch=1)
     fill_with_ballast(small_disk)

@@ -54,7 +54,7 @@ def test_a_bad_length_ends_the_link(length: int, fault: str) -> None:
     expected = ([frame([1])[4:]], fault)
     assert feed(data) == expected
     assert feed(*[bytes([byte]) for byte in data]) == expected
-    assert feed(data, frame([2])) == expected, "nothing after it counts"
+    assert feed(data, frame([2])) == expected, "later frames are ignored"
 
 
 @pytest.mark.parametrize("data", [b"*1\r\n$4\r\nPING\r\n", b"PING\r\n", b"GET / HTTP/1.1\r\n", b"\x16\x03\x01\x02\x00"])
@@ -114,7 +114,7 @@ def test_frames_cut_anywhere(bodies: list[bytes], data: st.DataObject) -> None:
     assert feed(*chunks) == (bodies, None)
 
 
-# --- bodies -----------------------------------------------------------------------------------------------------------
+# Frame bodies
 
 BAD_BODIES = {
     "empty": b"",
@@ -161,7 +161,7 @@ def test_types_are_kept_for_the_reader_to_check() -> None:
 
 @pytest.mark.parametrize(("size", "bytes_max"), [(HELLO_BYTES_MAX, 16 << 20), (1 << 20, 100 << 20)])
 def test_nested_headers_of_long_arrays_take_bounded_memory(size: int, bytes_max: int) -> None:
-    """Each array announces as many elements as the body has bytes: believed, 8 GB for 1,000 of them in 1 MiB."""
+    """Each array declares as many elements as the body has bytes. Allocating 1,000 of them for 1 MiB takes 8 GB."""
     body = (b"\xdd" + size.to_bytes(4, "big")) * min(1000, size // 5 - 1)
     body += b"\xc0" * (size - len(body))
 

@@ -58,4 +58,4 @@ def test_any_line_has_words_or_unbalanced_quotes(line: str) -> None:
     "line", [b'"' + b"\\" * 65000, b"'" + b"\\'" * 32000, b'a"b" ' * 15000 + b'"', b'"a"b' * 16000]
 )
 def test_a_hostile_line_takes_linear_time(line: bytes) -> None:
-    assert split_words(line) is None  # exponential or quadratic matching would not end within the suite's time
+    assert split_words(line) is None  # Quadratic or exponential matching would time out.

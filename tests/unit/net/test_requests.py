@@ -30,7 +30,7 @@ def single_bytes(data: bytes) -> list[bytes]:
 
 
 def ends_in_single_bytes(data: bytes) -> list[bytes]:
-    """All of a short one; the middle of a long one in one piece."""
+    """Split the first and last 500 bytes into single bytes, and keep the middle as one chunk."""
     return [
         *single_bytes(data[:500]),
         *([data[500:-500]] if len(data) > 1000 else []),
@@ -102,7 +102,7 @@ FAULTS = {
     b"*9223372036854775807\r\n": INVALID_MULTIBULK_LENGTH,
     b"*18446744073709551617\r\n": INVALID_MULTIBULK_LENGTH,
     b"*-9223372036854775809\r\n": INVALID_MULTIBULK_LENGTH,
-    b"*" + b"1" * 5000 + b"\r\n": INVALID_MULTIBULK_LENGTH,  # more digits than int() takes
+    b"*" + b"1" * 5000 + b"\r\n": INVALID_MULTIBULK_LENGTH,  # This exceeds the digit limit of int().
     b"*\r\n": INVALID_MULTIBULK_LENGTH,
     b"*blabla\r\n": INVALID_MULTIBULK_LENGTH,
     b"*01\r\n": INVALID_MULTIBULK_LENGTH,
@@ -164,8 +164,8 @@ for kind in b"%~>_(=|#,!$+-:":
 @pytest.mark.parametrize(("data", "fault"), FAULTS.items(), ids=lambda value: repr(value[:24]))
 def test_faults(data: bytes, fault: str) -> None:
     assert parse(data) == ([], fault), "whole"
-    assert parse(PING * 2 + data) == ([[b"PING"]] * 2, fault), "the commands before it count"
-    assert parse(b"ECHO a\r\n" + data + PING) == ([[b"ECHO", b"a"]], fault), "the commands after it do not"
+    assert parse(PING * 2 + data) == ([[b"PING"]] * 2, fault), "earlier commands are returned"
+    assert parse(b"ECHO a\r\n" + data + PING) == ([[b"ECHO", b"a"]], fault), "later commands are dropped"
     assert parse(*ends_in_single_bytes(data[: LINE_BYTES_MAX + 100])) == ([], fault), "byte by byte"
 
 
@@ -201,7 +201,7 @@ def test_the_most_arguments_are_accepted() -> None:
     assert parse(b"*%d\r\n" % (ARGUMENTS_MAX + 1) + bulks + bulks[:6]) == ([], INVALID_MULTIBULK_LENGTH)
 
 
-# --- too large --------------------------------------------------------------------------------------------------------
+# Oversized requests
 
 
 LIMIT = 200
@@ -241,7 +241,7 @@ def test_a_refused_request_must_be_framed_all_the_same() -> None:
     assert parse(data, request_bytes_max=LIMIT) == ([], INVALID_BULK_LENGTH)
 
 
-# --- memory -----------------------------------------------------------------------------------------------------------
+# Memory
 
 
 def peak_bytes(requests: Requests, *chunks: bytes) -> int:
@@ -279,7 +279,7 @@ def test_a_refused_bulk_is_not_stored() -> None:
     assert (type(refused), ping) == (Refused, [b"PING"])
 
 
-# --- properties -------------------------------------------------------------------------------------------------------
+# Properties
 
 arguments = st.one_of(
     st.binary(max_size=40),
@@ -298,9 +298,9 @@ def chunks_of(draw: st.DrawFn, data: bytes) -> list[bytes]:
 def test_any_pipeline_cut_anywhere_gives_its_commands(commands: list[list[bytes]], data: st.DataObject) -> None:
     wire = b"".join(array(*command) for command in commands)
     expected = (commands, None)
-    assert parse(wire) == expected, "the fast parser, where it can"
-    assert parse(*single_bytes(wire)) == expected, "the strict parser, always"
-    assert parse(*data.draw(chunks_of(wire))) == expected, "both in turn"
+    assert parse(wire) == expected, "the fast path"
+    assert parse(*single_bytes(wire)) == expected, "the incremental parser"
+    assert parse(*data.draw(chunks_of(wire))) == expected, "both parsers"
 
 
 FRAGMENTS = [

@@ -22,7 +22,7 @@ def pairs(value: bytes) -> list[bytes]:
 
 
 def turns_until(client: Client, replies: int) -> Iterable[int]:
-    """One turn of its node after the other, until it has so many replies."""
+    """Step the cluster until the client has `replies` replies, and yield the node's turn number after each step."""
     host = client.host
     while len(client.replies) < replies:
         host.cluster._step()
@@ -101,7 +101,7 @@ def test_one_that_is_half_evaluated_when_no_disk_has_room_is_refused_and_has_no_
 
 
 def test_nobody_sees_a_part_of_a_record(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each member applies a thousand effects in a turn, and is asked after each of them."""
+    """Each member applies 1,000 effects per turn, and gets a read after each turn."""
     monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 1000)
     cluster = led_by("A")
     readers = [cluster.client(member) for member in "ABC"]
@@ -123,7 +123,7 @@ def test_nobody_sees_a_part_of_a_record(monkeypatch: pytest.MonkeyPatch) -> None
     for reader in readers:
         seen.update(reader.take())
     assert seen == {0, 2, len(KEYS)}
-    assert parts >= len(KEYS) // 1000 - 1  # the leader has them all
+    assert parts >= len(KEYS) // 1000 - 1  # The leader has already applied all effects.
 
 
 def test_an_option_that_is_there_ever_again_is_refused_at_once() -> None:
@@ -142,7 +142,7 @@ def test_members_are_heard_before_the_many_bytes_of_clients(monkeypatch: pytest.
     assert [client.take() for client in clients] == [[b"OK"]] * 10
 
 
-# Requests that have no end
+# Incomplete requests
 
 
 def test_a_request_that_does_not_arrive_ends_its_connection() -> None:
@@ -150,7 +150,7 @@ def test_a_request_that_does_not_arrive_ends_its_connection() -> None:
     slow, half, busy = (cluster.client("A") for _ in range(3))
     half.send_bytes(b"PING\r\n*2\r\n$3\r\nGET\r\n$1\r\n")
     for _ in range(12):
-        slow.send_bytes(b"x")  # of an inline command
+        slow.send_bytes(b"x")  # This extends an inline command.
         busy.send_bytes(b"k\r\n" * bool(busy.replies) + b"PING\r\n*2\r\n$3\r\nGET\r\n$1\r\n")
         cluster.run(1000)
     assert half.take()[0] == b"PONG"

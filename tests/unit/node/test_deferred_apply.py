@@ -29,10 +29,10 @@ def test_the_disk_of_a_follower_has_the_records_first() -> None:
     for _ in range(20):
         cluster._step()
     node = cluster["B"]
-    assert node.raft.durable_seq < node.raft.index.last_seq, "its disk is at work"
+    assert node.raft.durable_seq < node.raft.index.last_seq, "a disk write is pending"
     assert node.applier.applied_seq < node.raft.commit_seq
     cluster.run(DEFER_MS_MAX)
-    assert node.applier.applied_seq == node.raft.commit_seq, "but not for long"
+    assert node.applier.applied_seq == node.raft.commit_seq, "the delay is bounded"
 
 
 def test_local_reads_at_a_follower_see_all_that_is_committed() -> None:
@@ -58,7 +58,7 @@ def test_a_read_at_a_follower_does_not_wait_for_its_disk() -> None:
     cluster.stop_disk("B")
     cluster.client("A").send(*sets())
     reader = cluster.client("B").send("GET k3")
-    cluster.settle()  # no time passes
+    cluster.settle()  # No time passes.
     assert reader.take() == [b"3"]
 
 
@@ -77,4 +77,4 @@ def test_a_large_batch_waits_for_nobody_and_follows_one_that_is_under_way() -> N
     assert node.raft.index.last_seq == last_seq + 2
     cluster.client("A").send(f"SET large {'w' * 40_000}")
     cluster.settle()
-    assert node.raft.index.last_seq == last_seq + 2, "two are enough"
+    assert node.raft.index.last_seq == last_seq + 2, "at most two records are in flight"

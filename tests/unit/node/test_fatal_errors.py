@@ -22,7 +22,7 @@ from tests.support.node.scrubbing import PAUSE_MS, VALUE, corrupt, events, fill,
 
 
 def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Too many open files say nothing of the records: these are read later."""
+    """Running out of file descriptors does not indicate corruption, so the scrub is retried later."""
     cluster = scrubbed()
     fill(cluster)
     log = cluster.hosts["B"].log
@@ -46,7 +46,7 @@ serve = importlib.import_module("kvnode.runtime.serve")
 
 
 class Opening:
-    """A life that is being opened, and is never done."""
+    """Replaces `open_machine` with a call that never returns."""
 
     def __init__(self) -> None:
         self.has_begun = asyncio.Event()
@@ -73,7 +73,7 @@ def test_what_ends_a_node_between_two_lives_is_no_clean_stop(error: Exception, m
 
 
 class Between:
-    """A runtime whose node is another one than a connection's, or none."""
+    """A fake runtime that records the events that a connection posts."""
 
     def __init__(self, node: object) -> None:
         self.node = node
@@ -115,14 +115,13 @@ class Transport:
 
 
 def test_a_connection_of_an_earlier_life_tells_nothing_to_a_later_one() -> None:
-    """A client that leaves its replies unread may be there long after its node is not. A member that is set aside knows
-    no clients: it must not hear of it."""
+    """A connection with unread replies can outlive its node. Repair mode has no handlers for its events."""
     runtime = Between("a node")
     connection = ClientConnection(cast(Any, runtime))
     connection.connection_made(cast(Any, Transport()))
     connection.set_backed_up(True)
     assert runtime.posted == ["on_client", "on_client_backed_up"]
-    connection.is_known = False  # as the runtime says of all, at the end of a life
+    connection.is_known = False  # The runtime does this to every connection at an internal restart.
     connection.set_backed_up(False)
     connection.data_received(b"PING\r\n")
     assert connection.eof_received()
@@ -151,7 +150,7 @@ def set_aside() -> RepairMode:
 
 
 def test_a_member_that_is_set_aside_knows_all_that_can_be_told_to_it() -> None:
-    """What is posted to whatever machine runs: links, and the writer's word on room."""
+    """The runtime posts these events to whichever state machine is running."""
     aside = set_aside()
     for handler in ("on_dialed", "on_accepted", "on_link_bytes", "on_link_closed", "on_disk_full", "on_disk_room"):
         assert callable(getattr(aside, handler))
@@ -179,7 +178,7 @@ def test_damage_that_nobody_can_heal_now_does_not_hold_up_what_can_be_healed_or_
 
 
 def test_a_full_disk_is_told_of_once_while_a_hole_is_fetched_again_and_again() -> None:
-    """A draft that found no room is gone: its next piece does not fit, and looks like room."""
+    """A full disk discards the partial repair. The next chunk is then rejected, which looks as if space were free."""
     aside = set_aside()
     notes: list[str] = []
     begun = 0
@@ -204,7 +203,7 @@ def test_a_full_disk_is_told_of_once_while_a_hole_is_fetched_again_and_again() -
 
 
 def test_damage_in_records_that_are_cut_is_forgotten() -> None:
-    """Safety: What stands there now is another record: it must not be made anew from what was, nor looked for."""
+    """Safety: Another record now has that seq, so the old one must be neither restored nor fetched."""
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)
@@ -223,14 +222,14 @@ def test_damage_in_records_that_are_cut_is_forgotten() -> None:
     assert [(bad.after_seq, bad.last_seq) for bad in scrubbing._bad] == [(before, lost.last_seq)]
     cluster.heal()
     cluster.run(4 * PAUSE_MS)
-    assert lost.checksum not in {record.checksum for record in host.records}, "it was cut"
+    assert lost.checksum not in {record.checksum for record in host.records}, "the record was truncated"
     assert scrubbing.damaged_entries == 0
     assert scrubbing.healed == 0
     assert "damage in the log that can not be healed now" not in events(cluster, "A")
 
 
 def test_a_member_with_another_history_that_verifies_does_not_heal() -> None:
-    """Safety: It chains in itself from there on, so only what this node remembers tells that it is another one."""
+    """Safety: The peer's checksum chain is valid, so only this node's log index reveals the difference."""
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)
@@ -259,7 +258,7 @@ def test_what_was_read_of_a_log_that_is_another_one_by_now_says_nothing() -> Non
 
 
 def test_who_leads_tells_so_only_when_it_has_committed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Before that it may lack what is committed."""
+    """Until it commits in its term, a leader is not known to have every committed entry."""
     cluster = scrubbed()
     fill(cluster, 3)
     node = cluster["A"]

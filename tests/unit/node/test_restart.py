@@ -17,7 +17,7 @@ def test_it_knows_in_which_term_it_has_voted_and_for_whom() -> None:
 
 
 def test_it_applies_what_its_records_say_is_committed_and_nothing_more() -> None:
-    """The last record may be on its disk alone. A local read must not show what may never be."""
+    """The last record may exist only on this node. A local read must not see a write that may never commit."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.stop_disk("B", "C")

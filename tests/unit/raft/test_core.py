@@ -52,7 +52,7 @@ def next_record(raft: Raft, entries: int = 1) -> Record:
 
 
 def carry_out(raft: Raft) -> list[tuple[str, m.Message]]:
-    """Flush, let the disk finish everything, and return all that was sent."""
+    """Flush, complete all disk operations, and return the messages that were sent."""
     sent: list[tuple[str, m.Message]] = []
     while True:
         raft.flush()
@@ -68,7 +68,7 @@ def carry_out(raft: Raft) -> list[tuple[str, m.Message]]:
 
 
 def elect(raft: Raft) -> Raft:
-    """Make it the leader of its next term, with its no-op appended."""
+    """Make the node the leader of the next term, and append its no-op."""
     raft.tick(raft.deadline_ms())
     voters = raft.peers[: raft.quorum - 1]
     carry_out(raft)
@@ -87,7 +87,7 @@ def elect(raft: Raft) -> Raft:
 
 
 def test_each_election_has_its_own_timeout_within_the_bounds() -> None:
-    """Dissertation 3.4, pitfall 29."""
+    """See section 3.4 of the Raft dissertation."""
     raft = make()
     waits = []
     for _ in range(200):
@@ -109,7 +109,7 @@ def test_a_sign_of_life_draws_a_new_timeout_too() -> None:
 
 
 def test_tickets_of_two_lives_are_apart() -> None:
-    """Pitfall 19: an answer to an earlier life of the process must not answer a question of this one."""
+    """A reply to a request from before a restart must not confirm a new read."""
     tickets = set()
     for seed in range(20):
         raft = make(term=1, seed=seed)
@@ -126,7 +126,7 @@ def test_tickets_of_two_lives_are_apart() -> None:
 @pytest.mark.parametrize("role", list(Role))
 @pytest.mark.parametrize("members", [MEMBERS, ("A",)], ids=["three", "one"])
 def test_a_deadline_that_was_served_is_not_due_any_more(members: tuple[str, ...], role: Role) -> None:
-    """Else the node would spin."""
+    """Otherwise the node would busy-loop."""
     raft = make(members)
     if role is Role.LEADER:
         raft = elect(raft)
@@ -161,7 +161,7 @@ def test_an_idle_leader_is_quiet_but_for_heartbeats() -> None:
 
 
 def test_a_silent_member_is_asked_ever_more_rarely() -> None:
-    """Pitfall 30: it is asked at all; and not ten times a second for ever."""
+    """The leader must keep probing, but not at the heartbeat rate."""
     raft = elect(make(("A", "B", "C")))
     raft.step("B", m.AppendReply(raft.term, 1, True), raft.now_ms)
     asked_ms, start_ms = [], raft.now_ms
@@ -184,7 +184,7 @@ def test_a_silent_member_is_asked_ever_more_rarely() -> None:
 
 
 def test_members_that_are_sent_the_same_are_sent_equal_messages() -> None:
-    """So the node encodes it once."""
+    """This lets the node encode the message only once."""
     raft = elect(make(("A", "B", "C", "D", "E")))
     raft.propose(next_record(raft))
     appends = [message for _, message in carry_out(raft) if isinstance(message, m.Append)]
@@ -193,7 +193,7 @@ def test_members_that_are_sent_the_same_are_sent_equal_messages() -> None:
 
 
 def test_a_large_append_does_not_delay_a_round() -> None:
-    """A heartbeat goes beside it; a small one carries the round itself."""
+    """A small append carries the confirmation itself. A large one gets a separate heartbeat."""
     raft = elect(make())
     raft.step("B", m.AppendReply(raft.term, 1, True), raft.now_ms)
     carry_out(raft)
@@ -208,7 +208,7 @@ def test_a_large_append_does_not_delay_a_round() -> None:
     assert kinds == [m.Append, m.Heartbeat]
 
 
-# What only a bug can ask for
+# API misuse
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_only_a_leader_proposes_and_in_its_own_term() -> None:
 
 
 def test_nothing_committed_is_ever_cut() -> None:
-    """Pitfall 13: it is better to stop."""
+    """Stopping the node is safer than losing committed entries."""
     raft = make(terms=(1, 1, 1), commit_seq=2)
     with pytest.raises(InvariantError, match="2 is committed"):
         raft.truncate(1)
@@ -254,12 +254,12 @@ def test_a_disk_that_reports_what_was_never_written_stops_the_node() -> None:
         raft.durable(1, raft.term + 1)
 
 
-# What no message may cause
+# Invalid messages
 
 
 @pytest.mark.parametrize("prev_seq", [0, 1])
 def test_an_append_that_would_cut_what_is_committed_cuts_nothing(prev_seq: int) -> None:
-    """It tells that the logs differ: which one is right is for a majority to say."""
+    """The node truncates nothing, because only a quorum can decide which log is correct."""
     raft = make(terms=(1, 1, 1), commit_seq=2)
     checksum = raft.index.checksum_at(prev_seq)
     wrong = Record(prev_seq + 1, prev_seq + 1, 2, checksum)
@@ -274,7 +274,7 @@ def test_an_append_that_would_cut_what_is_committed_cuts_nothing(prev_seq: int) 
 
 
 LAST_TERM = 2**63 - 1
-"""After it nobody could be elected any more, for the next one cannot be written down."""
+"""No election could follow this term, because the next one cannot be encoded."""
 
 
 @pytest.mark.parametrize(
@@ -306,7 +306,7 @@ def test_a_member_that_was_away_for_a_century_is_believed() -> None:
     assert (raft.term, raft.leader) == (TERMS_AHEAD_MAX + 1, "B")
 
 
-# The right to vote
+# Voter status
 
 
 def test_the_right_is_granted_once() -> None:
@@ -346,7 +346,7 @@ def test_a_new_cluster_forswears_nothing() -> None:
     assert raft.vote == "B"
 
 
-# What is shown
+# Debug output
 
 
 def test_a_raft_prints_as_one_line() -> None:
@@ -354,11 +354,11 @@ def test_a_raft_prints_as_one_line() -> None:
     assert repr(raft) == "A@1 follower last=2@1 durable=2 commit=1"
 
 
-# Setting aside
+# Demotion for a resync
 
 
 def test_who_is_set_aside_says_nothing_more() -> None:
-    """Neither what was to leave in this turn nor what a ballot would release; and what is to be written stays."""
+    """Queued messages and those that wait for the hard state are dropped. Pending disk writes are kept."""
     raft = make(terms=(1, 1), commit_seq=1)
     raft.step("B", m.VoteRequest(2, 2, 1, False), 0)
     assert raft.vote == "B"
@@ -392,7 +392,7 @@ def test_a_leader_that_is_set_aside_leads_no_more() -> None:
 
 
 def test_a_cluster_of_one_that_ends_does_not_ask_for_one_turn_after_the_other() -> None:
-    """Its right to vote may come late, from a slow disk: it would stand for election at once, and does not any more."""
+    """With a slow disk, the node may become a voter after shutdown has begun. It must not campaign then."""
     raft = make(("A",), may_vote=False)
     raft.is_shutting_down = True
     raft.grant_right_to_vote()

@@ -24,7 +24,7 @@ class Row:
 
 
 class Model:
-    """The same questions, answered by looking at every record."""
+    """Answers the queries of LogIndex by scanning every record."""
 
     def __init__(self) -> None:
         self.rows: list[Row] = []
@@ -54,7 +54,7 @@ class Model:
 
 APPEND = st.tuples(st.integers(1, 4), st.sampled_from([0, 0, 0, 1, 3]), st.integers(1, 300))
 OPS = st.lists(st.one_of(APPEND, st.floats(0, 1)), max_size=25)
-"""An append as (entries, step of the term, bytes), or a cut after that share of the records."""
+"""A tuple (entries, term increment, bytes) is an append. A float truncates the log to that fraction of its records."""
 
 
 def build(ops: list[tuple[int, int, int] | float]) -> tuple[LogIndex, Model]:
@@ -157,7 +157,7 @@ def test_positions_are_ends_of_records(seq: int) -> None:
         index.truncate_suffix(seq)
     with pytest.raises(InvariantError, match="no record ends"):
         index.checksum_at(seq)
-    if seq > 0:  # what is before the log has no size
+    if seq > 0:  # A position before the log counts as zero bytes.
         with pytest.raises(InvariantError, match="no record ends"):
             index.bytes_until(seq)
     assert not index.ends_at(seq)

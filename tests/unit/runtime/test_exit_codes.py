@@ -68,7 +68,7 @@ class Transport:
 
 
 def fault_of(what_happens: Callable[[asyncio.AbstractEventLoop, Runtime], Any]) -> BaseException | None:
-    """What ends the node after something has happened in its loop, if anything does."""
+    """Call the function in a runtime's event loop. Return the error that stops the node, if there is one."""
 
     async def run() -> BaseException | None:
         loop = asyncio.get_running_loop()
@@ -84,7 +84,7 @@ def fault_of(what_happens: Callable[[asyncio.AbstractEventLoop, Runtime], Any]) 
 
 @pytest.mark.parametrize("error", [socket.gaierror(socket.EAI_AGAIN, "Temporary failure"), UnicodeError("no name")])
 def test_what_somebody_has_given_up_waiting_for_does_not_end_the_node(error: Exception) -> None:
-    """A name that is looked for so long that the connection is given up, and is not found then."""
+    """For example, a DNS lookup may fail after its connection attempt has timed out."""
     assert fault_of(lambda loop, _: loop.create_future().set_exception(error)) is None
 
 

@@ -11,7 +11,7 @@ from kvnode.runtime.connections import HANDSHAKE_WARNING_INTERVAL_S, Hub
 
 
 class Link:
-    """Its own transport."""
+    """A fake link that also acts as its own transport."""
 
     def __init__(self, link_id: int) -> None:
         self.id = link_id
@@ -40,7 +40,7 @@ def test_of_too_many_the_oldest_are_closed_and_it_is_told_of_now_and_then() -> N
     for link in links[:4]:
         hub.add_pending_handshake(cast(Any, link))
     assert [link.is_aborted for link in links[:4]] == [True, False, False, False]
-    del hub.pending_handshakes[1]  # a member: it has said who it is
+    del hub.pending_handshakes[1]  # This link has completed its handshake.
     for link in links[4:9]:
         hub.add_pending_handshake(cast(Any, link))
     assert [link.id for link in links if not link.is_aborted] == [1, 6, 7, 8, 9]

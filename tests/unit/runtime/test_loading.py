@@ -21,7 +21,7 @@ LOADING = "-LOADING this node is reading its log; the command was not applied"
 
 
 class Transport:
-    """`written` since it was asked last."""
+    """A fake transport. `written` holds the output since the last request."""
 
     is_closed = False
     written = b""
@@ -78,7 +78,7 @@ def test_what_needs_no_data_is_answered_as_later(client: LoadingClient) -> None:
 
 
 def test_what_needs_data_is_refused(client: LoadingClient) -> None:
-    """PING too, as in Redis: who asks it wants to know whether data can be had."""
+    """As in Redis, this includes PING, which clients use as a readiness check."""
     requests = ["PING", "GET a", "SET a b", "DBSIZE", "WAIT 0 0", "DEBUG DIGEST", "INFO raft", "INFO server keyspace"]
     assert ask(client, *requests) == [LOADING] * len(requests)
 
@@ -133,7 +133,7 @@ def test_info_estimates_how_long_it_takes(client: LoadingClient, monkeypatch: py
 
     monkeypatch.setattr(PROGRESS, "started_s", time.monotonic() - 10)
     PROGRESS.note(0, 0)
-    assert persistence()["loading_eta_seconds"] == "1", "ioredis asks again when this is over: not at once"
+    assert persistence()["loading_eta_seconds"] == "1", "with 0, ioredis would retry without a delay"
     PROGRESS.note(250, 1000)
     told = persistence()
     assert told.pop("loading_start_time").isdigit()

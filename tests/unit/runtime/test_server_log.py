@@ -12,7 +12,7 @@ pytestmark = pytest.mark.system
 
 
 class Moody(io.StringIO):
-    """A file that cannot take some lines: its disk is full for a while, or it has no letters for them."""
+    """A file that rejects some lines with a full disk or an encoding error."""
 
     def write(self, text: str) -> int:
         if "no room" in text.splitlines()[-1]:

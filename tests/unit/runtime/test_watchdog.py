@@ -63,12 +63,12 @@ def test_a_turn_that_never_ends_ends_the_process_with_its_stack() -> None:
     line, *stack = done.stderr.splitlines()
     assert "this node has stopped itself: a defect in kvnode" in line
     assert "One event-loop iteration used more than 1 s of CPU time" in line
-    assert any("computes_in_a_turn" in frame for frame in stack), "Python's frames"
-    assert any("PyEval" in frame for frame in stack), "and those of C"
+    assert any("computes_in_a_turn" in frame for frame in stack), "the trace has Python frames"
+    assert any("PyEval" in frame for frame in stack), "the trace has C frames"
 
 
 @pytest.mark.parametrize("what", ["computes_elsewhere", "computes_again_and_again", "computes_long, False"])
 def test_what_is_no_turn_that_never_ends_may_take_longer(what: str) -> None:
-    """Another thread reads a long log; the loop is busy, and comes back from every turn; or this is none."""
+    """The CPU time is used by another thread, by many short turns, or outside any turn."""
     done = run(what)
     assert (done.returncode, done.stdout, done.stderr) == (0, "lives\n", "")

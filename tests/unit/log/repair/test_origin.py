@@ -19,18 +19,18 @@ from tests.crash.memory_disk import MemoryDisk
 
 
 def cover(disk: MemoryDisk, record: Record, entries: Sequence[Any] = ()) -> Checkpoint:
-    """Make the checkpoint at the end of the record."""
+    """Write a checkpoint at the record's last seq."""
     return write_checkpoint(disk, DIRECTORY, cluster_id(MEMBERS), end_of(record), record.time_ms, entries)
 
 
 def boundaries(disk: MemoryDisk, records: list[Record]) -> list[Record]:
-    """The last record of each segment."""
+    """Return the last record of each sealed segment."""
     first_seqs = [int(path.stem) for path in segment_paths(disk)][1:]
     return [record for record in records if record.last_seq + 1 in first_seqs]
 
 
 class State:
-    """What a start loads: the checkpoint's entries, and the records after it."""
+    """Collects the checkpoint entries and the later records that recovery loads."""
 
     def __init__(self) -> None:
         self.begun: list[int] = []
@@ -95,7 +95,7 @@ def test_nothing_before_the_checkpoint_is_read_and_its_damage_costs_history_alon
 
 
 def test_history_that_is_found_during_a_cut_takes_nothing_from_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another thread reads it, and puts its segments in front."""
+    """In a node, another thread loads the history and prepends its segments."""
     records = chain(20)
     disk = make_log(records)
     last = boundaries(disk, records)[1]
@@ -146,7 +146,7 @@ def test_a_log_that_ends_before_its_checkpoint_has_lost_something() -> None:
     recovered = open_memory(disk)
     assert "all segments of the log are missing" in recovered.identity.set_aside
     assert (recovered.base, recovered.last_seq) == (end_of(after), after.last_seq)
-    assert recovered.time_ms == after.time_ms, "log time never goes back"
+    assert recovered.time_ms == after.time_ms, "cluster time must not decrease"
     recovered.log.append(chain(1, after=after))
     recovered.log.close()
     assert open_memory(disk).last_seq == after.last_seq + 2
@@ -176,7 +176,7 @@ def test_the_front_goes_with_what_checkpoints_cover() -> None:
     assert log.base == BEGINNING
     verified = [end.last_seq for end in ends[1:4]]
     size = len(disk.file(segment_paths(disk)[3]).data)
-    assert log.compact(verified, 3 * size + size // 2) == BEGINNING, "all of it is kept for history"
+    assert log.compact(verified, 3 * size + size // 2) == BEGINNING, "the whole log is retained"
     assert log.compact(verified, size + 1) == end_of(ends[1])
     assert len(disk.listdir(DIRECTORY / "checkpoints")) == 3
     assert log.compact(verified, 0) == end_of(ends[2])

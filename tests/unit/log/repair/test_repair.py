@@ -41,7 +41,7 @@ FIRST, SECOND, LAST = SEGMENTS
 
 
 def flip(disk: MemoryDisk, number: int) -> None:
-    """Damage in the middle of a record."""
+    """Flip a bit in the middle of a record."""
     for path in SEGMENTS:
         data = bytes(disk.file(path).data)
         if RECORDS[number].raw in data:
@@ -122,16 +122,16 @@ def test_other_damage_is_left_for_the_next_start(missing_name: str) -> None:
     disk.remove(DIRECTORY / missing_name)
     heal(disk)
     assert missing_name not in disk.listdir(DIRECTORY)
-    with pytest.raises(DamageError):  # it can be opened, so it is damage no more
+    with pytest.raises(DamageError):  # An unrepaired log is refused, whereas the repaired one opens.
         open_memory(holed(2))
     assert missing_name in open_memory(disk).identity.set_aside
 
 
-# What is taken, and what is not
+# Accepting and rejecting records
 
 
 def offers() -> dict[str, tuple[list[bytes], str]]:
-    """For the hole of the records 2 and 3: pieces that are offered, and the side on which the last does not fit."""
+    """Return invalid chunks for the gap at records 2 and 3, with the side on which the last chunk mismatches."""
     wanted = RECORDS[2:4]
     other = chain(2, after=RECORDS[1], value=b"other")
     long = chain(1, entries=5, after=RECORDS[1])
@@ -158,7 +158,7 @@ OFFERS = offers()
 
 @pytest.mark.parametrize("name", OFFERS)
 def test_what_does_not_fit_changes_nothing(name: str) -> None:
-    """Safety: Only what chains on both sides is what was lost."""
+    """Safety: Only records that chain to both sides of the gap can be the lost ones."""
     pieces, side = OFFERS[name]
     disk = holed(2, 3)
     log = open_damaged(disk)
@@ -177,7 +177,7 @@ def test_what_does_not_fit_changes_nothing(name: str) -> None:
 
 
 def test_the_last_record_must_be_what_the_log_goes_on_from() -> None:
-    """Its seqs, its size and its predecessor alone do not make it the one that is missing."""
+    """Matching seqs, size and predecessor do not prove that a record is the missing one."""
     disk = holed(11 - 1)
     log = open_damaged(disk)
     other = chain(1, after=RECORDS[9], value=b"w")[0]
@@ -188,7 +188,7 @@ def test_the_last_record_must_be_what_the_log_goes_on_from() -> None:
 
 
 def test_a_record_may_not_reach_over_the_beginning_of_a_segment() -> None:
-    """Not even the right one: in a segment with the wrong name it would be out of place."""
+    """Even the correct record is rejected, because it would not match the segment's file name."""
     disk = damaged_log()
     disk.put(DIRECTORY / segment_name(14), b"\0" + bytes(disk.file(SECOND).data)[1:])
     disk.remove(SECOND)
@@ -227,7 +227,7 @@ def test_records_come_in_pieces_of_any_size() -> None:
 
 
 def test_a_hole_is_begun_again_by_its_first_record() -> None:
-    """What another member gave before led astray, though it fitted."""
+    """Earlier chunks may have come from a diverged member, even though they chained to the start of the gap."""
     disk = damaged_log()
     disk.remove(FIRST)
     log = open_damaged(disk)
@@ -284,7 +284,7 @@ def test_two_nodes_with_damage_in_different_places_heal_from_each_other() -> Non
 @pytest.mark.parametrize("name", ["a record", "two segments"])
 @pytest.mark.parametrize("model", MODELS)
 def test_what_was_closed_is_durable(name: str, model: str) -> None:
-    """Safety: The vote comes back with it."""
+    """Safety: The node votes again after the repair."""
     disk = holed(2)
     if name == "two segments":
         disk.put(FIRST, b"garbage")
@@ -314,7 +314,7 @@ def test_what_was_written_is_read_back_from_the_disk_before_it_takes_the_name() 
     ]
 
 
-# What it gives to others
+# Serving records to peers
 
 
 def test_reading_good_records() -> None:
@@ -326,10 +326,10 @@ def test_reading_good_records() -> None:
         assert log.read(seq, checksum, 1 << 20) == (b"".join(raws(wanted)), wanted[-1].last_seq)
         assert log.read(seq, checksum, 1) == (wanted[0].raw, wanted[0].last_seq)
         assert log.read(seq, checksum + 1, 1) == (b"", seq)
-    for number in (2, 6, 12):  # bad ones follow, or none
+    for number in (2, 6, 12):  # The next record is corrupt or does not exist.
         after = RECORDS[number - 1]
         assert log.read(after.last_seq, after.checksum, 1 << 20) == (b"", after.last_seq)
-    assert log.read(1, 0, 100) == (b"", 1)  # no record ends there
+    assert log.read(1, 0, 100) == (b"", 1)  # No record ends at seq 1.
     assert log.read(99, 0, 100) == (b"", 99)
 
 
@@ -365,7 +365,7 @@ def test_what_went_bad_meanwhile_is_not_given() -> None:
 
 
 def test_what_is_read_while_a_file_is_swapped_is_looked_up_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The offsets that were looked up are those of the old file."""
+    """The offsets from the first attempt refer to the old file."""
     disk = damaged_log()
     data = bytes(disk.file(FIRST).data)
     at = data.index(RECORDS[1].raw)
@@ -384,7 +384,7 @@ def test_what_is_read_while_a_file_is_swapped_is_looked_up_again(monkeypatch: py
 
 @pytest.mark.system
 def test_reading_while_it_is_healed(tmp_path: Path) -> None:
-    """Real files: a reader in another thread gets nothing but whole good records."""
+    """This test uses real files and reader threads."""
     directory = tmp_path / "A"
     options = LogOptions(segment_bytes=20_000)
     log = open_log(directory, options=options, **WHOSE).log  # type: ignore[arg-type]
@@ -432,7 +432,7 @@ def test_reading_while_it_is_healed(tmp_path: Path) -> None:
     assert raws(seen) == raws(records)
 
 
-# Disks that fail
+# Disk errors
 
 
 def test_without_room_nothing_changes_and_it_can_be_tried_again() -> None:
@@ -517,7 +517,7 @@ def test_what_can_not_be_read_back_is_not_swapped_in() -> None:
 
 
 def test_what_can_not_be_read_of_the_rest_stays_bad() -> None:
-    """A segment that is written anew takes its other damage along; nothing bad becomes good by that."""
+    """Rewriting a segment must not make its other corrupt records look valid."""
     records = chain(40, value=b"v" * 2000)
     disk = make_log(records, segment_bytes=1 << 20)
     path = DIRECTORY / segment_name(1)
@@ -537,7 +537,7 @@ def test_what_can_not_be_read_of_the_rest_stays_bad() -> None:
     assert raws(seen) == raws(records)
 
 
-# Giving up
+# Truncating at a gap
 
 
 def test_giving_up() -> None:

@@ -25,7 +25,7 @@ from tests.support.log.open_logs import filled, read_all
 
 COUNT = 20
 STARTS = (0, 6, 11, 16)
-"""Which of the records begin a segment."""
+"""The indexes of the records that start a segment."""
 
 
 def expected(records: list[Record]) -> list[tuple[int, int]]:
@@ -58,12 +58,12 @@ def seq_before(records: list[Record], position: int) -> int:
 
 
 def end_at(records: list[Record], seq: int) -> RecordEnd:
-    """Of the record that ends there."""
+    """Return the position of the record that ends at `seq`."""
     return next((RecordEnd(seq, each.term, each.checksum) for each in records if each.last_seq == seq), RecordEnd(seq))
 
 
 def scrub(log: WriteAheadLog, after_seq: int, records: list[Record], first: int = 0) -> tuple[list[BadRange], int]:
-    """Of the `records` those from the position `first` on are expected after that seq."""
+    """Scrub the log, expecting `records[first:]` after `after_seq`."""
     return log.scrub(after_seq, end_at(records, after_seq).checksum, expected(records[first:]))
 
 
@@ -71,7 +71,7 @@ def heal(log: WriteAheadLog, records: list[Record], after_seq: int, to_seq: int,
     log.repair(end_at(records, after_seq), to_seq, data)
 
 
-# Scrub.
+# Scrubbing
 
 
 def test_a_good_log_is_good_from_anywhere_to_anywhere() -> None:
@@ -81,7 +81,7 @@ def test_a_good_log_is_good_from_anywhere_to_anywhere() -> None:
             bad, size = scrub(log, seq_before(records, first), records[:last], first)
             assert bad == []
             assert size >= sum(record.size for record in records[first:last])
-    assert not [call for call in disk.calls if call[0] != "drop_cache"], "it writes nothing"
+    assert not [call for call in disk.calls if call[0] != "drop_cache"], "a scrub writes nothing"
 
 
 def test_the_disk_is_asked_not_the_cache() -> None:
@@ -138,7 +138,7 @@ def test_a_bad_header_is_found_where_a_segment_begins(start: int, at: int) -> No
     [(after_seq, last_seq, reason)], _ = scrub(log, 0, records)
     assert (after_seq, last_seq) == (seq, seq)
     assert reason.startswith("the segment header is corrupt")
-    assert scrub(log, records[start].last_seq, records, start + 1)[0] == [], "not looked at from later on"
+    assert scrub(log, records[start].last_seq, records, start + 1)[0] == [], "a later range skips the header"
 
 
 @pytest.mark.parametrize(
@@ -165,7 +165,7 @@ def test_a_header_of_another_segment_is_found(header: SegmentHeader, reason: str
 
 
 def test_what_can_not_be_read_is_bad() -> None:
-    """A disk gives a page or does not: all of this segment is in one."""
+    """A read error affects a whole page, and this segment fits in one page."""
     disk, log, records = filled(COUNT)
     path, offset = place_of(disk, records[8])
     disk.file(path).unreadable.add(offset + 3)
@@ -239,7 +239,7 @@ def test_large_records_are_read_piece_by_piece(tmp_path: Path) -> None:
     log.close()
 
 
-# Heal.
+# Repair
 
 
 @pytest.mark.parametrize("first", range(COUNT))
@@ -255,7 +255,7 @@ def test_any_run_of_records_can_be_healed(first: int) -> None:
         assert read_all(log) == raws(records)
         more = chain(1, after=records[-1])
         log.append(more)
-        assert len(segment_paths(disk)) == len(before), "it goes into the file that was written anew"
+        assert len(segment_paths(disk)) == len(before), "the append uses the rewritten segment"
         log.close()
         seen: list[Record] = []
         assert open_memory(disk.after_crash("synced"), seen=seen).cut is None
@@ -300,7 +300,7 @@ def test_a_file_that_became_shorter_has_its_size_again(missing: int) -> None:
 
 
 def test_a_header_that_had_another_size_is_left_alone() -> None:
-    """A later version may have written more into it; everything behind it would be in another place."""
+    """A later release may write a longer header. Replacing it would shift every record."""
     disk, log, records = filled(COUNT)
     log.close()
     path, start = place_of(disk, records[11])
@@ -314,7 +314,7 @@ def test_a_header_that_had_another_size_is_left_alone() -> None:
 
 
 def test_what_else_is_bad_in_the_segment_stays_for_later() -> None:
-    """A failing page takes with it the records that reach into it, and no other."""
+    """An unreadable page affects only the records that overlap it."""
     disk = MemoryDisk()
     log = open_memory(disk, segment_bytes=200_000).log
     log.save_hard_state(1, None)
@@ -331,7 +331,7 @@ def test_what_else_is_bad_in_the_segment_stays_for_later() -> None:
     flip(disk, records[20])
     assert [each[:2] for each in scrub(log, 0, records)[0]] == [(4, 5), hole, (20, 21)]
     heal(log, records, 4, 5, records[4].raw)
-    assert disk.file(path).unreadable == set(), "it is another file now"
+    assert disk.file(path).unreadable == set(), "the file was replaced"
     assert [each[:2] for each in scrub(log, 0, records)[0]] == [hole, (20, 21)]
     heal(log, records, 20, 21, records[20].raw)
     heal(log, records, *hole, joined(lost))
@@ -391,7 +391,7 @@ def test_what_does_not_fit_is_not_written(what: str) -> None:
         heal(log, records, after_seq, to_seq, data)
     assert (segments_of(disk), disk.calls) == (before, [])
     heal(log, records, 14, 16, records[7].raw)
-    assert read_all(log) == raws(records), "it is not final"
+    assert read_all(log) == raws(records), "the error is not fatal"
 
 
 def test_two_neighbours_that_are_bad_can_be_healed_one_by_one() -> None:
@@ -438,11 +438,11 @@ def test_a_crash_while_healing_leaves_the_old_or_the_new_file(model: str) -> Non
     assert found == {False, True}
 
 
-# While others read and write.
+# Concurrent reads and writes
 
 
 class PausedDisk(MemoryDisk):
-    """The `at`-th read of a file in the thread `reader` waits, once its file is open, for the writer's deed."""
+    """Blocks the first read of the thread named `reader` until the writer's operation is done."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -482,7 +482,6 @@ def test_a_scrub_that_the_writer_overtakes_is_done_again(op: str) -> None:
 
 @pytest.mark.system
 def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_path: Path) -> None:
-    """Nobody finds anything bad in a good log, whatever the writer does meanwhile."""
     members = ("A",)
     options = LogOptions(segment_bytes=3000)
     log = open_log(tmp_path / "A", cluster_id=cluster_id(members), node_id="A", members=members, options=options).log
@@ -529,7 +528,7 @@ def test_scrubbing_and_reading_while_the_log_grows_and_is_cut_and_healed(tmp_pat
     assert rounds
 
 
-# Set aside.
+# Diverged logs
 
 
 def test_a_log_that_is_set_aside_gives_up_its_vote_before_anything_is_cut() -> None:

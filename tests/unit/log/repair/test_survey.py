@@ -28,14 +28,14 @@ HEADER = encode_header(SegmentHeader(cluster_id(MEMBERS), "A", 1, 0, 0))
 
 
 def one_segment(*parts: bytes | Record, synced: int = 12, records: list[Record] = RECORDS) -> MemoryDisk:
-    """A log of one segment: its header, and then these."""
+    """Return a disk with one segment, which consists of a header and `parts`."""
     disk = make_log(records, segment_bytes=1 << 20, synced=synced)
     disk.put(FIRST, HEADER + b"".join(part if isinstance(part, bytes) else part.raw for part in parts))
     return disk
 
 
 def good(found: Survey) -> list[int]:
-    """The numbers of the records in RECORDS that were found."""
+    """Return the indexes in RECORDS of the records that the survey kept."""
     seqs = [seq for run in found.layout.kept for seq in run.last_seqs]
     return [number for number, record in enumerate(RECORDS) if record.last_seq in seqs]
 
@@ -58,21 +58,21 @@ BAD = b"\x92\xce" + bytes(5)
 @pytest.mark.parametrize(
     ("parts", "found", "holes"),
     [
-        # A record of later seqs, copied to where another should be: what surrounds it does not continue it.
+        # A later record overwrites another one, and does not chain to its neighbors.
         ([*R[:4], R[8], *R[5:]], [*range(4), *range(5, 12)], [(9, 10)]),
         ([*R[:4], R[9], R[10], *R[6:]], [*range(4), *range(6, 12)], [(9, 12)]),
         ([R[7], *R[1:]], [*range(1, 12)], [(1, 2)]),
-        # A record of earlier seqs.
+        # An earlier record overwrites another one.
         ([*R[:4], R[1], *R[5:]], [*range(4), *range(5, 12)], [(9, 10)]),
-        # The same records twice: nothing is missing, and the second ones have to go.
+        # Records are duplicated. Nothing is missing, but the duplicates must be removed.
         ([*R[:4], R[3], *R[4:]], [*range(12)], [(9, 8)]),
         ([*R[:6], *R[2:]], [*range(12)], [(13, 12)]),
         ([*R[:6], *R[2:6], *R[6:]], [*range(12)], [(13, 12)]),
-        # Two places with damage, one good record between them.
+        # One valid record lies between two corrupt ranges.
         ([R[0], BAD, R[2], BAD, *R[4:]], [0, 2, *range(4, 12)], [(3, 4), (7, 8)]),
-        # Every second record is bad.
+        # Every second record is corrupt.
         ([part for r in R[::2] for part in (r, BAD)], [*range(0, 12, 2)], [(n, n + 1) for n in range(3, 23, 4)]),
-        # Two neighbours exchanged: the longer run of what does not fit together is believed.
+        # Two neighbors are swapped. The survey keeps the longer of the conflicting runs.
         ([*R[:3], R[4], R[3], *R[5:]], [*range(3), 4, *range(5, 12)], [(7, 8), (11, 10)]),
     ],
 )
@@ -86,13 +86,13 @@ def test_records_in_wrong_places(parts: list[bytes | Record], found: list[int], 
 
 
 def test_a_record_inside_of_a_value_is_not_taken_for_one() -> None:
-    """A stored value may be a piece of a log, even of this one."""
+    """A stored value may contain log records, even from this log."""
     inner = b"".join(raws(chain(6, after=R[3], value=b"inner")))
     outer = chain(1, after=R[3], value=inner)
     records = [*R[:4], *outer, *chain(3, after=outer[0])]
     data = bytearray(b"".join(raws(records)))
     at = data.index(inner)
-    data[at - 3] ^= 1  # of the outer record, before the inner ones
+    data[at - 3] ^= 1  # Corrupt the outer record before the embedded ones.
     disk = one_segment(bytes(data), records=records, synced=8)
     (hole,) = look(disk).holes
     assert (hole.before, hole.next_seq) == (end_of(records[:4]), records[5].first_seq)
@@ -100,7 +100,7 @@ def test_a_record_inside_of_a_value_is_not_taken_for_one() -> None:
 
 
 def test_a_length_that_leads_too_far_hides_nothing() -> None:
-    """It leads to a good record, but not to the one that continues this one."""
+    """The corrupt length points to a valid record, but skips the real successor."""
     disk = damaged_log()
     second = bytearray(disk.file(SECOND).data)
     at = second.index(R[7].raw)
@@ -112,8 +112,10 @@ def test_a_length_that_leads_too_far_hides_nothing() -> None:
 
 
 def test_old_records_that_a_lost_write_left_behind() -> None:
-    """They continue what was before them; what was written after the lost write does not continue them. It cannot be
-    told where they begin, so what stands before them in their segment is fetched anew."""
+    """Stale records chain to their predecessors, but the records after the lost write do not chain to them.
+
+    The survey cannot tell where they begin, so the earlier records of their segment are refetched too.
+    """
     new = [*R[:4], *chain(3, term=2, after=R[3]), *chain(9, term=2, after=chain(3, term=2, after=R[3])[-1])]
     disk = make_log(new)
     path = segment_paths(disk)[0]
@@ -127,7 +129,7 @@ def test_old_records_that_a_lost_write_left_behind() -> None:
 
 
 def test_old_records_at_the_end_need_a_leader() -> None:
-    """Nothing stands behind them that could tell."""
+    """No later records exist against which a repair could be verified."""
     new = [*R[:4], *chain(2, term=2, after=R[3])]
     disk = one_segment(*R[:5], new[5], records=new, synced=6)
     found = look(disk)
@@ -179,7 +181,7 @@ def test_a_stray_segment_file_within_a_hole() -> None:
 
 
 def test_the_header_of_the_last_segment_says_what_is_missing_before_it() -> None:
-    """It was fsynced after them: they were durable, and what others have can be checked against it."""
+    """The header was fsynced after the missing records. It proves that they were durable, and can verify a repair."""
     disk = damaged_log()
     last = bytes(disk.file(LAST).data)
     disk.put(LAST, last[: last.index(R[11].raw)])
@@ -193,7 +195,7 @@ def test_the_header_of_the_last_segment_says_what_is_missing_before_it() -> None
 
 
 def test_the_header_of_a_segment_without_good_records_does_not_split_a_hole() -> None:
-    """What follows it says what is missing; one hole is asked for, and filled, at once."""
+    """The next valid record bounds the gap, so it is fetched and repaired as a whole."""
     disk = damaged_log()
     second = bytes(disk.file(SECOND).data)
     disk.put(SECOND, second[: second.index(R[6].raw)] + bytes(300))
@@ -203,7 +205,7 @@ def test_the_header_of_a_segment_without_good_records_does_not_split_a_hole() ->
 
 
 def test_a_record_of_another_segment_is_in_the_wrong_place() -> None:
-    """Also where it stands right behind a good one, and has later seqs."""
+    """This holds even if the record has later seqs and directly follows a valid one."""
     disk = damaged_log()
     first, second = bytes(disk.file(FIRST).data), bytes(disk.file(SECOND).data)
     disk.put(FIRST, first.replace(R[4].raw, R[8].raw))
@@ -245,7 +247,7 @@ def test_places_that_the_disk_does_not_give() -> None:
 
 
 def test_a_record_of_zeros_is_not_believed_where_the_disk_gives_nothing() -> None:
-    """What cannot be read is not zeros, even where it was."""
+    """The unreadable range did contain zeros, so filling it with zeros would pass the checksum."""
     records = chain(3, value=bytes(9000))
     disk = make_log(records, segment_bytes=1 << 20)
     disk.file(FIRST).unreadable = {14000}
@@ -316,7 +318,7 @@ SIZE = 8 * 1024 * 1024
 
 
 def lying(random_bytes: random.Random, size: int) -> bytes:
-    """Beginnings of records that could stand there and announce as much as there is, and are none."""
+    """Return plausible record headers with wrong checksums, each of which claims the rest of the data."""
     parts = []
     left = size
     while left > 0:
@@ -348,7 +350,7 @@ class Counting(MemoryDisk):
 
 @pytest.mark.parametrize("content", GARBAGE)
 def test_garbage_is_not_read_and_checked_again_and_again(content: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every piece of it may look like the beginning of a record as long as the rest of the file."""
+    """Any offset may look like the start of a record that spans the rest of the file."""
     checked = 0
     checksum = record_module._crc32c
 
@@ -376,7 +378,7 @@ def test_a_record_is_found_behind_a_lot_of_garbage() -> None:
 
 
 def test_a_large_record_is_not_copied_more_often_than_needed(tmp_path: Path) -> None:
-    """Real files: records larger than a window, one of them damaged, the others found."""
+    """This test uses real files, and corrupts one of four large records."""
     log = open_log(
         tmp_path / "A",
         cluster_id=cluster_id(MEMBERS),

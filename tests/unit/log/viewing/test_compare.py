@@ -99,7 +99,7 @@ def test_few_segments_are_read(tmp_path: Path) -> None:
     comparison = compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"), read.append)
     assert comparison.equal_seq == parting * 4
     assert sum(log.size for log in comparison.logs) > 60_000_000
-    # The two segments where they part, with what is read ahead, and parts of some others.
+    # This allows for the two segments at the divergence point, read-ahead, and parts of a few others.
     assert sum(read) < 14_000_000
 
 
@@ -122,7 +122,7 @@ def test_logs_with_nothing_in_common(tmp_path: Path) -> None:
         compare(list_log(last), list_log(tmp_path / "B"))
     fill(tmp_path / "C", chain(40, term=2))
     comparison = compare(list_log(last), list_log(tmp_path / "C"))
-    assert comparison.equal_seq is None, "they parted in what only one of them shows"
+    assert comparison.equal_seq is None, "the logs diverged before the range that both contain"
     assert comparison.result == "parted"
 
 
@@ -175,7 +175,7 @@ def test_a_torn_record_is_the_end_though_others_follow_it(tmp_path: Path) -> Non
     (tmp_path / "B" / "mark").write_bytes(encode_mark(RecordEnd(torn.record.first_seq - 1, 1, 0)))
     first_seq = torn.record.first_seq
     assert parted_at(compare(list_log(tmp_path / "A"), list_log(tmp_path / "B"))) == [first_seq, None], (
-        "a start would cut there"
+        "recovery would truncate there"
     )
 
 

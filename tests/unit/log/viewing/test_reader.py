@@ -71,11 +71,11 @@ def flip(path: Path, offset: int) -> None:
 
 
 def places(given: list[Item]) -> dict[int, tuple[Path, int]]:
-    """Where each record stands, by its first seq."""
+    """Map each record's first seq to its path and offset."""
     return {item.record.first_seq: (item.path, item.offset) for item in given if isinstance(item, Found)}
 
 
-# A log in good order.
+# Intact logs
 
 
 def test_a_live_log_is_read_without_a_touch(tmp_path: Path) -> None:
@@ -153,7 +153,7 @@ def test_the_last_seq_is_the_marks_or_that_of_the_last_segment(directory: Path) 
     assert find_last_seq(list_log(segments(directory)[0].path)) == segments(directory)[1].first_seq - 1
 
 
-# Damage: named, and passed by.
+# Corruption is reported and skipped
 
 
 def test_a_flipped_byte_costs_one_record(directory: Path) -> None:
@@ -354,7 +354,7 @@ def test_a_record_of_another_history_is_framed_by_faults(tmp_path: Path) -> None
 
 
 def damage(disk: MemoryDisk, random: Random) -> None:
-    """One more thing that is wrong."""
+    """Apply one random corruption."""
     path = random.choice(segment_paths(disk))
     data = bytes(disk.file(path).data)
     at = random.randrange(len(data) + 1)
@@ -407,7 +407,7 @@ def test_whatever_is_damaged_no_wrong_record_is_given_and_what_is_not_given_is_t
 
 @pytest.mark.parametrize("seed", range(60))
 def test_where_nothing_contradicts_it_agrees_with_what_a_start_would_find(seed: int) -> None:
-    """The survey reads all and then chooses, the reader chooses as it goes: for one piece that rots it is the same."""
+    """The survey chooses records after reading everything, whereas the reader chooses them while it streams."""
     disk = make_log(RECORDS)
     random = Random(seed)
     path = random.choice(segment_paths(disk))
@@ -443,10 +443,10 @@ def test_a_page_that_the_disk_does_not_give(tmp_path: Path) -> None:
     assert fault.first_seq == kept[fault.first_seq - 2].last_seq + 1
     assert len(kept) == 12 - (fault.last_seq - fault.first_seq + 1)
     assert all(at + 2000 < bad_page.start or at >= bad_page.stop for _, at in places(given).values())
-    assert fault.last_seq - fault.first_seq < 4, "what stands on good pages is read"
+    assert fault.last_seq - fault.first_seq < 4, "records on readable pages are returned"
 
 
-# The end of a log that nobody knows to be durable.
+# Torn tails
 
 
 @pytest.mark.parametrize("junk", [b"\x92", RECORDS[0].raw[:-1], bytes(100) + b"\1", b"\xffjunk"])
@@ -470,16 +470,16 @@ def test_below_the_mark_it_is_damage_and_without_a_mark_only_the_end_may_be_torn
     (directory / "mark").write_bytes(b"" if mark is None else encode_mark(mark))
     flip(path, offset + 30)
     (fault,) = faults(items(directory))
-    assert not fault.is_torn, "a good record follows that calls it committed"
+    assert not fault.is_torn, "a later valid record shows that it was committed"
     flip(*last)
     assert faults(items(directory))[-1].is_torn
 
 
-# What only moves is no damage.
+# Concurrent changes
 
 
 class Meddling(RealFiles):
-    """Real files, and something that happens to them before the n-th read."""
+    """Real files that call `op` before read number `reads`."""
 
     def __init__(self, reads: int, op: object) -> None:
         self.reads = reads
@@ -516,7 +516,7 @@ def test_a_cut_at_any_moment_is_no_damage(tmp_path: Path, reads: int, kept: int,
         elif isinstance(item, Replaced):
             del log_now[item.after_seq // 2 :]
     old, new = raws(RECORDS), raws(RECORDS[:kept] + (instead if is_rewritten else []))
-    assert log_now == new or log_now == old[: len(log_now)], "one history or the other, never a mixture"
+    assert log_now == new or log_now == old[: len(log_now)], "the result must not mix the old and the new log"
 
 
 def test_a_segment_that_is_mended_while_it_is_read_is_no_damage(directory: Path) -> None:
@@ -528,7 +528,7 @@ def test_a_segment_that_is_mended_while_it_is_read_is_no_damage(directory: Path)
         path.with_name("mended.tmp").write_bytes(good)
         path.with_name("mended.tmp").rename(path)
 
-    for reads in range(1, 5):  # before the file is opened for the second look
+    for reads in range(1, 5):  # These reads come before the file is reopened for the second check.
         given = list(Reader(list_log(directory), files=Meddling(reads, mend)))
         assert found(given) == raws(RECORDS)
         assert faults(given) == []
@@ -545,7 +545,7 @@ def test_what_is_damaged_is_looked_at_twice_and_no_more(directory: Path) -> None
     assert -counting.reads < 100
 
 
-# Reading on.
+# Following a growing log
 
 
 def test_reading_on_gives_what_came_up_to_the_mark(tmp_path: Path) -> None:
@@ -630,7 +630,7 @@ def test_a_large_record_is_found_in_a_file_whose_header_is_damaged(tmp_path: Pat
     assert [segment.first_seq for segment in segments(damaged)] == [1]
 
 
-# What is no log.
+# Paths that are not logs
 
 
 @pytest.mark.parametrize("data", [b"", b"*3\r\n$3\r\nSET\r\n", bytes(5000), b"\x92\xce" * 50, encode_mark(RecordEnd())])

@@ -80,7 +80,7 @@ def test_who_asks_gets_one_wherever_it_asks() -> None:
 
 
 def test_none_is_made_before_the_next_segment_is_begun() -> None:
-    """A crash came in between: what follows would stand in a segment that a start does not read."""
+    """A crash can prevent the seal. Later records would then be in a segment that recovery skips."""
     cluster = small()
     host = cluster.hosts["B"]
     seal = host.log.seal
@@ -107,7 +107,7 @@ def test_who_was_away_takes_a_checkpoint_and_keeps_its_vote() -> None:
     cluster.hosts["C"].begin()
     cluster.run(3000)
     host = cluster.hosts["C"]
-    assert host.life == 3, "the log was opened anew"
+    assert host.life == 3, "the log was reopened"
     assert host.up.raft.may_vote
     assert host.log.last_seq == cluster.hosts["A"].log.last_seq
     assert host.up.applier.keyspace.lookup(b"key3") == cluster["A"].applier.keyspace.lookup(b"key3")
@@ -161,7 +161,6 @@ def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch:
 
 
 def test_a_slow_member_is_no_reason_to_end() -> None:
-    """Its acknowledgement comes when the leader has forgotten that far."""
     cluster = small()
     write(cluster, 60)
     raft = cluster["A"].raft
@@ -175,7 +174,7 @@ def test_a_slow_member_is_no_reason_to_end() -> None:
 
 @pytest.mark.parametrize("kept", [0, 1 << 20])
 def test_after_a_restart_members_that_were_away_have_what_is_still_there(kept: int, tmp_path: Path) -> None:
-    """The log is known from the newest checkpoint on at first; what stands before it is found while the node serves."""
+    """Recovery loads the log from the newest checkpoint. Earlier segments are loaded while the node serves."""
     cluster = led_by("A", checkpoint_min_bytes=1000, retain_bytes=kept)
     write(cluster, 3)
     cluster.hosts["C"].end()
@@ -229,7 +228,7 @@ def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
     write(cluster, 60)
     checkpoints, newest = cluster["B"].checkpoints, cluster["B"].checkpoints.newest
     assert newest is not None
-    checkpoints.newest = replace(newest, end=replace(newest.end, seq=newest.end.seq - 1))  # the one after it is due
+    checkpoints.newest = replace(newest, end=replace(newest.end, seq=newest.end.seq - 1))  # A newer one is due.
     checkpoints._verified = [checkpoints.seq]
     checkpoints.on_sealed()
     outputs = checkpoints._turn.outputs
@@ -243,7 +242,7 @@ def test_what_is_dispensable_goes_though_the_next_one_is_due_already() -> None:
 
 
 def test_a_leader_forgets_that_it_has_logged_one_which_was_cut() -> None:
-    """Where it was the log has no end of a record any more."""
+    """After the truncation, the entry's seq is no longer a record boundary."""
     cluster = led_by("A", **SMALL)
     cluster.hold("A>B A>C")
     client = cluster.client("A").send("SET a 1")
@@ -298,7 +297,7 @@ def test_one_that_a_start_has_passed_over_is_made_again() -> None:
 
 
 def half_way(monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    """C has more than the first block of a checkpoint of A."""
+    """Return a cluster in which C has fetched more than the first block of A's checkpoint."""
     monkeypatch.setattr(transfer, "FETCH_BYTES_MAX", 10_000)
     cluster = small(down="C")
     for key in b"a", b"b", b"c":
@@ -308,7 +307,7 @@ def half_way(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     while cluster["C"].checkpoint_receiver.offset < 100_000:
         assert cluster.now_ms < began_ms + 5000
         cluster.run(5)
-    assert cluster.now_ms - began_ms >= 9 * transfer.PIECE_PAUSE_MS, "a sender is not asked beyond a rate"
+    assert cluster.now_ms - began_ms >= 9 * transfer.PIECE_PAUSE_MS, "the transfer is rate-limited"
     return cluster
 
 
@@ -322,7 +321,7 @@ def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeyp
     cluster = half_way(monkeypatch)
     offsets: list[int] = []
     monkeypatch.setattr(transfer, "SavePiece", lambda *fields: offsets.append(fields[1]) or SavePiece(*fields))
-    killed = cluster.hosts[who].disk.copy()  # the power stays: what was not fsynced, too
+    killed = cluster.hosts[who].disk.copy()  # Only the process crashes, so unsynced data survives.
     cluster.hosts[who].end()
     cluster.hosts[who].disk = killed
     if who == "C":
@@ -362,6 +361,6 @@ def test_keys_that_have_filled_a_disk_are_deleted_one_by_one_and_there_is_room_a
     for number in range(count * 2 // 3):
         assert client.ask(f"DEL {number}") == 1
         cluster.run(60)
-    assert cluster["A"].raft.index.last_seq - before < count, "not a checkpoint for each"
+    assert cluster["A"].raft.index.last_seq - before < count, "a deletion must not always cause a checkpoint"
     cluster.run(25_000)
     assert client.ask("SET k v") == b"OK"

@@ -22,7 +22,7 @@ from tests.support.key_space import plain
 
 
 def history(seed: int, count: int = 60, *, flushes: bool = True) -> list[Record]:
-    """Records of entries that can happen one after the other, with a CHECKPOINT now and then."""
+    """Return records with a valid random sequence of entries. Every tenth record is a CHECKPOINT."""
     random, keyspace, records = Random(seed), KeySpace(), list[Record]()
     for number in range(count):
         entries: list[Any] = []
@@ -51,7 +51,7 @@ def history(seed: int, count: int = 60, *, flushes: bool = True) -> list[Record]
 
 
 def sealed_log(records: list[Record]) -> MemoryDisk:
-    """A segment begins after each CHECKPOINT, as at a node."""
+    """Write a log that starts a new segment after each CHECKPOINT, as a node does."""
     disk = MemoryDisk()
     log = open_memory(disk, segment_bytes=1 << 20).log
     log.save_hard_state(1, None)

@@ -30,7 +30,7 @@ WANTED = st.lists(
 
 
 def history(wanted: list[tuple[str, bytes, bytes]]) -> list[Entry]:
-    """Entries that can happen one after the other."""
+    """Return a valid sequence of entries for the requested operations."""
     keyspace = KeySpace()
     entries: list[Entry] = []
     for verb, key, value in wanted:
@@ -41,7 +41,7 @@ def history(wanted: list[tuple[str, bytes, bytes]]) -> list[Entry]:
 
 
 def entry_of(keyspace: KeySpace, verb: str, key: bytes, value: bytes) -> Entry:
-    """One of this verb, or like it, where it can happen."""
+    """Return an entry for this operation, or for a similar one if the key's state does not allow it."""
     there = plain(keyspace.lookup(key))
     match verb, there:
         case ("TX", _):

@@ -25,7 +25,7 @@ def notes(host: Host, event: str) -> list[dict[str, Any]]:
 
 
 def heard(cluster: Cluster, member: str, ms: int) -> set[Any]:
-    """Whatever the member tells of k to clients that ask all the time, errors by their first word."""
+    """Read `k` from the member repeatedly for `ms`. Return the distinct values and error codes."""
     clients = []
     for _ in range(ms // 20):
         clients.append(cluster.client(member).send("GET k"))
@@ -125,7 +125,7 @@ def test_it_serves_nothing_and_says_why() -> None:
     while cluster["C"].raft.divergence is None:
         cluster.run(20)
     text = str(cluster["C"].raft.divergence)
-    cluster.crash("B")  # so there is no majority to say who is right
+    cluster.crash("B")  # Without B, no quorum can resolve the divergence.
     told = dict(line.split(":", 1) for line in client.ask("INFO").decode().splitlines() if ":" in line)
     assert (told["strays"], told["serving"], told["master_link_status"]) == (text, "0", "down")
     commands = ("GET k", "SET k v", "KEYS *", "WAIT 1 0")
@@ -169,7 +169,7 @@ def test_all_who_were_not_set_back_follow_the_majority() -> None:
 
 
 def test_a_leader_that_lacks_what_the_majority_has_sets_itself_aside() -> None:
-    """A was set back and went on with B, which has its newer directory again."""
+    """A and B were rolled back and accepted writes. B then got its newer directory back."""
     cluster = set_back("AB")
     forgotten = cluster.hosts["C"].records
     cluster.start("A", "B")
@@ -206,7 +206,7 @@ def test_without_a_majority_on_one_side_nothing_is_cut_and_the_line_says_who_is_
 
 
 def test_a_leader_that_has_all_of_it_is_followed_again() -> None:
-    """Safety: What is known of one leader holds until another one has shown that it has what is committed here."""
+    """Safety: A divergence persists until a leader shows that it has this node's committed entries."""
     cluster = set_back("A")
     cluster.start("B", "C")
     cluster.elect("B")
@@ -226,14 +226,14 @@ def test_a_member_that_doubted_its_leader_reads_as_soon_as_it_hears_it_again() -
     cluster.hold("A>C")
     cluster["C"].raft.become_follower(cluster["C"].raft.term)
     cluster.release("A>C")
-    cluster.run(101)  # the next heartbeat
+    cluster.run(101)  # Wait for the next heartbeat.
     assert cluster["C"].raft.leader == "A"
     assert cluster.client("C").ask("GET k") == OLD
 
 
 @pytest.mark.parametrize("comes", ["before the election", "after it"])
 def test_released_members_understand_the_order(comes: str) -> None:
-    """They obey where a record of theirs ends, with another checksum, at the seq that it names."""
+    """An earlier release resyncs only if one of its records ends at the given seq with a different checksum."""
     cluster = set_back("AB")
     has = {record.last_seq: record.checksum for record in cluster.hosts["C"].records}
     cluster.start(*("ABC" if comes == "before the election" else "AB"))

@@ -16,7 +16,7 @@ from tests.support.small_cluster import Cluster, led_by
 
 def may_vote(cluster: Cluster, member: str) -> bool:
     granted = cluster[member].raft.may_vote
-    assert not granted or cluster.hosts[member].log.identity.may_vote, "the right is used before it is stored"
+    assert not granted or cluster.hosts[member].log.identity.may_vote, "voter status is used before it is saved"
     return granted
 
 
@@ -35,14 +35,14 @@ def test_a_new_cluster_votes_when_all_members_have_said_that_they_are_empty() ->
 
 
 def set_aside(cluster: Cluster, member: str) -> None:
-    """Its disk is as empty as a new one, but says why."""
+    """Give the member an empty log whose metadata records a demotion."""
     cluster.wipe(member)
     with cluster.hosts[member].open_log() as log:
         log.save_identity(replace(log.identity, set_aside="the ballot can not be read"))
 
 
 def test_a_member_that_was_set_aside_is_never_empty() -> None:
-    """Safety: Else members that have all lost their disks would begin anew, as if nothing had ever been committed."""
+    """Safety: Otherwise members that have all lost their data would form a new cluster, as if none had existed."""
     cluster = Cluster("ABC", may_vote=False, down="ABC")
     set_aside(cluster, "B")
     cluster.start("A")
@@ -100,7 +100,7 @@ def test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed
     for _ in range(20):
         cluster.run(50)
         while host.ops and not isinstance(host.ops[0], AppendRecords):
-            host.work_on_disk(1)  # ballots alone
+            host.work_on_disk(1)  # Save only the hard state.
     assert cluster["C"].raft.index.last_seq == 2
     assert not cluster["C"].admission._is_saving
     cluster.start_disk("C")
@@ -109,8 +109,7 @@ def test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed
 
 
 def test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_more() -> None:
-    """Safety: Else the target that it is given would not cover the commit, and it could vote for a member without
-    it."""
+    """Safety: Otherwise the admission target could miss a commit, and the member could elect a node that lacks it."""
     cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "B", "data"])
     cluster.stop_disk("A")
@@ -120,7 +119,7 @@ def test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_
     assert leader is not None
     assert leader.progress["C"].match_seq == 2
     cluster.hold("A>C")
-    cluster.inject("C", "A", AdmissionQuestion(77))  # of a new life of C, which has asked before it was asked anything
+    cluster.inject("C", "A", AdmissionQuestion(77))  # C appears to have restarted, and A has not probed it yet.
     cluster.settle()
     cluster.start_disk("A")
     cluster.settle()
@@ -128,7 +127,7 @@ def test_what_a_member_acknowledged_before_it_asked_to_join_commits_nothing_any_
     assert client.replies == []
     assert cluster["A"].raft.commit_seq == 1
     cluster.release("A>C")
-    cluster.run(200)  # it holds the record after all, and says so
+    cluster.run(200)  # C does have the record, and acknowledges it again.
     assert client.take() == [b"OK"]
 
 
@@ -137,7 +136,7 @@ def test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote(
     cluster.elect("A")
     cluster.client("A").ask("SET k 1")
     wiped(cluster, "C")
-    cluster.hold("B")  # so that C never hears B's term, and cannot join
+    cluster.hold("B")  # C never learns B's term, so it cannot become a voter.
     cluster.start("C")
     writer = cluster.client("A").send("SET k 2")
     reader = cluster.client("A").send("GET k")
@@ -148,7 +147,7 @@ def test_a_wiped_member_does_not_count_for_commits_or_rounds_before_it_may_vote(
 
 
 def test_a_wiped_member_does_not_believe_a_leader_that_was_deposed() -> None:
-    """C voted for B in term 2 and forgets it. A still leads term 1, by itself; B, the true leader, does not reach C."""
+    """C loses its vote for B in term 2. It reaches only A, which still acts as the leader of term 1."""
     cluster = led_by("A")
     cluster.hold("A")
     cluster.elect("B")
@@ -169,7 +168,7 @@ def test_a_wiped_member_does_not_believe_a_leader_that_was_deposed() -> None:
 
 
 def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None:
-    """B's answers reach C, but it is A, deposed and without a majority, that replicates to C."""
+    """B's replies reach C, but C gets its records from the deposed leader A."""
     cluster = led_by("A")
     cluster.hold("A")
     cluster.elect("B")
@@ -185,7 +184,7 @@ def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None
     cluster.run(250)
     assert node.admission.missing() == []
     assert not may_vote(cluster, "C")
-    # Nor does what A has sent count towards a target that B, the leader of term 2, has named.
+    # Records from A do not count toward a target from B, the leader of term 2.
     node.on_peer_message("B", AdmissionTarget(node.admission._nonce, 2, 1))
     cluster.run(250)
     assert (node.raft.leader, node.raft.term) == ("A", 1)
@@ -193,14 +192,14 @@ def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None
 
 
 def test_every_member_must_have_told_its_term() -> None:
-    """Five members: a leader with a majority has named its commit seq, and C holds it; E has not been heard."""
+    """C has reached the target of a leader with a quorum, but E has not replied."""
     cluster = led_by("A", "ABCDE")
     cluster.client("A").ask("SET k 1")
     cluster.run(10)
     cluster.crash("E")
     wiped(cluster, "C")
     with cluster.hosts["E"].open_log() as log:
-        log.save_hard_state(9, "E")  # with C's forgotten vote it may have led term 9
+        log.save_hard_state(9, "E")  # E may have won term 9 with the vote that C has lost.
     cluster.start("C")
     cluster.run(2000)
     assert cluster["C"].admission._target_seq is not None
@@ -233,7 +232,7 @@ def test_terms_that_it_may_have_voted_in_are_forsworn_before_it_votes() -> None:
 
 
 def test_the_ballot_is_on_disk_before_the_right_is() -> None:
-    """The right alone, after a crash between the two, would let it vote in a term in which it may have voted."""
+    """In the opposite order, a crash between the two writes would allow a second vote in the same term."""
     cluster = led_by("A")
     wiped(cluster, "C")
     cluster.start("C")
@@ -269,7 +268,7 @@ def test_it_asks_for_no_votes_and_gives_none_while_it_may_not() -> None:
 
 
 def campaigns_unheard(cluster: Cluster, member: str) -> int:
-    """It votes for itself, and its disk is lost before anybody hears of it. Returns the term."""
+    """Let the member vote for itself, and wipe it before its vote requests arrive. Return the term."""
     cluster.hold(member)
     cluster.start_disk(member)
     cluster.settle()
@@ -290,7 +289,7 @@ def votes_for(cluster: Cluster, member: str, candidate: str, term: int) -> bool:
 
 
 def test_who_is_wiped_while_the_cluster_is_founded_does_not_vote_twice() -> None:
-    """All others are still empty, but one of them has let it campaign."""
+    """The other members still have no state, but one of them has granted a pre-vote."""
     cluster = Cluster(may_vote=False)
     cluster.run(250)
     assert all(may_vote(cluster, member) and cluster[member].raft.term == 0 for member in "ABC")

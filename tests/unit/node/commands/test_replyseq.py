@@ -66,7 +66,7 @@ def test_a_read_behind_a_read_of_an_uncommitted_record_tells_no_earlier_seq() ->
 
 
 def test_a_read_that_saw_nothing_of_the_open_batch_does_not_tell_its_seq() -> None:
-    """That batch may never be logged, and another entry would get the seq."""
+    """The open batch may never be logged, and another entry would then get its seq."""
     cluster = led_by("A")
     client = telling(cluster, "A")
     cluster.stop_disk("B", "C")
@@ -106,7 +106,7 @@ def test_a_transaction_of_many_keys_is_one_seq() -> None:
 
 @pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
 def test_a_long_read_tells_the_seq_of_what_it_saw(at: str) -> None:
-    """Entries are applied while it goes on."""
+    """New entries are applied during the read."""
     cluster = led_by("A")
     writer = cluster.client("A")
     for start in range(0, 40_000, 4_000):
@@ -119,7 +119,7 @@ def test_a_long_read_tells_the_seq_of_what_it_saw(at: str) -> None:
             writer.send(f"SET new{added} v")
             added += 1
     ((seq, keys),) = reader.take()
-    assert len(keys) == 40_000 + max(0, seq - 11)  # the no-op, ten times MSET, then one key for each seq
+    assert len(keys) == 40_000 + max(0, seq - 11)  # After the no-op and ten MSETs, each seq adds one key.
     assert added > 3
 
 
@@ -133,7 +133,7 @@ REQUESTS = st.sampled_from(["INCR a", "GET a", "INCR b", "GET b", "UPD c 1", "DB
     )
 )
 def test_told_seqs_never_go_back_and_values_are_those_of_their_seq(pending_replies: list[Any]) -> None:
-    """Two clients at the leader and one at a follower; the disks of B and C stand still now and then."""
+    """Two clients use the leader and one uses a follower. The disks of B and C stall at random."""
     cluster = led_by("A")
     clients = [telling(cluster, "A"), telling(cluster, "A"), telling(cluster, "B")]
     sent: list[list[str]] = [[], [], []]
@@ -161,7 +161,7 @@ def test_told_seqs_never_go_back_and_values_are_those_of_their_seq(pending_repli
 
 
 def _history(cluster: Cluster) -> list[dict[bytes, bytes]]:
-    """The key space at each seq."""
+    """Return the keyspace at each seq."""
     states: list[dict[bytes, bytes]] = [{}]
     for entry in cluster.log("A"):
         state = dict(states[-1])
@@ -185,7 +185,7 @@ def test_a_read_after_a_write_in_doubt_tells_only_what_is_committed() -> None:
 
 
 def test_a_read_behind_a_write_waits_with_it() -> None:
-    """What it tells is the seq of the write, so that must be committed first."""
+    """The read reports the seq of the write, so the write must commit first."""
     cluster = led_by("A")
     client = telling(cluster, "A")
     cluster.stop_disk("B", "C")
@@ -200,7 +200,7 @@ def test_a_read_behind_a_write_waits_with_it() -> None:
 
 
 def test_an_error_behind_a_write_in_doubt_does_not_tell_its_seq() -> None:
-    """A command that is no command reads nothing, but what it tells must be committed too."""
+    """An unknown command reads no data, but the seq in its reply must still be committed."""
     cluster = led_by("A")
     client = telling(cluster, "A")
     cluster.stop_disk("B", "C")

@@ -12,7 +12,7 @@ from kvnode.store.keyspace import KeySpace
 from tests.support.small_cluster import Client, Cluster, led_by
 
 INTEGERS = "id age idle db sub psub multi qbuf qbuf-free obl argv-mem oll omem tot-mem"
-"""What redis-py 4 and 5 take for integers in CLIENT INFO: one that is missing is a KeyError there."""
+"""The CLIENT INFO fields that redis-py 4 and 5 parse as integers. A missing one raises KeyError."""
 
 MASTER = ("master", "master", "master", "1")
 SLAVE = ("slave", "slave", "replica", "1")
@@ -25,11 +25,11 @@ def fields(client: Client, section: str = "replication") -> dict[str, str]:
     return dict(each.split(":", 1) for each in text.splitlines() if ":" in each)
 
 
-# One role
+# Roles
 
 
 def roles(cluster: Cluster, at: str) -> tuple[str, str, str, str]:
-    """As INFO, ROLE and HELLO have it, and whether load balancers are to send clients."""
+    """Return the role according to INFO, ROLE and HELLO, and the `serving` field that load balancers check."""
     client = cluster.client(at)
     info, role, hello = fields(client), client.ask("ROLE"), client.ask("HELLO 2")
     return info["role"], role[0].decode(), hello[hello.index(b"role") + 1].decode(), info["serving"]
@@ -67,7 +67,7 @@ def test_a_follower_that_hears_its_leader_and_does_not_reach_it_serves_nobody() 
 
 def test_a_new_leader_is_no_master_before_it_has_committed() -> None:
     cluster = led_by("A")
-    cluster.fill_disk("A", "C")  # there is room for their votes
+    cluster.fill_disk("A", "C")  # They can still save their votes.
     cluster.elect("B")
     assert roles(cluster, "B") == CUT_OFF
     cluster.free_disk("A", "C")
@@ -76,7 +76,7 @@ def test_a_new_leader_is_no_master_before_it_has_committed() -> None:
 
 
 def test_a_leader_whose_disk_is_full_is_master_still() -> None:
-    """It answers reads, and tells writes why they are refused."""
+    """The leader still serves reads, and refuses writes with the reason."""
     cluster = led_by("A")
     cluster.fill_disk("A", "B", "C")
     client = cluster.client("A").send("SET a 1")
@@ -98,7 +98,7 @@ def test_load_balancers_leave_a_node_that_shuts_down() -> None:
 
 
 def line(text: bytes) -> dict[str, str]:
-    """A line of CLIENT LIST."""
+    """Parse a line of CLIENT LIST."""
     return dict(field.split("=") for field in text.decode().strip().split(" "))
 
 
@@ -149,7 +149,7 @@ def test_client_list_shows_those_that_are_asked_for() -> None:
     ],
 )
 def test_client_kill_ends_those_whom_all_options_fit_and_not_its_caller(options: str, killed: str) -> None:
-    """Its caller only when told so, and after the reply."""
+    """The caller is closed only with SKIPME no, and only after its reply."""
     clients = dict(zip("abc", three_clients(led_by("A")), strict=True))
     request = "CLIENT KILL " + options.format(**{name: client.id for name, client in clients.items()})
     assert clients["a"].ask(request) == len(killed)
@@ -191,7 +191,7 @@ def test_refusals_in_the_words_of_redis(request_: str, refusal: str) -> None:
 
 
 def test_very_many_connections_are_listed_and_ended_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What others ask meanwhile is answered before it."""
+    """Other clients are served before the command completes."""
     monkeypatch.setattr(clients, "SESSIONS_PER_SLICE", 5)
     cluster = led_by("A")
     client, other = cluster.client("A"), cluster.client("A")
@@ -225,7 +225,7 @@ def test_a_connection_is_idle_since_something_came_last() -> None:
 
 
 def test_one_that_does_not_read_is_ended_at_once() -> None:
-    """What is written to it would never have left."""
+    """A graceful close would wait forever for the output to drain."""
     cluster = led_by("A")
     a, b = cluster.client("A"), cluster.client("A")
     host = cluster.hosts["A"]
@@ -241,14 +241,14 @@ def test_a_long_list_of_connections_waits_for_no_keys(monkeypatch: pytest.Monkey
     client = cluster.client("A")
     crowd = [cluster.client("A") for _ in range(20)]
     cluster.settle()
-    monkeypatch.setattr(KeySpace, "merge_some", lambda *_: True)  # there is always more
+    monkeypatch.setattr(KeySpace, "merge_some", lambda *_: True)  # The merge never finishes.
     client.send("CLIENT LIST")
     for _ in range(10):
         cluster.hosts["A"].turn()
     assert len(client.take()[0].splitlines()) == len(crowd) + 1
 
 
-# Costs
+# Limits
 
 
 @pytest.mark.parametrize("request_", [b"CLIENT LIST ID", b"CONFIG GET", b"COMMAND INFO", b"COMMAND DOCS", b"INFO"])
@@ -275,7 +275,7 @@ def test_a_command_that_is_asked_for_again_and_again() -> None:
     assert "too many commands" in client.ask([b"COMMAND", b"INFO", *[b"client"] * 200])
 
 
-# Text from outside
+# Encoding
 
 
 def test_bytes_of_the_environment_that_are_no_utf_8_go_out_as_they_came_in() -> None:

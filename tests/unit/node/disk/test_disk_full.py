@@ -22,7 +22,7 @@ ALL_FULL = (
 
 
 def fill_all(cluster: Cluster, **settings: Any) -> Client:
-    """No disk has room for the next record, and the members know of each other. The client whose write is in it."""
+    """Fill all disks and let the members learn of it. Return a client whose write is stuck in the next record."""
     cluster.fill_disk("A", "B", "C", **settings)
     client = cluster.client("A").send("SET stuck new")
     cluster.run(150)
@@ -64,7 +64,7 @@ def test_a_leader_without_room_hands_over_and_nobody_notices() -> None:
 
 
 def test_what_is_evaluated_but_in_no_record_is_the_successors() -> None:
-    """The first write is in the record that has no room; the others were evaluated on top of it."""
+    """The first write is in the record that does not fit. The others were executed on top of it."""
     cluster = led_by("A")
     cluster.hold("A>B A>C")
     cluster.stop_disk("A")
@@ -95,7 +95,7 @@ def test_a_member_is_chosen_that_has_room() -> None:
 
 
 def test_a_successor_that_fills_up_as_well_is_not_waited_for() -> None:
-    """B is chosen since it had room, and has none for the very record that it lacks."""
+    """B is chosen because it had space, but it cannot store the record that it needs to catch up."""
     cluster = led_by("A", "ABCDE")
     cluster.fill_disk("A", "B")
     clients = [cluster.client(at).send("SET k 1") for at in "AE"]
@@ -106,7 +106,7 @@ def test_a_successor_that_fills_up_as_well_is_not_waited_for() -> None:
 
 
 def test_while_it_hands_over_writes_wait() -> None:
-    """B and C have room, and do not know yet that one of them is to lead."""
+    """B and C have space, but the transfer has not reached them yet."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.fill_disk("A")
@@ -127,7 +127,7 @@ def test_after_a_failure_it_is_tried_again_but_not_at_once() -> None:
     cluster.fill_disk("A")
     stuck = cluster.client("A").send("SET stuck 1")
     cluster.run(1100)
-    assert stuck.take() == [b"OK"]  # the others have it
+    assert stuck.take() == [b"OK"]  # B and C have stored the write.
     assert cluster.leaders == ["A"]
     assert cluster.client("B").ask("SET k 1") == NODE_A_FULL
     cluster.run(TRANSFER_RETRY_MS - 500)
@@ -219,7 +219,7 @@ def drop_timeout_now(cluster: Cluster) -> None:
     cluster["A"].peers.send = lossy  # type: ignore[method-assign]
 
 
-# Nobody has room
+# All disks are full
 
 
 @pytest.mark.parametrize("at", ["A", "B"])
@@ -244,14 +244,14 @@ def test_without_room_anywhere_every_write_is_refused_at_once(at: str, request_:
     ],
 )
 def test_without_room_anywhere_all_else_is_answered(at: str, request_: str, reply: object) -> None:
-    """Also reads of what is in the record that has no room: what is committed is the truth until that is."""
+    """A key that the stuck record changes keeps its committed value until that record commits."""
     cluster, stuck = all_full()
     assert cluster.client(at).ask(request_) == reply
     assert stuck.replies == []
 
 
 def test_reads_without_room_are_linearizable() -> None:
-    """A leader that was cut off must not answer them, room or not."""
+    """A partitioned leader must not answer reads, even when the disks are full."""
     cluster, _ = all_full()
     cluster.hold("A>B A>C")
     client = cluster.client("A").send("GET k", "DBSIZE")
@@ -295,7 +295,7 @@ def test_what_is_in_a_record_is_answered_when_there_is_room_in_time() -> None:
 
 
 def test_what_is_in_no_record_is_refused_and_certainly_not_applied() -> None:
-    """It was evaluated behind the record that has no room: writes, what read them, and what was sent behind them."""
+    """The rollback covers the writes after the stuck record, the reads that saw them, and the commands behind them."""
     cluster = led_by("A", request_timeout_ms=2000)
     cluster.client("A").ask("SET n 10")
     cluster.stop_disk("A", "B", "C")
@@ -333,7 +333,7 @@ def test_what_waited_for_too_much_uncommitted_is_refused_too() -> None:
 
 
 def test_what_makes_room_is_refused_as_well_where_too_much_is_uncommitted() -> None:
-    """And the turn ends."""
+    """The turn must not loop forever."""
     cluster, _ = all_full(uncommitted_bytes_max=1)
     assert cluster.client("A").ask("DEL k") == ALL_FULL
     assert cluster.client("A").ask("GET k") == b"1"
@@ -356,7 +356,7 @@ def test_seqs_of_what_was_taken_back_are_not_told_when_others_have_them() -> Non
     cluster.stop_disk("A", "B", "C")
     cluster.client("A").send("SET stuck 1")
     cluster.settle()
-    client.send("INCR n", "GET n")  # evaluated: seq 4
+    client.send("INCR n", "GET n")  # The INCR gets seq 4.
     cluster.settle()
     fill_all(cluster)
     cluster.start_disk("A", "B", "C")
@@ -365,7 +365,7 @@ def test_seqs_of_what_was_taken_back_are_not_told_when_others_have_them() -> Non
     cluster.free_disk("A", "B", "C")
     cluster.run(FREE_SPACE_STABLE_MS + 200)
     cluster.stop_disk("B", "C")
-    cluster.client("A").send("SET other 1")  # has seq 5, and is not committed
+    cluster.client("A").send("SET other 1")  # This write gets seq 5 and does not commit.
     cluster.settle()
     assert cluster["A"].raft.index.last_seq == cluster["A"].raft.commit_seq + 1
     assert client.ask("GET k") == [cluster["A"].raft.commit_seq, b"1"]
@@ -386,7 +386,7 @@ def test_a_wait_that_was_taken_back_waits_once() -> None:
 
 
 def test_an_expired_write_behind_one_in_doubt_says_why() -> None:
-    """It cannot be refused before its turn, and by then its time is up."""
+    """Replies are ordered, so the second write has timed out by the time it can be refused."""
     cluster = led_by("A")
     cluster.fill_disk("A", "B", "C")
     client = cluster.client("A").send("SET stuck 1")
@@ -397,7 +397,7 @@ def test_an_expired_write_behind_one_in_doubt_says_why() -> None:
     assert replies[:2] == [UNKNOWN, ALL_FULL]
 
 
-# There is room again
+# Space is freed
 
 
 def test_writes_go_on_by_themselves() -> None:
@@ -412,7 +412,7 @@ def test_writes_go_on_by_themselves() -> None:
 
 
 def test_leadership_goes_to_members_that_have_room_again() -> None:
-    """With one of them there is no quorum yet, and a leader could not even begin."""
+    """One member with space is not a quorum, so it could not even commit its no-op."""
     cluster, _ = all_full()
     cluster.free_disk("B")
     cluster.run(FREE_SPACE_STABLE_MS + 200)
@@ -463,19 +463,19 @@ def test_in_a_cluster_of_one() -> None:
 def test_a_follower_without_room_votes_and_confirms_but_holds_nothing() -> None:
     cluster = led_by("A")
     cluster.fill_disk("B")
-    assert cluster.client("B").ask("SET k 1") == b"OK"  # A and C hold it
+    assert cluster.client("B").ask("SET k 1") == b"OK"  # A and C store the write.
     cluster.run(150)
     cluster.hold("C")
-    assert cluster.client("A").ask("GET k") == b"1"  # B confirms that A leads
+    assert cluster.client("A").ask("GET k") == b"1"  # B confirms A's leadership.
     write = cluster.client("A").send("SET k 2")
     cluster.run(100)
-    assert write.replies == []  # and does not acknowledge what it cannot write
+    assert write.replies == []  # B does not acknowledge a record that it cannot store.
     cluster.heal()
     cluster.run(100)
     assert write.take() == [b"OK"]
     cluster.crash("A")
     cluster.run(2500)
-    assert cluster.leaders == ["C"]  # with B's vote: ballots have room
+    assert cluster.leaders == ["C"]  # B can still save its vote.
     cluster.free_disk("B")
     cluster.run(50)
     assert cluster.client("B").ask("GET k") == b"2"
@@ -508,7 +508,7 @@ def test_a_majority_without_room_refuses_writes_at_a_leader_with_room() -> None:
 
 
 def test_who_is_silent_does_not_hold_anything_either() -> None:
-    """But a link that is down for a moment makes nobody refuse."""
+    """A brief link failure must not cause writes to be refused."""
     cluster = led_by("A")
     cluster.fill_disk("B")
     cluster.client("A").ask("SET k 1")
@@ -529,7 +529,7 @@ def test_who_is_silent_does_not_hold_anything_either() -> None:
 
 
 def test_who_has_no_right_to_vote_does_not_hold_anything_either() -> None:
-    """D's disk is a new one, and E would have to be asked before it may vote."""
+    """D is wiped, and cannot become a voter while E is down."""
     cluster = led_by("A", "ABCDE")
     cluster.crash("D", "E")
     cluster.wipe("D")
@@ -603,7 +603,7 @@ def test_a_new_leader_without_room_where_nobody_has_any_reads() -> None:
     assert cluster.client("C").ask("SET k 2").startswith("-MISCONF ")
 
 
-# What it says
+# Reporting
 
 
 def test_info_tells_of_room() -> None:

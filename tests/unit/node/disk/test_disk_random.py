@@ -30,8 +30,8 @@ class Story:
             request_timeout_ms=self.random.choice([1000, 4000]),
         )
         self.ids = list(self.cluster.hosts)
-        self.writers: list[tuple[Client, list[str]]] = []  # with the keys of the replies that are due
-        self.readers: list[tuple[Client, int]] = []  # with the least that they must see
+        self.writers: list[tuple[Client, list[str]]] = []  # Each client has the keys of its pending writes.
+        self.readers: list[tuple[Client, int]] = []  # Each client has the lowest count that it may read.
         self.outcomes: list[tuple[str, Any]] = []
         self.acknowledged = 0
 
@@ -65,7 +65,7 @@ class Story:
             for reply in client.take():
                 assert isinstance(reply, str) or int(reply or 0) >= least, f"read {reply} after {least}"
 
-    # What may happen
+    # Random actions
 
     def fill(self, host: Host) -> None:
         self.cluster.fill_disk(host.id, reserve=self.random.choice([0, 0, 2]))
@@ -111,11 +111,11 @@ class Story:
             client.send(*[f"SET {key} 1" for key in keys], f"INCR {COUNTER}")
             self.writers.append((client, [*keys, COUNTER]))
 
-    # What must be true in the end
+    # Final checks
 
     def check(self) -> None:
         cluster = self.cluster
-        assert [keys for _, keys in self.writers if keys] == [], "not all is answered"
+        assert [keys for _, keys in self.writers if keys] == [], "some writes got no reply"
         assert len(cluster.leaders) == 1
         counts = [reply for key, reply in self.outcomes if key == COUNTER and isinstance(reply, int)]
         assert len(set(counts)) == len(counts)

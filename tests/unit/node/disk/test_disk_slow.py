@@ -31,7 +31,7 @@ def write_behind_a_stalled_disk(cluster: Cluster, at: str = "A") -> None:
 def test_a_stalled_leader_makes_way_after_an_election_timeout() -> None:
     cluster = led_by("A")
     write_behind_a_stalled_disk(cluster)
-    assert cluster.client("A").ask("GET k") == b"1"  # B and C hold it
+    assert cluster.client("A").ask("GET k") == b"1"  # B and C have stored the write.
     cluster.run(480)
     assert cluster.leaders == ["A"]
     assert 470 <= stalled_ms(cluster, "A") <= 480
@@ -45,7 +45,7 @@ def test_a_stalled_leader_makes_way_after_an_election_timeout() -> None:
 
 
 def test_it_is_the_time_without_any_progress_that_counts() -> None:
-    """A disk that is never idle, and always late, but finishes one thing after the other, is not stalled."""
+    """The disk is always busy and behind, but it keeps completing operations."""
     cluster = led_by("A")
     cluster.slow_disk(400, "A")
     for _ in range(100):
@@ -71,7 +71,7 @@ def test_an_idle_disk_is_not_stalled() -> None:
 
 
 def test_followers_are_not_lost_meanwhile() -> None:
-    """Their disks do not finish anything either, so there is nobody to hand over to; reads and rounds go on."""
+    """No follower would be a better leader, so there is no transfer."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 0")
     cluster.stop_disk("A", "B", "C")
@@ -84,7 +84,7 @@ def test_followers_are_not_lost_meanwhile() -> None:
     assert notes(cluster, "A", HAND_OVER) == []
     cluster.start_disk("B")
     cluster.run(300)
-    assert cluster.leaders == ["A"]  # without its disk, or C's, there is no majority, not even of votes
+    assert cluster.leaders == ["A"]  # An election needs a second working disk to save its vote.
     cluster.start_disk("C")
     cluster.run(60)
     assert write.take() == [b"OK"]
@@ -142,7 +142,7 @@ def test_if_handing_over_fails_it_steps_down_and_leaves_the_election_to_others()
 
 @pytest.mark.parametrize("stalled", ["B", ""])
 def test_a_stalled_follower_leaves_an_election_to_others(stalled: str) -> None:
-    """Alone, that is without the one that leads and the other, it would be the first to campaign."""
+    """B is the only running node, so no other election interferes with its timer."""
     cluster = led_by("A")
     if stalled:
         cluster.stop_disk(stalled)
@@ -154,7 +154,7 @@ def test_a_stalled_follower_leaves_an_election_to_others(stalled: str) -> None:
     assert cluster["B"].raft.role == ("follower" if stalled else "candidate")
     assert cluster["B"].raft.leader is None
     cluster.run(3100)
-    assert cluster["B"].raft.role == "candidate"  # there may be nobody better
+    assert cluster["B"].raft.role == "candidate"  # There may be no better candidate.
 
 
 @pytest.mark.parametrize("ms", size([700], [300, 700, 1500, 3000]))
@@ -179,7 +179,7 @@ def test_where_all_disks_are_slow_somebody_leads_and_goes_on_leading(ms: int, id
 
 @pytest.mark.parametrize("slow", ["A", "AB", "BC", "AC"])
 def test_one_fast_disk_or_two_make_nothing_worse(slow: str) -> None:
-    """Leadership moves at most once, and no write takes longer than the disks that it needs."""
+    """No write may take longer than the disks of its quorum do."""
     cluster = led_by("A", request_timeout_ms=60_000)
     cluster.slow_disk(2000, *slow)
     for count in range(1, 8):

@@ -14,7 +14,7 @@ from tests.support.small_cluster import Cluster, led_by
 
 
 def requests(cluster: Cluster, pair: str) -> list[list[bytes]]:
-    """The commands that are on their way, forwarded."""
+    """Return the forwarded commands that are in flight."""
     return [command for f in cluster.messages(pair, Forward) for request in f.requests for command in request[5]]
 
 
@@ -65,7 +65,7 @@ def test_a_refused_forward_runs_through_the_new_leader_once() -> None:
     cluster.elect("C")
     cluster.hold("B>C")
     cluster.run(100)
-    assert requests(cluster, "B>C") == []  # not refused yet: it may have had its effect
+    assert requests(cluster, "B>C") == []  # A has not refused the request yet, so it may have been applied.
     cluster.release("B>A")
     cluster.run(100)
     assert requests(cluster, "B>C") == [[b"INCR", b"n"]]
@@ -91,7 +91,7 @@ def test_a_forward_that_was_taken_is_not_run_again_when_its_leader_is_deposed() 
 
 
 def test_the_part_that_was_not_done_is_run_elsewhere() -> None:
-    """The leader answers for what it had evaluated and logged; the rest it certainly has not done."""
+    """The old leader is responsible only for the commands that it has executed and logged."""
     cluster = led_by("A", uncommitted_bytes_max=1)
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET full 1")
@@ -213,7 +213,7 @@ def test_an_outcome_of_another_member_is_not_taken() -> None:
 
 
 def test_what_was_forwarded_and_not_logged_is_dropped_with_its_link() -> None:
-    """Its member has answered -UNKNOWN; it may as well not happen, and nobody waits for it."""
+    """The follower has already replied -UNKNOWN, so the leader is free to drop the write."""
     cluster = led_by("A", cluster_version_max=1, uncommitted_bytes_max=1)
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET full 1")
@@ -231,7 +231,7 @@ def test_what_was_forwarded_and_not_logged_is_dropped_with_its_link() -> None:
 
 
 def test_a_follower_does_not_forward_while_the_leader_can_not_answer() -> None:
-    """Outcomes come on the channel that the leader dials: while that is down the command waits, and is not in doubt."""
+    """Replies use the channel that the leader dials. Waiting for it avoids an unknown outcome."""
     cluster = led_by("A")
     cluster.cut_off("A>B")
     cluster.settle()
@@ -255,8 +255,10 @@ def test_requests_of_a_turn_in_which_the_leader_changes_go_to_the_new_one() -> N
 
 
 def test_a_forward_is_given_up_with_its_lane_and_not_before() -> None:
-    """When a leader is killed its connections end one after the other. Told on the first, a client would go on, and
-    have its next command sent into the others."""
+    """A killed leader's connections close one at a time.
+
+    If the request failed at the first close, the client's next command would be sent on another dead connection.
+    """
     cluster = led_by("A", cluster_version_max=1)
     cluster.hold("B>A")
     client = cluster.client("B").send("SET k 1")

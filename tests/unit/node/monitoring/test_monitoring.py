@@ -20,7 +20,7 @@ def fields(client: Client, section: str) -> dict[str, str]:
 
 
 def stats(cluster: Cluster, at: str, command: str) -> dict[str, float]:
-    """The fields of commandstats; none where it was not called."""
+    """Return a command's fields in INFO commandstats. The result is empty if the command was never called."""
     line = fields(cluster.client(at), "commandstats").get(f"cmdstat_{command}", "")
     return {name: float(value) for name, value in (pair.split("=") for pair in line.split(",") if pair)}
 
@@ -35,7 +35,7 @@ def lookups(cluster: Cluster, at: str) -> tuple[int, int]:
 
 
 def ask_all(client: Client, requests: list[str]) -> list[Any]:
-    """As one pipeline."""
+    """Send the requests as one pipeline, and return their replies."""
     client.send_bytes("".join(f"{request}\r\n" for request in requests).encode())
     client.host.cluster.settle()
     replies = client.take()
@@ -71,7 +71,7 @@ def test_errors_tell_whether_a_command_was_run() -> None:
     found = [stats(cluster, "A", name) for name in ("get", "incr", "select")]
     assert [(each["calls"], each["rejected_calls"], each["failed_calls"]) for each in found] == [
         (2, 2, 0),
-        (2, 0, 2),  # one came from B
+        (2, 0, 2),  # B forwarded one of them.
         (1, 0, 1),
     ]
 
@@ -90,7 +90,7 @@ def test_hits_and_misses(at: str) -> None:
 
 
 def test_time_is_sampled() -> None:
-    """What the calls between two samples took is reckoned by these. The clock tells the same of each run."""
+    """Calls between samples are extrapolated. With the test's clock, every call takes the same time."""
     cluster = led_by("A")
     client = cluster.client("A")
     for _ in range(RUNS_PER_SAMPLE + 10):
@@ -138,12 +138,12 @@ def test_bytes_and_rates() -> None:
     assert int(fields(client, "stats")["instantaneous_ops_per_sec"]) <= 1
 
 
-# What took long
+# Slow commands
 
 
 @pytest.mark.system
 def test_slow_commands() -> None:
-    """A slice takes a millisecond here."""
+    """With the test's clock, each slice takes 1 ms."""
     cluster = led_by("A")
     client = cluster.client("A")
     assert client.ask("SLOWLOG GET") == []

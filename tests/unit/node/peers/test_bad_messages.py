@@ -43,7 +43,7 @@ TYPES = [
     msgpack.ExtType(5, b"1"),
     msgpack.Timestamp(1, 1),
 ]
-"""A value of every type of msgpack."""
+"""A value of every msgpack type."""
 COMPARE_ANSWER = 23
 RECORD = encode_record(0, 1, 1, 1, 0, [("SET", b"k", b"v")])
 EVENT = [1, 1, "start", "C started.", 1, 1]
@@ -76,7 +76,7 @@ GOOD: list[tuple[str, Any]] = [
     ("control", wire.StatusQuery(1, "run", 1)),
     ("control", wire.StatusReport(1, "run", "0.3.0", "leader", "", *[1] * 14, [1], [True], [EVENT], False)),
 ]
-"""One of each kind, with the channel where it belongs; `answers`: that of records, which the node itself has dialed."""
+"""A valid message of each type, with its channel. `answers` is the records channel that the node has dialed."""
 
 
 def array_of(message: Any) -> list[Any]:
@@ -85,7 +85,7 @@ def array_of(message: Any) -> list[Any]:
 
 
 def places(value: Any, path: tuple[int, ...] = ()) -> Iterator[tuple[int, ...]]:
-    """Where each value stands in an array, those within arrays included."""
+    """Yield the index path of each value in a nested array."""
     for position, each in enumerate(value):
         yield (*path, position)
         if isinstance(each, list):
@@ -99,7 +99,7 @@ def changed(value: list[Any], path: tuple[int, ...], new: Any) -> list[Any]:
 
 
 def mutants(good: list[Any]) -> Iterator[list[Any]]:
-    """The message with each of its fields in each type that is not the field's, and cut short there."""
+    """Yield the message with each field replaced by each wrong type, and truncated at each field."""
     for path in places(good):
         old = good
         for position in path:
@@ -115,14 +115,14 @@ def mutants(good: list[Any]) -> Iterator[list[Any]]:
 
 
 class Played:
-    """C, towards one node."""
+    """Sends messages to one node as member C."""
 
     def __init__(self, cluster: Cluster, node: str) -> None:
         self.host = cluster.hosts[node]
         self.cluster = cluster
 
     def says(self, channel: str, *arrays: Any) -> bool:
-        """On a new link; whether it is open afterwards."""
+        """Send the messages on a new link, and return whether it stays open."""
         link_id = self.host.next_id()
         if channel == "answers":
             self.host.post("on_dialed", link_id, "C", "records", "C:1")
@@ -141,7 +141,7 @@ class Played:
         return is_open
 
     def dropped(self) -> int:
-        """How often the operator was told that a link was dropped."""
+        """Return the number of dropped links in the server log."""
         found = [
             fields for level, event, fields in self.host.log_events if (level, event) == ("warning", "link dropped")
         ]
@@ -181,7 +181,7 @@ def test_a_field_of_any_other_type_costs_the_link(cluster: Cluster, node: str, c
 
 @pytest.mark.parametrize("node", ["A", "B"])
 def test_one_of_each_kind_is_taken(cluster: Cluster, node: str) -> None:
-    """So what is refused above is refused for the field that was changed."""
+    """This shows that the previous test's messages are rejected because of the changed field."""
     played = Played(cluster, node)
     for channel, message in GOOD:
         assert played.says(channel, array_of(message)) or isinstance(message, (list, m.Heartbeat, m.ConflictHint)), (
@@ -191,7 +191,7 @@ def test_one_of_each_kind_is_taken(cluster: Cluster, node: str) -> None:
     check_well(cluster)
 
 
-# Records that a leader sends: they verify, and hold what cannot be
+# Records with valid checksums and invalid contents
 
 ENTRIES: list[list[Any]] = [
     ["SET", b"k", b"v"],
@@ -202,14 +202,14 @@ ENTRIES: list[list[Any]] = [
     ["NOOP"],
     ["TX", [["SET", b"k", b"v"], ["DEL", b"k"]]],
 ]
-"""One of each verb."""
+"""A valid entry for each basic operation."""
 
 
 def unknown_entries() -> Iterator[Any]:
     yield from (value for value in TYPES if value != [])
     yield from ([verb, b"k", b"v"] for verb in ("GET", "set", "SETX", "GEOADD", "TX", b"SET", None, 1))
     for verb, length in ((b"TX", 2), (b"NOOP", 4), (b"FLUSHALL", 8)):
-        yield [int.from_bytes(verb, "big"), *([[]] if length == 2 else [])]  # the same bytes, as a number
+        yield [int.from_bytes(verb, "big"), *([[]] if length == 2 else [])]  # This integer has the name's bytes.
     yield from (["TX", [inner]] for inner in (["TX", []], ["NOOP"], ["SET", b"k"], [], b"SET", ["TX", [["DEL", b"k"]]]))
     yield from (["EXPIREAT", b"k"], ["EXPIREAT", b"k", -1], ["EXPIREAT", b"k", b"1"], ["SETRANGE", b"k", b"v", 1])
     yield from (
@@ -228,12 +228,12 @@ def unknown_entries() -> Iterator[Any]:
 
 
 def payloads(index: Any, entries: Any) -> list[Any]:
-    """What would be the next record of the log."""
+    """Return the payload of a record that would continue the log."""
     return [index.last_checksum, index.last_seq + 1, 1, 10, index.last_seq, entries, None]
 
 
 def check_refused(cluster: Cluster, payload: list[Any]) -> None:
-    """A sends this record, which verifies, to B: that costs the link, and B has none of it."""
+    """Send the payload from A to B with a valid checksum. Check that B drops the link and appends nothing."""
     index = cluster["B"].raft.index
     before = (index.last_seq, index.last_checksum)
     raw = frame_record(msgpack.packb(payload))[0]
@@ -272,7 +272,7 @@ def test_a_record_with_a_field_of_another_type_is_refused(cluster: Cluster) -> N
     ids=["empty arrays", "deep arrays", "long arrays in long arrays"],
 )
 def test_a_record_that_would_take_much_memory_is_not_unpacked(entries: bytes) -> None:
-    """It verifies: anybody can make a checksum."""
+    """The checksum is valid, because any sender can compute one."""
     payload = b"\x97\x00\x01\x01\x01\x00\xdd\x00\x10\x00\x00" + entries + b"\xc0"
     body = wire.encode_append(m.Append(1, 0, 0, 0, 0, 0, 2**20), frame_record(payload)[0])[4:]
     tracemalloc.start()

@@ -26,12 +26,12 @@ def hello(**fields: Any) -> list[Any]:
 
 @pytest.fixture
 def host() -> Host:
-    """A, alone."""
+    """Node A, whose peers are down."""
     return Cluster("ABC", down="BC").hosts["A"]
 
 
 def dial(host: Host, greeting: list[Any], *data: bytes, address: str = "somewhere:1") -> list[Any]:
-    """What the host answers first to somebody who says this."""
+    """Connect with this handshake, and return the host's first reply."""
     link_id = host.next_id()
     host.post("on_accepted", link_id, address)
     for each in (frame(greeting), *data):
@@ -116,7 +116,7 @@ def test_tools_are_no_members_and_ask_side_by_side(host: Host) -> None:
         assert dial(host, hello(sender="", channel=channel))[::2] == ["refused", "closed"]
 
 
-# Lines for the operator
+# Server log
 
 
 def test_the_same_line_about_the_same_host_comes_once_and_then_with_a_count(host: Host) -> None:
@@ -142,11 +142,11 @@ def test_who_always_says_something_else_has_no_more_lines_written(host: Host) ->
     ]
 
 
-# What a channel takes
+# Channel restrictions
 
 
 def is_open_after(host: Host, channel: str, data: bytes, *, is_dialed: bool) -> bool:
-    """Whether a new link with B outlives what B says."""
+    """Return whether a new link stays open after B sends `data`."""
     link_id = host.next_id()
     if is_dialed:
         host.post("on_dialed", link_id, "B", channel, "B:1")
@@ -177,7 +177,7 @@ def test_questions_and_answers_come_from_the_right_side(host: Host, is_dialed: b
 
 
 def test_many_large_answers_to_forwards_come_in_several_messages() -> None:
-    """Of each other's commands members may answer much in one turn: together more than a frame may hold."""
+    """The replies of one turn can add up to more than the frame limit."""
     cluster = led_by("A")
     clients = [cluster.client("B") for _ in range(8)]
     value = b"x" * peers.REPLIES_BYTES_MAX

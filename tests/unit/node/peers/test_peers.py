@@ -21,7 +21,7 @@ GOOD = [wire.MAGIC, wire.VERSION, OURS, "B", "A", "data"]
 
 
 def shake_hands(hello: list[Any], *, pieces: int = 1) -> tuple[list[Any], bool]:
-    """A's answer, and whether it closes the connection."""
+    """Return A's reply to the handshake, and whether A closes the connection."""
     host = Cluster("ABC", down="BC").hosts["A"]
     host.post("on_accepted", 99, "somewhere")
     data = frame(hello)
@@ -135,7 +135,7 @@ def test_a_member_is_up_only_with_both_lanes() -> None:
 
 
 def test_a_connection_that_replaces_another_carries_on() -> None:
-    """The old one's end is noticed later: it must not take the new one with it."""
+    """The close event of the old connection arrives after the new handshake."""
     cluster = led_by("A")
     host = cluster.hosts["A"]
     link = cluster.links["B", "A", "data"]
@@ -164,7 +164,7 @@ def test_a_connection_that_was_dialed_anew_carries_on_when_the_old_one_ends() ->
 
 
 def restarted(*, records: int = 4, missing: str = "C", segment_bytes: int = 0) -> Cluster:
-    """A leads after a restart, so that nothing is in memory; C has been away and is about to return."""
+    """Return a cluster in which C rejoins and needs records that the restarted leader A has only on disk."""
     cluster = led_by("A", segment_bytes=segment_bytes)
     cluster.crash(missing)
     for number in range(records):
@@ -181,7 +181,7 @@ def restarted(*, records: int = 4, missing: str = "C", segment_bytes: int = 0) -
 
 @pytest.mark.parametrize("segment_bytes", [1, 250, 4096])
 def test_a_returning_member_is_sent_what_it_lacks_from_the_disk(segment_bytes: int) -> None:
-    """A piece that is read ends where a segment does."""
+    """Each disk read stops at the end of a segment."""
     cluster = restarted(segment_bytes=segment_bytes)
     cluster.hosts["A"].reader_is_stopped = False
     cluster.run(300)

@@ -18,7 +18,7 @@ def subscriber(cluster, node, command="SUBSCRIBE c"):
 
 
 def payloads(client):
-    client.host.cluster.run(60)  # Followers hear of the commit.
+    client.host.cluster.run(60)  # Let the followers learn of the commit.
     return [message[-1] for message in client.take()]
 
 

@@ -23,7 +23,7 @@ MANY = 5000
 
 
 def forge(cluster: Cluster, member: str, seq: int, value: str = "forged") -> None:
-    """While it is down."""
+    """Change the entry at `seq` in the log of a stopped member."""
     host = cluster.hosts[member]
     assert 0 < seq <= host.records[-1].last_seq
     host.records = forged(host.records, seq, value)
@@ -43,7 +43,7 @@ def was_set_aside(cluster: Cluster, member: str) -> bool:
 
 
 def agree(cluster: Cluster, *members: str) -> bool:
-    """All these hold the same records durably, know all of them committed, and may vote."""
+    """Return whether the members are all voters, and have stored and applied the same records."""
     logs = [cluster.hosts[member].raws for member in members]
     return all(
         log == logs[0]
@@ -55,7 +55,7 @@ def agree(cluster: Cluster, *members: str) -> bool:
 
 
 def cluster_of(count: int, ids: str = "ABC", **settings: Any) -> Cluster:
-    """All down, with the same log of `count` records, each one SET."""
+    """Return a stopped cluster whose members have the same `count` records, each with one SET."""
     cluster = Cluster(ids, down=ids, **settings)
     records: list[Record] = []
     for seq in range(1, count + 1):
@@ -66,7 +66,7 @@ def cluster_of(count: int, ids: str = "ABC", **settings: Any) -> Cluster:
     return cluster
 
 
-# Who is wrong
+# Deciding which member has diverged
 
 
 def test_a_follower_that_differs_sets_itself_aside_and_heals() -> None:
@@ -129,7 +129,7 @@ def test_while_no_majority_is_known_nothing_is_cut(wrong: str) -> None:
         " (see docs/operate/TROUBLESHOOTING.md)"
     )
     cluster.run(60_000)
-    assert len(errors(cluster.hosts["A"])) == 2  # repeated, and rarely
+    assert len(errors(cluster.hosts["A"])) == 2  # The error is repeated at a low rate.
 
     cluster.start("B")
     cluster.run(3000)
@@ -188,13 +188,13 @@ def test_one_of_two_can_not_be_judged() -> None:
     assert cluster.hosts["B"].log.last_seq == 5
 
 
-# Where logs part
+# Finding the divergence point
 
 
 @pytest.mark.parametrize("wrong", ["A", "C"])
 @pytest.mark.parametrize("seq", size([2500], [1, 2, 2500, MANY - 1, MANY]))
 def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
-    """Near the end exactly; the further back it is, the more is cut before it."""
+    """The result is exact near the end of the log. Further back, more records before the point are truncated."""
     cluster = cluster_of(MANY)
     forge(cluster, wrong, seq)
     cluster.start("A", "B", "C")
@@ -236,7 +236,7 @@ def test_records_are_indivisible() -> None:
 
 
 def test_other_ends_of_records_are_a_difference_too() -> None:
-    """Two records made one, where the rest has two; and the other way round."""
+    """Some members have one record where the others have two with the same entries."""
     cluster = cluster_of(10)
     records = cluster.hosts["C"].records
     first, second = records[3:5]
@@ -260,7 +260,7 @@ def test_other_ends_of_records_are_a_difference_too() -> None:
 
 
 def test_who_has_the_record_where_logs_part_is_a_witness() -> None:
-    """Also if it does not have the one yet at which the difference was seen."""
+    """The member does not need the later record at which the mismatch was detected."""
     cluster = led_by("A")
     client = cluster.client("A")
     for number in range(5):
@@ -305,11 +305,11 @@ def test_a_member_that_only_lags_is_no_difference() -> None:
     assert not errors(cluster.hosts["A"])
 
 
-# How a difference shows
+# Detecting a divergence
 
 
 def test_a_difference_shows_in_the_heartbeat() -> None:
-    """In a member that follows well and has not been asked where it is."""
+    """The follower is up to date, so the leader does not probe its position."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.run(200)
@@ -324,7 +324,7 @@ def test_a_difference_shows_in_the_heartbeat() -> None:
 
 
 def test_what_is_not_true_any_more_is_forgotten() -> None:
-    """A LogPosition that was late, or wrong: the member is asked, and then sent to as before."""
+    """After a stale or wrong LogPosition, the leader compares checksums and resumes replication."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.inject("C", "A", m.LogPosition(1, 2, 1, 12345, True))
@@ -337,7 +337,7 @@ def test_what_is_not_true_any_more_is_forgotten() -> None:
 
 
 def test_a_member_that_does_not_have_the_record_yet_does_not_differ() -> None:
-    """It has said otherwise, in an earlier life perhaps."""
+    """The position that the member reported may be from before a restart."""
     cluster = led_by("A")
     cluster.hold_link(cluster.links["A", "C", "data"])
     cluster.client("A").ask("SET k 1")
@@ -351,7 +351,7 @@ def test_a_member_that_does_not_have_the_record_yet_does_not_differ() -> None:
 def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
     cluster = cluster_of(5, "ABCDE")
     forge(cluster, "C", 2)
-    forge(cluster, "D", 2, "other")  # so there is no majority
+    forge(cluster, "D", 2, "other")  # No quorum agrees on one log.
     cluster.start("A", "B", "C", "D")
     cluster.elect("A")
     cluster.run(5000)
@@ -380,7 +380,7 @@ def test_who_leads_no_more_forgets_differences() -> None:
 
 
 def test_a_leader_tells_others_only_when_it_has_committed() -> None:
-    """Safety: Before, nobody knows that a majority holds its records durably."""
+    """Safety: Until then, the leader's records are not known to be durable on a quorum."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
     cluster.start("A", "B", "C")
@@ -399,7 +399,7 @@ def test_a_leader_tells_others_only_when_it_has_committed() -> None:
 
 
 def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
-    """The leader A has asked C, whose answers do not reach it."""
+    """Return a cluster in which A has sent a compare request to C, whose replies are delayed."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
     cluster.start("A", "B", "C")
@@ -445,11 +445,11 @@ def test_an_answer_to_a_question_that_was_asked_again_is_not_heard() -> None:
     assert "C" not in difference.answers
 
 
-# Setting aside
+# Resyncing
 
 
 def told_to_stand_aside() -> Cluster:
-    """C has been told, its disk has not done it yet."""
+    """Return a cluster in which C has received a resync request, but has not changed its disk yet."""
     cluster = cluster_of(20)
     forge(cluster, "C", 7)
     cluster.start("A", "B", "C")
@@ -463,7 +463,7 @@ def told_to_stand_aside() -> Cluster:
 
 
 def said_by(cluster: Cluster, member: str) -> int:
-    """How many writes are on their way from a member."""
+    """Count the writes in flight from a member."""
     links = cluster.hosts[member].connections.values()
     return sum(len(queue) for link in links for host, queue in link.on_its_way.items() if host.id != member)
 
@@ -489,14 +489,14 @@ def test_a_member_that_stands_aside_takes_part_in_nothing() -> None:
     ops = len(host.ops)
     cluster.run(1000)
     assert said_by(cluster, "C") == before
-    assert host.outputs.deadline_ms >= cluster.now_ms + 500  # it waits for its disk alone
+    assert host.outputs.deadline_ms >= cluster.now_ms + 500  # C waits only for its disk.
     cluster.lose("A-C B-C")
     cluster.run(2000)
     assert said_by(cluster, "C") == 0
     assert client.take() == []
     assert len(host.ops) == ops
     assert not cluster["C"].raft.may_vote
-    assert cluster.client("A").ask("SET k 10") == b"OK"  # the others go on
+    assert cluster.client("A").ask("SET k 10") == b"OK"  # A and B keep serving.
     cluster.start_disk("C")
     cluster.settle()
     assert cluster.hosts["C"].life == 2
@@ -538,7 +538,7 @@ def test_what_comes_with_the_order_is_not_heard_and_not_answered() -> None:
 
 
 def forge_in_memory(cluster: Cluster, member: str) -> None:
-    """The index of a running member says something else of its last record."""
+    """Change the checksums of the later records in a running member's log index."""
     index = cluster[member].raft.index
     row = len(index._ends) - 1
     assert index._ends[row] == index.last_seq
@@ -548,14 +548,13 @@ def forge_in_memory(cluster: Cluster, member: str) -> None:
 
 
 def test_what_the_disk_would_release_is_not_said() -> None:
-    """Neither a vote that waits for the ballot nor the acknowledgement of what is being written."""
     cluster = cluster_of(20)
     cluster.start("A", "B", "C")
     cluster.elect("A")
     cluster.run(200)
     cluster.stop_disk("C")
-    cluster.client("A").ask("SET k 21")  # C has it in its memory, and on its way to the disk
-    cluster.elect("B")  # C was asked for its vote too
+    cluster.client("A").ask("SET k 21")  # C has received the record, but has not stored it.
+    cluster.elect("B")  # C also gets a vote request.
     assert [type(op).__name__ for op in cluster.hosts["C"].ops].count("SaveHardState") == 2
     assert cluster["C"].raft.leader == "B"
     forge_in_memory(cluster, "C")
@@ -570,7 +569,7 @@ def test_what_the_disk_would_release_is_not_said() -> None:
         host.work_on_disk(1)
         cluster.settle()
         assert said_by(cluster, "C") == before
-    assert host.log.hard_state.term == term  # the ballot is kept: it votes in no term twice
+    assert host.log.hard_state.term == term  # C keeps its hard state, so it cannot vote twice in a term.
     cluster.start_disk("C")
     cluster.heal()
     cluster.run(3000)
@@ -609,7 +608,7 @@ def test_what_a_leader_has_logged_is_in_doubt_and_the_rest_was_not_applied() -> 
     far.send("SET far 1")
     cluster.settle()
     assert logged.replies == batched.replies == far.replies == []
-    cluster["A"].raft.index._checksums[1] ^= 1  # that of the last committed record, in memory
+    cluster["A"].raft.index._checksums[1] ^= 1  # This is the last committed record.
     cluster.run(300)
     assert was_set_aside(cluster, "A")
     assert [reply.split()[0] for reply in logged.replies] == ["-UNKNOWN"]
@@ -617,8 +616,8 @@ def test_what_a_leader_has_logged_is_in_doubt_and_the_rest_was_not_applied() -> 
     cluster.start_disk("B", "C")
     cluster.run(3000)
     assert agree(cluster, "A", "B", "C")
-    assert cluster.local("A", "k") == b"2"  # the others had it, and it was committed
-    assert far.replies == [b"OK"]  # B was told that it was not logged, and had it done by the next leader
+    assert cluster.local("A", "k") == b"2"  # B and C had the record and committed it.
+    assert far.replies == [b"OK"]  # A refused the write, so B retried it on the next leader.
 
 
 def test_it_may_be_killed_before_its_disk_has_done_it() -> None:
@@ -632,7 +631,7 @@ def test_it_may_be_killed_before_its_disk_has_done_it() -> None:
 
 
 def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
-    """The right to vote is gone, the log is not cut yet: it is told again, since it counts for no majority anyway."""
+    """The member is a non-voter with its old log. The leader repeats the request, which cannot affect any quorum."""
     cluster = told_to_stand_aside()
     op = cluster.hosts["C"].ops[-1]
     cluster.crash("C")
@@ -646,7 +645,7 @@ def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
     assert cluster["C"].restart.is_over
     cluster.hold("C>A C>B")
     cluster.run(1000)
-    assert said_by(cluster, "C") == 0  # not even a question about joining
+    assert said_by(cluster, "C") == 0  # C does not even request admission.
     cluster.start_disk("C")
     cluster.settle()
     cluster.heal()
@@ -656,7 +655,7 @@ def test_it_may_be_killed_between_the_two_steps_of_its_disk() -> None:
 
 def test_it_may_be_killed_before_it_has_joined_again() -> None:
     cluster = told_to_stand_aside()
-    cluster.cut_off("C>A A>C")  # no leader speaks with it
+    cluster.cut_off("C>A A>C")  # The leader cannot reach C.
     cluster.start_disk("C")
     cluster.settle()
     for _ in range(3):
@@ -673,7 +672,7 @@ def test_it_may_be_killed_before_it_has_joined_again() -> None:
 
 
 def test_a_member_that_is_set_aside_elects_nobody() -> None:
-    """Safety: It has forgotten what commits may rest on: without it two of three are needed."""
+    """Safety: The member has discarded entries that commits may depend on, so an election needs both other members."""
     cluster = told_to_stand_aside()
     cluster.start_disk("C")
     cluster.settle()
@@ -690,7 +689,7 @@ def test_a_member_that_is_set_aside_elects_nobody() -> None:
 
 
 def test_nobody_is_set_aside_while_another_has_no_right() -> None:
-    """Safety: Else one of three would be left, and nobody could bring the others up to date."""
+    """Safety: Otherwise only one voter of three would remain, and no leader could readmit the others."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.client("A").ask("SET k 2")
@@ -706,9 +705,9 @@ def test_nobody_is_set_aside_while_another_has_no_right() -> None:
         while host.ops and not isinstance(host.ops[0], SaveVoter):
             host.work_on_disk(1)
     cluster.run(1500)
-    assert cluster.leaders == ["A"]  # it has committed in its term
+    assert cluster.leaders == ["A"]  # A has committed in its term.
     assert not cluster["C"].raft.may_vote
-    assert cluster["C"].raft.index.last_seq == 3  # and has the record in question
+    assert cluster["C"].raft.index.last_seq == 3  # C has the disputed record.
     assert not was_set_aside(cluster, "B")
     assert "unreachable or non-voting members: C" in errors(cluster.hosts["A"])[-1]["verdict"]
     cluster.start_disk("C")
@@ -717,7 +716,7 @@ def test_nobody_is_set_aside_while_another_has_no_right() -> None:
     assert agree(cluster, "A", "B", "C")
 
 
-# Messages that are late, wrong or hostile
+# Stale and invalid messages
 
 
 @pytest.mark.parametrize(
@@ -811,7 +810,7 @@ def test_a_question_about_seqs_that_are_not_there_is_answered() -> None:
 
 
 def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> None:
-    """There is none: who tells of it is asked, as always, and what it says then is not true."""
+    """Logs cannot differ before their first record. The leader compares them as usual, and finds them equal."""
     cluster = cluster_of(500)
     cluster.start("A", "B", "C")
     cluster.elect("A")
@@ -827,7 +826,7 @@ def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> N
     assert agree(cluster, "A", "B", "C")
 
 
-# All at once
+# Random scenarios
 
 
 @pytest.mark.parametrize("seed", range(size(4, 25)))

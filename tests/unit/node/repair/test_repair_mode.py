@@ -37,7 +37,7 @@ def test_a_member_with_a_hole_takes_the_records_from_another_and_then_takes_part
 
 
 def test_exactly_what_is_bad_is_fetched_and_there_is_no_vote_meanwhile(tmp_path: Path) -> None:
-    """X8: B and C were a majority, but for one record of B, which the disk of C does not give for a while."""
+    """B and C would be a quorum, but B has one corrupt record, and C's disk is slow to read it."""
     cluster = filled(tmp_path)
     before = raws(cluster, "B", 10**9)
     bad = place_of(cluster, "B", 17).record
@@ -50,7 +50,7 @@ def test_exactly_what_is_bad_is_fetched_and_there_is_no_vote_meanwhile(tmp_path:
     assert is_set_aside(cluster, "B")
     assert not cluster["C"].raft.leading
     assert cluster["C"].raft.term == term
-    assert raws(cluster, "B", 10**9) == [raw for raw in before if raw != bad.raw], "the others are where they were"
+    assert raws(cluster, "B", 10**9) == [raw for raw in before if raw != bad.raw], "the other records are unchanged"
     cluster.hosts["C"].reader_is_stopped = False
     cluster.run(10_000)
     healed = [fields for _, event, fields in cluster.hosts["B"].log_events if event.startswith("healed")]
@@ -61,7 +61,7 @@ def test_exactly_what_is_bad_is_fetched_and_there_is_no_vote_meanwhile(tmp_path:
 
 
 def test_no_leader_is_needed(tmp_path: Path) -> None:
-    """Two of three are set aside, so there is no majority until they have healed each other."""
+    """Both running members are in repair mode, so there is no quorum until they have repaired each other."""
     cluster = filled(tmp_path)
     before = raws(cluster, "A", 10**9)
     flip(cluster, "A", 17)
@@ -91,7 +91,7 @@ def test_while_set_aside_a_member_neither_votes_nor_acknowledges(tmp_path: Path)
     flip(cluster, "B", 17)
     cluster.start("A", "B")
     cluster.run(5000)
-    assert is_set_aside(cluster, "A"), "the other lacks the same"
+    assert is_set_aside(cluster, "A"), "B lacks the same record"
     assert is_set_aside(cluster, "B")
     cluster.start("C")
     cluster.run(5000)
@@ -106,7 +106,7 @@ def test_an_entry_that_no_member_has_stops_the_nodes_with_its_number(tmp_path: P
     cluster.start("A", "B", "C")
     with pytest.raises(EntriesLost, match="entry 17"):
         cluster.run(30_000)
-    assert len(records(cluster, "A")) >= 15, "nothing was cut"
+    assert len(records(cluster, "A")) >= 15, "nothing was truncated"
 
 
 def test_the_wait_for_a_member_that_is_down_has_no_end(tmp_path: Path) -> None:
@@ -118,11 +118,11 @@ def test_the_wait_for_a_member_that_is_down_has_no_end(tmp_path: Path) -> None:
     assert is_set_aside(cluster, "A")
     notes = [fields for _, event, fields in cluster.hosts["A"].log_events if event.startswith("no member that answers")]
     assert notes[-1]["waiting_for"] == "C"
-    assert len(notes) <= 3, "it is said once"
+    assert len(notes) <= 3, "the warning is rate-limited"
 
 
 def test_records_of_another_history_do_not_close_a_hole(tmp_path: Path) -> None:
-    """Safety: What continues the record before the hole must itself be continued by the one after it."""
+    """Safety: Fetched records must chain to the records on both sides of the gap."""
     cluster = filled(tmp_path)
     record, path, offset = place_of(cluster, "C", 17)
     r = record
@@ -162,11 +162,11 @@ def test_a_bad_segment_header_is_written_anew(tmp_path: Path) -> None:
     names[1].write_bytes(data)
     cluster.start("B")
     cluster.run(2000)
-    assert not is_set_aside(cluster, "B"), "nobody is needed for that"
+    assert not is_set_aside(cluster, "B"), "the repair needs no peer"
 
 
 def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None:
-    """A leads alone and logs what nobody else gets; that part of its log rots, while the others go on without it."""
+    """The partitioned leader A logs uncommitted records. One becomes corrupt after the others elect a new leader."""
     cluster = Cluster(data=tmp_path)
     cluster.run(3000)
     cluster.elect("A")
@@ -188,13 +188,13 @@ def test_what_a_leader_does_not_have_was_never_committed(tmp_path: Path) -> None
     cluster.start("A")
     cluster.run(8000)
     assert not is_set_aside(cluster, "A")
-    assert cluster["A"].raft.may_vote, "brought up to date by the leader"
+    assert cluster["A"].raft.may_vote, "A has caught up and is a voter"
     assert cluster.local("A", "lonely0") is None
     assert cluster["A"].raft.index.last_seq == cluster["B"].raft.index.last_seq
 
 
 def test_all_of_them_stop_however_late_they_start(tmp_path: Path) -> None:
-    """What a member has answered holds while it is away: it cannot have got the entry from anybody."""
+    """A member's reply stays valid after it exits, because it cannot have obtained the entry from any peer."""
     cluster = filled(tmp_path)
     for member in "ABC":
         flip(cluster, member, 17)
@@ -214,8 +214,8 @@ def test_all_of_them_stop_however_late_they_start(tmp_path: Path) -> None:
 
 
 def test_a_member_with_another_history_does_not_lead_astray(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """C has led alone and still holds what nobody else got: it continues the record before the hole as well."""
-    monkeypatch.setattr(record_fetcher, "FETCH_BYTES_MAX", 1000)  # several answers for one hole
+    """C has uncommitted records from its time as leader, which also chain to the record before B's gap."""
+    monkeypatch.setattr(record_fetcher, "FETCH_BYTES_MAX", 1000)  # The gap needs several fetches.
     cluster = Cluster(data=tmp_path, scrub_bytes_per_second=0)
     cluster.run(3000)
     cluster.elect("C")
@@ -240,7 +240,7 @@ def test_a_member_with_another_history_does_not_lead_astray(tmp_path: Path, monk
     cluster.hosts["B"].begin()
     cluster.hosts["C"].begin()
     cluster.run(15_000)
-    assert is_set_aside(cluster, "B"), "C can not help, and A is waited for"
+    assert is_set_aside(cluster, "B"), "B must wait for A, because C lacks the records"
     cluster.start("A")
     cluster.run(8000)
     assert not is_set_aside(cluster, "B")

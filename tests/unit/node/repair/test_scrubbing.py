@@ -34,7 +34,7 @@ def test_the_rate_is_kept() -> None:
     fill(cluster)
     size = sum(record.size for record in cluster.hosts["B"].records)
     cluster.run(PAUSE_MS + 100)
-    assert cluster["B"].scrubber.passes == 0, "one piece is read at once, the pass ends when the rate allows"
+    assert cluster["B"].scrubber.passes == 0, "the pass must not end before the rate limit allows"
     cluster.run(1000 * size / 4096 + 200)
     assert cluster["B"].scrubber.passes == 1
 
@@ -69,13 +69,13 @@ def test_a_leader_with_damage_hands_over_and_heals_without_a_lost_reply() -> Non
     forget(cluster, "A")
     cluster.run(4 * PAUSE_MS)
     assert cluster["A"].raft.leading is None
-    assert cluster["A"].raft.may_vote, "what it has applied it still has"
+    assert cluster["A"].raft.may_vote, "A still has its applied state"
     assert not cluster.hosts["A"].rotten
     assert cluster.client("A").ask("GET key9") == VALUE.encode()
 
 
 def test_what_a_member_gives_is_compared_with_what_this_node_remembers() -> None:
-    """Safety: A member whose record verifies but is another one must not be believed."""
+    """Safety: A peer's record may have a valid checksum and still differ from the lost one."""
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)
@@ -89,7 +89,7 @@ def test_what_a_member_gives_is_compared_with_what_this_node_remembers() -> None
     cluster.hosts["A"].corrupt(9, forged.raw)
     look_away(cluster, "A")
     cluster.run(4 * PAUSE_MS)
-    assert cluster.hosts["B"].rotten, "A gives another record, C can not be reached"
+    assert cluster.hosts["B"].rotten, "A serves a different record, and C is unreachable"
     assert "damage in the log that no member can heal now" in events(cluster, "B")
     cluster.heal()
     cluster.run(2 * PAUSE_MS)
@@ -104,7 +104,7 @@ def test_damaged_records_are_given_to_nobody_and_looked_at() -> None:
         forget(cluster, member)
     cluster.cut_off("A")
     cluster.run(3 * PAUSE_MS)
-    assert cluster.hosts["B"].rotten, "C has the same damage"
+    assert cluster.hosts["B"].rotten, "C has the same corruption"
     assert cluster.hosts["C"].rotten
     cluster.heal()
     cluster.run(3 * PAUSE_MS)
@@ -113,7 +113,7 @@ def test_damaged_records_are_given_to_nobody_and_looked_at() -> None:
 
 
 def damaged_where_a_member_was_away() -> Cluster:
-    """C is down, and what it lacks the leader A can only read from a disk with a damaged place."""
+    """Return a cluster in which C is down, and one of the records that it lacks is corrupt on the leader's disk."""
     cluster = scrubbed(scrub_pause_ms=3_600_000)
     fill(cluster)
     cluster.crash("C")
@@ -124,7 +124,7 @@ def damaged_where_a_member_was_away() -> Cluster:
 
 
 def test_a_leader_looks_at_what_a_follower_finds_damaged() -> None:
-    """The bytes on their way to a member that was away come from the disk as they are."""
+    """During catch-up, the leader sends records from its disk without verifying them."""
     cluster = damaged_where_a_member_was_away()
     cluster.start("C")
     cluster.run(5000)
@@ -133,9 +133,9 @@ def test_a_leader_looks_at_what_a_follower_finds_damaged() -> None:
 
 
 def test_what_was_sent_damaged_is_sent_as_it_was_healed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where nobody writes meanwhile, so that it is the same Append again, by the same leader."""
+    """There are no new writes, so the same leader sends the same Append again."""
     cluster = damaged_where_a_member_was_away()
-    monkeypatch.setattr(cluster["A"].raft, "transfer", lambda **_: None)  # there is nobody to hand over to
+    monkeypatch.setattr(cluster["A"].raft, "transfer", lambda **_: None)  # Keep A as the leader.
     cluster.start("C")
     cluster.run(5000)
     assert "healed: the records can be read again" in events(cluster, "A")
@@ -186,7 +186,7 @@ def test_an_answer_that_nobody_asked_for_has_no_effect(token: int) -> None:
 
 
 def test_a_pass_ends_while_clients_write() -> None:
-    """It ends where the log ended when it began."""
+    """A pass stops at the seq that was the end of the log when it started."""
     cluster = scrubbed(scrub_bytes_per_second=20_000)
     fill(cluster)
     corrupt(cluster, "B", 3)
@@ -200,7 +200,7 @@ def test_a_pass_ends_while_clients_write() -> None:
 
 
 def test_a_member_has_one_question_answered_at_a_time() -> None:
-    """However many it sends: answers are large."""
+    """Replies are large, so a peer must not be able to queue many."""
     cluster = scrubbed()
     fill(cluster)
     cluster.hosts["A"].reader_is_stopped = True
@@ -230,7 +230,7 @@ def _no_room(after_seq: int, to_seq: int, data: bytes) -> None:
 
 
 def alone_with_damage() -> Cluster:
-    """A has led, logged a record that nobody else has, and lost it; it has started anew and reads no more of it."""
+    """Return a restarted cluster in which the former leader A has the only copy of a record, which is corrupt."""
     cluster = scrubbed()
     fill(cluster, 5)
     cluster.cut_off("A")
@@ -263,10 +263,10 @@ def test_it_does_not_campaign_meanwhile_and_may_lead_again_later() -> None:
     cluster["A"].scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
     cluster.run(200)
     assert cluster["A"].raft.has_unrepairable_record
-    cluster["A"].raft._role._deadline_ms = cluster.now_ms  # it is the first whose patience ends
+    cluster["A"].raft._role._deadline_ms = cluster.now_ms  # A's election timer fires first.
     cluster.run(5000)
     assert len(cluster.leaders) == 1
     assert cluster.leaders != ["A"]
-    assert events(cluster, "A").count("leadership won") == 1, "before the crash"
+    assert events(cluster, "A").count("leadership won") == 1, "A won only before the crash"
     cluster.elect("A")
     assert cluster.client("A").ask("SET later 1") == b"OK"

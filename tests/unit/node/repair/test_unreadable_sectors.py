@@ -17,7 +17,7 @@ RECORDS = 40
 
 
 def filled() -> MemoryDisk:
-    """One segment of several pages, all of it below the mark."""
+    """Return a disk with one segment of several pages, all of which the durable marker covers."""
     disk = MemoryDisk()
     log = open_log(DIRECTORY, **WHOSE, files=disk).log  # type: ignore[arg-type]
     log.save_identity(type(log.identity)("A,B,C", "A", ("A", "B", "C"), may_vote=True))
@@ -33,7 +33,7 @@ def filled() -> MemoryDisk:
 
 @pytest.mark.parametrize("page", range(1, 6))
 def test_a_tail_that_can_not_be_read_needs_a_leader(page: int) -> None:
-    """The records before it stand in the same pending reply, and are read."""
+    """The records before the unreadable page are recovered, although the same read covers them."""
     disk = filled()
     path = next(DIRECTORY / name for name in disk.listdir(DIRECTORY) if name.endswith(".log"))
     file = disk.file(path)

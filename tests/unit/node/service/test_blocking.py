@@ -20,7 +20,7 @@ def blocked(cluster, node, *commands):
 
 def write(cluster, command, node="A"):
     reply = cluster.client(node).ask(command)
-    cluster.run(60)  # Followers hear of the commit.
+    cluster.run(60)  # Let the followers learn of the commit.
     return reply
 
 

@@ -153,7 +153,7 @@ def test_info_counts_them() -> None:
 
 
 def test_a_read_that_was_forwarded_is_asked_again_when_the_leader_is_lost() -> None:
-    """It is the leader's to say whether the key is there, since it is about to go."""
+    """The key is about to expire, so only the leader can decide whether it exists."""
     cluster = led_by("A")
     client = cluster.client("B")
     client.ask("SET k v PX 10300")
@@ -174,12 +174,12 @@ def test_local_reads_do_not_show_what_is_past() -> None:
     client.ask("READONLY")
     cluster.hold("A>B A>C")
     cluster.run(1_001)
-    assert cluster.local("B", "k") == b"v", "nobody has told yet"
+    assert cluster.local("B", "k") == b"v", "B has not received the deletion"
     assert client.ask("GET k") is None
 
 
 def test_a_member_that_has_not_greeted_yet_is_waited_for() -> None:
-    """It may be of an earlier version, which does not know deadlines."""
+    """A member may run an earlier release that does not support expiry."""
     cluster = with_c_at_version_0()
     client = cluster.client("A").send("SET k v EX 10")
     cluster.run(500)
@@ -191,7 +191,7 @@ def test_a_member_that_has_not_greeted_yet_is_waited_for() -> None:
 
 @pytest.mark.parametrize("at", ["A", "B"])
 def test_a_transaction_or_a_script_waits_whole_for_a_member_that_has_not_greeted_yet(at: str) -> None:
-    """Nothing of it is done before."""
+    """No part of the transaction or script is logged during the wait."""
     cluster = with_c_at_version_0()
     transaction = cluster.client(at)
     assert transaction.ask("WATCH a") == b"OK"
@@ -221,7 +221,7 @@ MANY = [b"%d" % number for number in range(2 * ARGUMENTS_PER_SLICE)]
 
 @pytest.mark.parametrize("old", ["SET k v", "HSET k old 1"])
 def test_a_write_of_very_many_fields_finds_that_its_key_has_gone(old: str) -> None:
-    """So many others go before it that its turn has not come."""
+    """Many other keys expire first, so the leader has not deleted this one yet."""
     cluster = led_by("A")
     client = cluster.client("A")
     client.send(*[f"SET {number} v PX 20" for number in range(5 * EXPIRED_KEYS_MAX)], old, "PEXPIRE k 21")
@@ -263,7 +263,7 @@ def test_keys_go_where_little_room_is_left(at: str) -> None:
     client = cluster.client(at)
     assert client.ask("SET other v").startswith("-MISCONF")
     assert client.ask("GET k") is None
-    assert cluster[at].checkpoints.seq, "and that makes room"
+    assert cluster[at].checkpoints.seq, "a checkpoint frees the space"
 
 
 @pytest.mark.parametrize("at", ["A", "B"])

@@ -25,7 +25,7 @@ def test_a_follower_reads_what_was_acknowledged_anywhere() -> None:
 
 
 def test_an_answer_is_waited_for_until_it_is_applied() -> None:
-    """It comes on the control channel, and overtakes the records on the data channel."""
+    """The ReadIndex reply uses the control channel, and overtakes the records on the data channel."""
     cluster = led_by("A")
     data = cluster.links["A", "B", "data"]
     cluster.hold_link(data)
@@ -41,7 +41,7 @@ def test_an_answer_is_waited_for_until_it_is_applied() -> None:
 
 
 def test_it_is_not_enough_that_it_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """B hears all at once of four records, three of them committed, and applies one in a turn."""
+    """B receives four records together, three of them committed, and applies one per turn."""
     monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 1)
     cluster = led_by("A")
     data = cluster.links["A", "B", "data"]
@@ -181,7 +181,7 @@ def test_replies_that_a_client_does_not_want_do_not_come(at: str) -> None:
 
 @pytest.mark.parametrize("at", size(["B"], ["A", "B"]))
 def test_a_long_read_does_not_hold_up_what_follows_it(at: str) -> None:
-    """What is pipelined behind a read in slices goes on as soon as that is done, without waiting for a timer."""
+    """The commands behind an incremental read must not wait for a timer."""
     cluster = led_by("A")
     writer = cluster.client("A")
     for start in range(0, 60_000, 4_000):

@@ -12,7 +12,7 @@ WRONG = "-ERR wrong number of arguments for 'get' command"
 
 
 def with_values() -> tuple[Cluster, Client]:
-    """A leader that has just run a GET, and whose next are therefore run together."""
+    """Return a leader that has just run a GET, so that the next GETs take the fast path."""
     cluster = led_by("A")
     client = cluster.client("A")
     for key, value in VALUES.items():
@@ -55,7 +55,7 @@ def test_what_is_logged_and_not_committed_is_seen_and_waited_for() -> None:
     cluster.stop_disk("B", "C")
     writer = cluster.client("B").send("SET k w")
     cluster.settle()
-    cluster.client("A").send("GET none")  # the last command at the leader is a GET again
+    cluster.client("A").send("GET none")  # Make GET the leader's last command again.
     cluster.settle()
     client.send("GET k", "GET empty", "GET k")
     cluster.settle()

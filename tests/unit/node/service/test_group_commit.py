@@ -7,7 +7,7 @@ from tests.support.small_cluster import Client, Cluster, led_by
 
 
 def answered_together(cluster: Cluster, count: int) -> list[Client]:
-    """Clients whose writes were in one record, and have just been answered."""
+    """Return clients whose writes shared a record and have just been acknowledged."""
     clients = [cluster.client("A") for _ in range(count)]
     cluster.hold("A>B A>C")
     clients[0].send("SET first 1")
@@ -25,7 +25,7 @@ def test_one_client_never_waits() -> None:
     cluster = led_by("A")
     client = cluster.client("A")
     for number in range(5):
-        assert client.ask(f"SET k {number}") == b"OK"  # `ask` lets no time pass
+        assert client.ask(f"SET k {number}") == b"OK"  # No time passes during `ask`.
 
 
 def test_a_batch_waits_for_those_who_were_answered_together() -> None:
@@ -54,7 +54,7 @@ def test_it_waits_no_longer_than_a_moment_and_then_not_again_for_a_while() -> No
         client.send("SET k 2")
     cluster.settle()
     assert [client.take() for client in clients[:3]] == [[b"OK"]] * 3
-    assert clients[0].ask("SET k 3") == b"OK"  # three were answered together, and nobody is waited for
+    assert clients[0].ask("SET k 3") == b"OK"  # The previous batch had three clients, but this one does not wait.
 
 
 def test_what_waits_for_company_is_run_again_when_leadership_is_lost() -> None:
@@ -68,7 +68,7 @@ def test_what_waits_for_company_is_run_again_when_leadership_is_lost() -> None:
 
 
 def test_a_batch_that_waits_for_a_commit_asks_for_no_turn_after_the_other() -> None:
-    """A large batch has followed one that was under way; that one is committed, and its clients are expected."""
+    """Two records are in flight. The first commits, so the open batch expects more writes from its clients."""
     cluster = led_by("A")
     leader = cluster.hosts["A"]
     clients = [cluster.client("A") for _ in range(4)]

@@ -42,7 +42,7 @@ def test_large_reads_behind_a_forwarded_write_come_too() -> None:
 
 
 def test_what_a_session_is_given_in_one_turn_is_bounded() -> None:
-    """So that a client that does not read its replies fills no memory: it is paused before the next turn."""
+    """The node can then pause a client that does not read before its replies fill the memory."""
     cluster = led_by("A")
     cluster.client("A").ask([b"SET", b"k", b"x" * SIZE])
     host = cluster.hosts["A"]

@@ -84,7 +84,7 @@ def test_a_flush_that_is_not_committed_hides_what_is_applied() -> None:
 
 
 def test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_committed() -> None:
-    """Rounds go through, so the read is confirmed; but its value could still be cut."""
+    """Heartbeats confirm the leader, but the record with the value could still be truncated."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET k 1")
@@ -99,7 +99,7 @@ def test_what_was_read_from_an_uncommitted_record_is_not_told_before_it_is_commi
     assert (in_record.replies, in_open_batch.replies, failed.replies) == ([], [], [])
     assert elsewhere.take() == [None]
     cluster.start_disk("B", "C")
-    cluster.run(LINGER_MS)  # those who were answered with the record might have more for the open batch
+    cluster.run(LINGER_MS)  # The open batch waits for more writes from the clients of the previous record.
     assert (in_record.take(), in_open_batch.take(), failed.take()) == ([b"1"], [b"1"], [None])
 
 
@@ -126,7 +126,7 @@ def test_a_read_is_answered_by_a_round_that_was_sent_after_it() -> None:
     cluster.settle()
     assert early.replies == []
     assert cluster.messages("B>A", m.HeartbeatReply)
-    cluster.hold("A>B A>C")  # the round of the next read will not arrive
+    cluster.hold("A>B A>C")  # Delay the heartbeats that would confirm the next read.
     late = cluster.client("A").send("GET k")
     cluster.settle()
     cluster.release("B>A C>A")
@@ -139,7 +139,7 @@ def test_a_read_is_answered_by_a_round_that_was_sent_after_it() -> None:
 
 
 def deposed() -> Cluster:
-    """A still leads term 1 as far as it knows; B and C have gone on without it."""
+    """Return a cluster in which A still acts as the leader of term 1, although B has replaced it."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k old")
     cluster.hold("A")
@@ -182,7 +182,7 @@ def test_a_deposed_leader_tells_followers_nothing_either() -> None:
     cluster.hold("B>C C>B")
     cluster.release("C>A")
     cluster.lose("B>A")
-    cluster.settle()  # C's question reaches A with a term that has passed, or is answered while A still leads
+    cluster.settle()  # A either answers C's ReadIndex request as the leader, or receives it with a stale term.
     cluster.release("B>C C>B")
     cluster.settle()
     writer = cluster.client("B").send("SET k new")
@@ -249,7 +249,7 @@ def test_a_cluster_of_one_with_a_slow_disk_stays_in_its_term() -> None:
 
 @pytest.fixture
 def no_endless_turn() -> Iterator[None]:
-    """It takes milliseconds. What goes on for seconds of processor time never ends."""
+    """Fail the test after 5 seconds of CPU time. It normally takes milliseconds."""
 
     def fail(*_: object) -> None:
         raise AssertionError("a turn does not end")

@@ -6,7 +6,7 @@ from tests.support.small_cluster import led_by
 
 
 def test_a_read_of_all_keys_waits_for_a_flush_without_turns() -> None:
-    """Until that is committed nobody can tell which keys there are."""
+    """The set of keys is not known until the flush commits."""
     cluster = led_by("A")
     client, *others = [cluster.client("A") for _ in range(20)]
     client.ask("SET k v")
@@ -17,7 +17,7 @@ def test_a_read_of_all_keys_waits_for_a_flush_without_turns() -> None:
     cluster.settle()
     for other in others:
         other.send("KEYS *")
-    cluster.settle()  # else this never ends
+    cluster.settle()  # This fails if the node keeps requesting turns.
     assert not any(other.replies for other in others)
     cluster.release("A>B A>C")
     cluster.settle()

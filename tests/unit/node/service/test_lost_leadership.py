@@ -49,7 +49,7 @@ def test_what_was_cut_stays_pending_until_the_newer_term_has_committed() -> None
     cluster.hold("C>B")
     cluster.campaign("B")
     cluster.settle()
-    cluster.stop_disk("B", "C")  # A alone will have what B logs
+    cluster.stop_disk("B", "C")  # Only A will store B's records.
     cluster.release("C>B")
     cluster.settle()
     cluster.lose("A")
@@ -57,7 +57,7 @@ def test_what_was_cut_stays_pending_until_the_newer_term_has_committed() -> None
     cluster.run(150)
     assert cluster.log("A") == [("IDENTITY", ANY), ("NOOP",)]
     cluster.run(100)
-    assert len(cluster["B"].sessions.waiting) == 0  # nothing has been forwarded
+    assert len(cluster["B"].sessions.waiting) == 0  # Nothing has been forwarded.
     assert client.replies == []
     cluster.start_disk("B", "C")
     cluster.heal()
@@ -66,14 +66,16 @@ def test_what_was_cut_stays_pending_until_the_newer_term_has_committed() -> None
 
 
 def test_what_was_cut_may_come_back_until_a_newer_term_has_committed() -> None:
-    """B cuts what A has logged. C, which has it, is elected next, commits it, and gives it back to A in two pieces.
-    With the first of them A knows of a commit, but of none in a newer term."""
+    """B truncates A's records. C still has them, is elected, commits them and sends them to A in two parts.
+
+    After the first part, A knows of a commit, but not of one in a newer term.
+    """
     cluster = led_by("A", "ABCDE", batch_bytes_max=1000)
     cluster.hold("A-B A-D A-E C>A")
     cluster.client("A").send([b"SET", b"large", bytes(300_000)])
     cluster.settle()
     client = cluster.client("A").send("INCR n")
-    cluster.client("A").send([b"SET", b"pad", bytes(973), b"GET"])  # ends the batch of the INCR
+    cluster.client("A").send([b"SET", b"pad", bytes(973), b"GET"])  # This closes the batch with the INCR.
     cluster.settle()
     cluster.hold("D>B E>B C")
     cluster.campaign("B")
@@ -85,7 +87,7 @@ def test_what_was_cut_may_come_back_until_a_newer_term_has_committed() -> None:
     assert cluster["A"].raft.commit_seq == 1
     cluster.crash("B")
     cluster.release("C-D C-E")
-    cluster.campaign("C")  # in term 2, where the others have voted for B
+    cluster.campaign("C")  # C loses term 2, in which the others have voted for B.
     cluster.elect("C")
     cluster.run(10)
     assert cluster["C"].raft.commit_seq == 4
@@ -97,12 +99,12 @@ def test_what_was_cut_may_come_back_until_a_newer_term_has_committed() -> None:
 
 
 def test_nothing_of_what_was_cut_is_seen_when_the_node_leads_again() -> None:
-    """The new log may be shorter than what was cut: what it saw then must not come back with an old seq."""
+    """The new log may be shorter than the truncated one. The old values must not reappear under their old seqs."""
     cluster = led_by("A")
     cluster.hold("A")
     client = cluster.client("A").send("SET k lost", "SET l lost", "SET m lost", "SET n lost")
     cluster.settle()
-    client.close()  # so that it is not run again
+    client.close()  # This prevents a retry.
     cluster.elect("B")
     cluster.lose("A")
     cluster.heal()
@@ -133,7 +135,7 @@ def test_what_was_logged_is_unknown_and_what_was_not_is_refused_at_the_deadline(
 
 
 def test_what_was_never_logged_runs_again_at_once() -> None:
-    """It does not wait for the fate of what was."""
+    """The unlogged write does not wait for the outcome of the logged one."""
     cluster = led_by("A")
     cluster.stop_disk("A", "B", "C")
     logged = cluster.client("A").send("INCR n")
@@ -163,13 +165,14 @@ def test_a_client_that_has_gone_takes_nothing_with_it_and_is_not_run_again() -> 
     assert cluster.log("B") == [("IDENTITY", ANY), ("NOOP",)]
 
 
-# Pipelines. One client alone: whatever becomes of the leader, its replies are those of the commands run once, in order.
+# Pipelines of a single client. After any leader change, the replies must be those of running each command once, in
+# order.
 
 PIPELINES: list[list[Sequence[str]]] = [
-    [["SET a 1"], ["SET b 2", "DBSIZE", "INCR b"]],  # a whole read, confirmed, that waits for the open batch
-    [["SET a 1"], ["SET b 2", "PING", "INCR b"]],  # what needs nobody, behind the open batch
-    [["SET a 1"], ["SET b 2"], ["GET"], ["nonsense"], ["INCR b"]],  # errors that wait for nothing
-    [["GET a", "SET a 1"], ["GET a", "GET b"], ["INCR a"]],  # an unconfirmed read, then a logged write
+    [["SET a 1"], ["SET b 2", "DBSIZE", "INCR b"]],  # A confirmed keyspace read waits for the open batch.
+    [["SET a 1"], ["SET b 2", "PING", "INCR b"]],  # A session command follows the open batch.
+    [["SET a 1"], ["SET b 2"], ["GET"], ["nonsense"], ["INCR b"]],  # The errors do not depend on any data.
+    [["GET a", "SET a 1"], ["GET a", "GET b"], ["INCR a"]],  # A logged write follows an unconfirmed read.
     [["GET a"], ["SET a 1"]],
     [["INCR a"], ["GET b"], ["INCR a"], ["GET b"], ["INCR a"]],
     [["INCR a"], ["KEYS *"], ["INCR a"]],
@@ -181,7 +184,7 @@ PIPELINES: list[list[Sequence[str]]] = [
 
 
 def model(pipeline: list[Sequence[str]]) -> list[Any]:
-    """The replies of a cluster of one."""
+    """Return the replies of a single node without faults."""
     cluster = Cluster("A")
     cluster.run(10)
     client = cluster.client("A")
@@ -205,7 +208,7 @@ def taken_over_with_what_was_logged(cluster: Cluster) -> None:
 
 
 def taken_over_without(cluster: Cluster) -> None:
-    cluster.crash("B", "C")  # their disks stood still: they do not have it
+    cluster.crash("B", "C")  # Their disks were stopped, so they lose the records.
     cluster.hold("A")
     cluster.start("B", "C")
     cluster.start_disk("A")
@@ -249,7 +252,7 @@ def test_a_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
     "pipeline", PIPELINES, ids=lambda pipeline: "; ".join(", ".join(pending) for pending in pipeline)
 )
 def test_a_pipeline_that_nobody_takes_over_has_one_reply_for_each_request(pipeline: list[Sequence[str]]) -> None:
-    """Those to writes are never -CLUSTERDOWN where the write was logged, and the others are the right ones."""
+    """Commands that need no leader get their usual replies, and reads never get -UNKNOWN."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     client = send(cluster, pipeline)
@@ -285,7 +288,6 @@ MODES: list[list[Sequence[str]]] = [
 def test_a_change_of_mode_holds_for_what_follows_it_alone(
     pipeline: list[Sequence[str]], fate: Any, acknowledged: str
 ) -> None:
-    """Also for commands before it that are run again after it."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     if acknowledged == "nothing":
@@ -301,7 +303,7 @@ def test_a_change_of_mode_holds_for_what_follows_it_alone(
 
 
 def _shape(reply: Any) -> Any:
-    """Without what may differ: the id of a connection, and the seq at which something took effect."""
+    """Remove the parts of a reply that may differ between runs: the connection ID and the seq."""
     if isinstance(reply, dict):
         return sorted(reply)
     return ["seq", *reply[1:]] if isinstance(reply, list) and isinstance(reply[0], int) else reply
@@ -323,7 +325,7 @@ REQUESTS = st.sampled_from(
 def test_any_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
     pipeline: list[Sequence[str]], fate: Any, delivers: bool, at: int, batch_bytes_max: int
 ) -> None:
-    """`at`: how many pending replies are sent before the disks stop. With tiny batches many records are under way."""
+    """The disks stop after `at` groups of requests. Tiny batches put many records in flight."""
     cluster = led_by("A", batch_bytes_max=batch_bytes_max)
     client = cluster.client("A")
     for number, pending in enumerate(pipeline):
@@ -339,5 +341,5 @@ def test_any_pipeline_keeps_its_order_its_number_of_replies_and_its_effects(
 
 
 def _spell(replies: list[Any]) -> list[Any]:
-    """The keys that KEYS finds come in no order."""
+    """Sort list replies, because KEYS returns keys in no particular order."""
     return [sorted(reply) if isinstance(reply, list) else reply for reply in replies]

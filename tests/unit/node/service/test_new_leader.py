@@ -11,10 +11,10 @@ from tests.support.small_cluster import Cluster, led_by
 
 
 def inherit(*requests: str, **settings: Any) -> Cluster:
-    """A has crashed. B leads, has what A logged for `requests`, and neither B nor C has its no-op on disk."""
+    """Return a cluster in which B has inherited `requests` from the crashed leader A. B's no-op is not durable."""
     cluster = led_by("A", **settings)
     cluster.hold("A>C")
-    cluster.stop_disk("A")  # so that B alone holds it: it is not committed
+    cluster.stop_disk("A")  # Only B stores the record, so it does not commit.
     cluster.client("A").send(*requests)
     cluster.settle()
     cluster.crash("A")
@@ -23,7 +23,7 @@ def inherit(*requests: str, **settings: Any) -> Cluster:
 
 
 def win_without_noop(cluster: Cluster) -> None:
-    """B wins with the vote of C; then both disks stop."""
+    """Elect B with C's vote, and stop both disks before they store the no-op."""
     cluster.hold("C>B")
     cluster.campaign("B")
     cluster.settle()
@@ -62,7 +62,7 @@ def test_an_inherited_flush_is_seen_too() -> None:
 
 @pytest.mark.parametrize("at", ["B", "C"])
 def test_a_write_that_the_old_leader_acknowledged_is_read_from_the_new_one(at: str) -> None:
-    """B holds it, but does not know that it is committed; C does not hold it."""
+    """B has the write but does not know that it is committed. C does not have it."""
     cluster = led_by("A")
     cluster.hold("A>C")
     cluster.stop_disk("B")
@@ -84,7 +84,7 @@ def test_a_write_that_the_old_leader_acknowledged_is_read_from_the_new_one(at: s
 
 
 def test_a_commit_that_is_not_applied_yet_is_waited_for() -> None:
-    """More is inherited than two turns apply."""
+    """Applying the inherited entries takes more than two turns."""
     cluster = inherit(*["INCR n"] * 45_000, batch_bytes_max=1000)
     cluster.start_disk("B", "C")
     node, host = cluster["B"], cluster.hosts["B"]
@@ -100,7 +100,7 @@ def test_a_commit_that_is_not_applied_yet_is_waited_for() -> None:
     assert node.applier.applied_seq < leader.noop_seq
     assert not node.leader_service.evaluation.effects
     cluster.settle()
-    assert client.take() == [leader.noop_seq - 1]  # all before but the first no-op are increments
+    assert client.take() == [leader.noop_seq - 1]  # Every earlier entry except the first no-op is an INCR.
 
 
 def test_a_forward_to_a_new_leader_waits_for_its_no_op() -> None:
@@ -123,7 +123,7 @@ def test_a_batch_that_waits_for_company_does_not_follow_when_leadership_is_hande
     assert [client.take() for client in clients] == [[b"OK"]] * 4
     clients[0].send("SET last 1")
     cluster.hosts["A"].turn()
-    assert cluster["A"].leader_service.evaluation.effects, "it waits for the others"
+    assert cluster["A"].leader_service.evaluation.effects, "the batch waits for the other clients"
     cluster.hosts["A"].post("on_shutdown")
     cluster.hosts["A"].turn()
     cluster.now_ms += 3

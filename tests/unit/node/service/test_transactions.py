@@ -40,7 +40,7 @@ def test_nothing_is_done_when_a_watched_key_has_changed(at: str) -> None:
 
 
 def test_who_leads_again_does_not_know_what_was_watched() -> None:
-    """Another leader may have changed it."""
+    """Another leader may have changed the key."""
     cluster = led_by("A")
     client = cluster.client("A")
     assert client.ask("WATCH a") == b"OK"
@@ -67,7 +67,7 @@ def test_a_flush_that_is_lost_is_taken_back() -> None:
 
 
 def test_nobody_reads_while_a_lost_leader_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a key in a turn, as if it were very much."""
+    """The rollback undoes one key per turn, which simulates a large one."""
     monkeypatch.setattr(applying, "ENTRIES_PER_TURN", 1)
     monkeypatch.setattr(evaluation, "UNDO_SLICE", 1)
     cluster = led_by("A")
@@ -87,7 +87,7 @@ def test_nobody_reads_while_a_lost_leader_goes_back(monkeypatch: pytest.MonkeyPa
 
 
 def test_who_watches_a_key_has_read_it() -> None:
-    """What has changed it is committed by then, so that a read at any follower shows it."""
+    """Earlier changes are committed when WATCH returns, so a later read on any follower sees them."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET k 1")
@@ -191,7 +191,7 @@ def test_a_write_before_multi_that_is_run_again_stays_before_it() -> None:
 
 @pytest.mark.parametrize("at", ["A", "B"])
 def test_what_waits_beyond_its_time_is_queued_all_the_same(at: str) -> None:
-    """By a client that does not read its replies. Were it refused, EXEC would run the rest."""
+    """The client's unread replies cause the delay. If the command were refused, EXEC would run without it."""
     cluster = led_by("A")
     client = cluster.client(at)
     assert client.ask("MULTI") == b"OK"
@@ -206,7 +206,7 @@ def test_what_waits_beyond_its_time_is_queued_all_the_same(at: str) -> None:
 
 @pytest.mark.parametrize("at", ["A", "B"])
 def test_a_watched_key_whose_time_is_up_has_changed(at: str) -> None:
-    """Though so many go at that time that its turn has not come yet."""
+    """Many keys expire at the same time, so the leader has not deleted this one yet."""
     cluster = led_by("A")
     client = cluster.client(at)
     execute(client, *(f"SET k{number} mine PX 1000" for number in range(2000)))
@@ -285,7 +285,7 @@ def test_keys_count_for_what_a_transaction_changes_and_a_refused_one_for_nothing
     assert execute(client, "EXISTS copy") == [0]
 
 
-# What takes longer than a turn: `work_ms` passes with each command
+# Transactions that span several turns. Each command takes `work_ms`.
 
 
 def begin_long(client: Client, *commands: str) -> None:

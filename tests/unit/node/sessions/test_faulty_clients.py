@@ -43,7 +43,7 @@ def test_a_leader_logs_on_after_a_commit_a_local_read_and_a_fault_in_one_turn() 
     cluster.settle()
     leader = cluster.hosts["A"]
     for link in cluster.links.values():
-        while link.receiver is leader and link.on_its_way[leader]:  # the acknowledgements
+        while link.receiver is leader and link.on_its_way[leader]:  # Deliver the acknowledgments.
             leader.post("on_link_bytes", link.ids[leader], link.on_its_way[leader].popleft())
     reader.send("GET k")
     faulty.send_bytes(b"GET / HTTP/1.1\r\nHost: a\r\n")
@@ -57,7 +57,7 @@ def test_a_leader_logs_on_after_a_commit_a_local_read_and_a_fault_in_one_turn() 
 
 @pytest.mark.parametrize("at", ["A", "B"])
 def test_who_sends_without_end_holds_nobody_up(at: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each turn brings more of it, and before what others send."""
+    """More of the flood arrives in each turn, ahead of the other client's request."""
     monkeypatch.setattr(turn, "COMMANDS_PER_TURN", 10)
     cluster = led_by("A")
     host = cluster.hosts[at]

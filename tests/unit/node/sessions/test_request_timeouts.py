@@ -42,14 +42,14 @@ def test_the_time_of_a_request_is_the_configured_one() -> None:
 
 
 def test_all_of_an_expired_pipeline_is_answered_at_once() -> None:
-    """Each run of an alternating pipeline is of another kind; none of them is begun when its time is up."""
+    """The pipeline alternates between kinds of command. None of them may start after the timeout."""
     cluster = led_by("A")
     cluster.hold("B>A")
     client = cluster.client("B").send(*["SET k 1", "GET k", "KEYS *", "PING"] * 25)
     cluster.run(4100)
     replies = client.take()
     assert len(replies) == 100
-    assert replies[0] == UNKNOWN  # it was sent; the GET after it went along
+    assert replies[0] == UNKNOWN  # This write was forwarded, together with the GET after it.
     assert set(replies[1:3]) == {REFUSED}
     assert {reply for reply in replies[3:] if reply != b"PONG"} == {REFUSED}
     assert sum(len(f.requests) for f in cluster.messages("B>A", Forward)) == 1
@@ -70,7 +70,7 @@ def test_an_expired_command_is_not_begun_by_a_leader_that_could() -> None:
 
 
 def test_what_waits_in_the_open_batch_is_answered_too() -> None:
-    """Its record may still be written, so it is in doubt."""
+    """The batch may still be logged and committed."""
     cluster = led_by("A")
     cluster.stop_disk("B", "C")
     first = cluster.client("A").send("SET a 1")
@@ -96,12 +96,12 @@ def test_an_unconfirmed_read_is_refused() -> None:
 
 
 def test_reads_of_one_round_are_refused_each_at_its_own_deadline() -> None:
-    """The first of those that wait for the next round is refused; the others, and who comes then, are answered."""
+    """The oldest read that waits for the next confirmation times out. The later ones still succeed."""
     cluster = led_by("A", election_timeout_ms=8000, election_timeout_max_ms=9000)
     cluster.client("A").ask("SET k 1")
     cluster.hold("A>B A>C")
     reads = []
-    for wait_ms in (10, 3000, 1100, 0):  # the first has a round to itself
+    for wait_ms in (10, 3000, 1100, 0):  # The first read has its own confirmation.
         reads.append(cluster.client("A").send("GET k"))
         cluster.run(wait_ms)
     assert [read.take() for read in reads[:2]] == [[REFUSED]] * 2
@@ -112,7 +112,7 @@ def test_reads_of_one_round_are_refused_each_at_its_own_deadline() -> None:
 
 
 def test_reads_that_no_round_confirmed_are_made_again_where_leadership_was_lost() -> None:
-    """What they waited for at the old leader may have the number of what they wait for now."""
+    """A confirmation under the new leader may have the same number as one under the old leader."""
     cluster = led_by("A")
     cluster.client("A").ask("SET k 1")
     cluster.hold("A")
@@ -154,7 +154,7 @@ def test_a_forward_without_an_answer_is_in_doubt_at_its_deadline_and_stays_answe
 
 
 def test_a_forward_takes_its_deadline_along() -> None:
-    """The leader does not run what its member has given up."""
+    """The leader must not execute a request that has timed out on the follower."""
     cluster = led_by("A", uncommitted_bytes_max=1, election_timeout_ms=8000, election_timeout_max_ms=9000)
     cluster.stop_disk("B", "C")
     cluster.client("A").send("SET full 1")
@@ -204,12 +204,12 @@ def test_shutting_down_hands_over_and_answers_what_is_pending() -> None:
     cluster.run(10)
     assert client.take() == [1]
     assert cluster.leaders in (["B"], ["C"])
-    assert not cluster["A"].is_drained  # who has not heard of the new leader still forwards here, and must be refused
+    assert not cluster["A"].is_drained  # A must still refuse requests from members that do not know the new leader.
     cluster.run(200)
     assert cluster["A"].is_drained
 
 
-# Too much logged and not committed
+# Backpressure from uncommitted writes
 
 
 def test_while_too_much_is_uncommitted_writes_wait_and_all_else_goes_on() -> None:
@@ -230,12 +230,12 @@ def test_while_too_much_is_uncommitted_writes_wait_and_all_else_goes_on() -> Non
     cluster.settle()
     assert mixed.take() == [b"1", b"PONG"]
     cluster.start_disk("B", "C")
-    cluster.settle()  # at once, not at the next sweep
+    cluster.settle()  # The writes resume without waiting for a timer.
     assert (big.take(), write.take(), mixed.take()) == ([b"OK"], [b"OK"], [b"OK", b"PONG"])
 
 
 def test_an_unknown_command_behind_large_replies_does_no_harm_where_there_is_no_room() -> None:
-    """The reads end at the bound of a turn's replies, and what comes next is no command at all."""
+    """The reads reach the reply limit of a turn, so the next turn starts at the unknown command."""
     cluster = led_by("A", uncommitted_bytes_max=1000)
     cluster.client("A").ask([b"SET", b"large", b"x" * 600_000])
     cluster.stop_disk("B", "C")
@@ -264,7 +264,7 @@ def test_writes_that_found_no_room_in_time_were_not_applied() -> None:
 
 
 def test_shutting_down_closes_a_connection_with_its_last_answer() -> None:
-    """But not of a client that sends ahead: what it has sent may still be on its way."""
+    """A pipelining client stays connected, because more of its requests may be in flight."""
     cluster = led_by("A")
     idle, asks, pipelines = (cluster.client("A") for _ in range(3))
     cluster.settle()
@@ -306,7 +306,7 @@ def test_who_never_stops_asking_does_not_keep_a_node_from_shutting_down() -> Non
     client.send("INCR n", "INCR n")
     cluster.settle()
     host.post("on_shutdown")
-    cluster.run(250)  # its answers are still to come: nothing more is read of it by then
+    cluster.run(250)  # The node stops reading from the client while its replies are still pending.
     assert host.up.sessions.clients[client.id].is_paused
     cluster.start_disk("B", "C")
     cluster.run(300)

@@ -53,7 +53,7 @@ ROOM = ("on_disk_room", ())
 
 
 class Rig:
-    """A log on a disk in memory, and what is posted about it."""
+    """A LogWriter on an in-memory disk, and the events that it posts."""
 
     def __init__(self, reserve_bytes: int = RESERVE_BYTES) -> None:
         self.disk = MemoryDisk()
@@ -83,7 +83,7 @@ class Rig:
         self.disk.room = None
 
     def perform(self, *ops: Performable) -> list[Event]:
-        """What is posted for these; the reasons of a full disk left out."""
+        """Perform the operations and return their events, without the reason of a full disk."""
         self.writing.perform(ops)
         return self.taken()
 
@@ -109,7 +109,7 @@ class Rig:
 
 
 def appends(records: list[Record]) -> list[Performable]:
-    """One deed for each."""
+    """Return one append operation per record."""
     return [AppendRecords([record]) for record in records]
 
 
@@ -149,12 +149,12 @@ def test_what_has_no_room_is_kept_in_order_until_there_is() -> None:
         assert rig.pause() == []
     assert rig.records() == raws(records[:1])
     rig.make_room()
-    assert rig.pause() == [appended(records[3]), ROOM], "made one append"
+    assert rig.pause() == [appended(records[3]), ROOM], "the appends are merged"
     assert rig.records() == raws(records)
     assert rig.has_reserve()
     rig.fill(100_000)
     more = chain(1, after=records[3], value=LARGE)
-    assert rig.perform(*appends(more)) == [FULL], "it is said anew"
+    assert rig.perform(*appends(more)) == [FULL], "the full disk is reported again"
 
 
 def test_the_node_is_told_why() -> None:
@@ -184,7 +184,7 @@ def test_a_ballot_overtakes_what_is_kept_and_has_the_reserve() -> None:
     [record] = chain(1, value=LARGE)
     rig.fill(100)
     assert rig.perform(*appends([record])) == [FULL]
-    assert rig.has_reserve(), "a large append does not get it"
+    assert rig.has_reserve(), "a large append does not release the reserve"
     assert rig.perform(SaveHardState(2, None)) == [("on_hard_state_saved", (2, None))]
     assert not rig.has_reserve()
     assert rig.perform(SaveHardState(3, "C"), SaveHardState(4, "A")) == [
@@ -192,7 +192,7 @@ def test_a_ballot_overtakes_what_is_kept_and_has_the_reserve() -> None:
         ("on_hard_state_saved", (4, "A")),
     ]
     assert rig.pause() == []
-    assert rig.has_reserve(), "a ballot takes the room of the one before"
+    assert rig.has_reserve(), "the new hard state frees the space of the old one"
     assert rig.records() == []
     rig.make_room()
     assert rig.pause() == [appended(record), ROOM]
@@ -275,7 +275,7 @@ def test_other_deeds_wait_for_the_reserve_too() -> None:
 
 @pytest.mark.parametrize("kept", range(7))
 def test_a_cut_takes_what_it_cuts_out_of_what_is_kept(kept: int) -> None:
-    """Records 0 and 1 are written, the others wait; then all but the first `kept` are cut."""
+    """Records 0 and 1 are written and the others are queued. The log is then truncated to `kept` records."""
     rig = Rig()
     records = chain(2)
     records += chain(4, after=records[-1], value=LARGE)
@@ -307,7 +307,7 @@ def test_a_log_that_is_set_aside_while_the_disk_is_full() -> None:
     rig.fill(10)
     rig.perform(*appends(records[2:]))
     assert rig.perform(TruncateDivergedLog(records[0].last_seq, "why")) == []
-    assert not rig.log.identity.set_aside, "it needs room too"
+    assert not rig.log.identity.set_aside, "the demotion needs space too"
     rig.make_room()
     assert rig.pause() == [("on_diverged_log_truncated", (records[0].last_seq,)), ROOM]
     assert rig.records() == raws(records[:1])
@@ -353,10 +353,10 @@ def test_it_is_tried_again_every_now_and_then() -> None:
     assert rig.writing.pause_s == RETRY_S
     rig.make_room()
     rig.now_s += RETRY_S * 0.75
-    assert rig.perform(*appends(records[1:2])) == [], "not for each deed that comes"
+    assert rig.perform(*appends(records[1:2])) == [], "a new operation does not trigger a retry"
     assert rig.writing.pause_s == pytest.approx(RETRY_S * 0.25)
     rig.now_s += RETRY_S * 0.25
-    assert rig.perform(*appends(records[2:])) == [appended(records[2]), ROOM], "though deeds keep coming"
+    assert rig.perform(*appends(records[2:])) == [appended(records[2]), ROOM], "nor does it postpone one"
     assert rig.writing.pause_s == IDLE_S
 
 
@@ -393,7 +393,7 @@ def test_the_mark_of_a_full_log_is_synced_too() -> None:
 def test_a_mark_without_room_is_tried_again() -> None:
     rig = Rig()
     records = chain(2)
-    rig.perform(*appends(records[:1]))  # which also writes zeros for those to come
+    rig.perform(*appends(records[:1]))  # This also preallocates space for the next record.
     calls = len(rig.disk.calls)
     rig.disk.fail_at = dict.fromkeys((calls + 2, calls + 3), OSError(28, "No space left on device"))
     assert rig.perform(*appends(records[1:])) == [appended(records[1])]
@@ -406,7 +406,7 @@ def test_a_mark_without_room_is_tried_again() -> None:
 
 @pytest.mark.parametrize("seed", range(size(5, 40)))
 def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
-    """In the end the log is what it would be had there always been room, and nothing was told before it was so."""
+    """The final log must equal that on a disk that was never full, and no operation may be reported early."""
     random = Random(seed)
     rig = Rig(reserve_bytes=random.choice((0, 30_000, RESERVE_BYTES)))
     model: list[Record] = []
@@ -438,7 +438,7 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
         on_disk = rig.log.last_seq
         for name, what in rig.events[told:]:
             if name == "on_appended":
-                # Unless it was cut by a deed of the same retry, which tells of it.
+                # The record is on disk, unless the same retry also reports a truncation.
                 assert what[0] <= on_disk or any(event[0] == "on_truncated" for event in rig.events[told:]), (
                     seed,
                     step,
@@ -457,23 +457,23 @@ def test_whatever_comes_while_room_comes_and_goes(seed: int) -> None:
     rig.writing.perform([])
     assert rig.records() == raws(model), seed
     assert rig.log.hard_state.term == term
-    assert of("on_hard_state_saved", rig.events) == of("on_hard_state_saved", asked), "in order, none left out"
+    assert of("on_hard_state_saved", rig.events) == of("on_hard_state_saved", asked), "all are saved in order"
     cuts = [(e[1][0], a[1][0]) for e, a in zip(of("on_truncated", rig.events), of("on_truncated", asked), strict=True)]
-    assert all(told <= asked for told, asked in cuts), "a later cut may have been made at once"
+    assert all(told <= asked for told, asked in cuts), "a later truncation may have been merged"
     states = [name for name, _ in rig.events if name.startswith("on_disk")]
-    assert states == ["on_disk_full", "on_disk_room"] * (len(states) // 2), "in turn"
+    assert states == ["on_disk_full", "on_disk_room"] * (len(states) // 2), "the events alternate"
 
 
 def of(name: str, events: list[Event]) -> list[Event]:
     return [event for event in events if event[0] == name]
 
 
-# The thread.
+# The worker thread
 
 
 @dataclass
 class Blocking:
-    """A deed that waits."""
+    """A disk operation that blocks until `may_end` is set."""
 
     begun: threading.Event
     may_end: threading.Event
@@ -535,7 +535,7 @@ def test_only_so_much_is_written_at_once() -> None:
     block = Blocking(threading.Event(), threading.Event())
     worker.put(block)
     assert block.begun.wait(10)
-    records = chain(5, value=b"v" * (GROUP_BYTES // 5))  # two values each: three of them are more than a group
+    records = chain(5, value=b"v" * (GROUP_BYTES // 5))  # With two values each, three records exceed a group.
     for op in appends(records):
         worker.put(op)
     block.may_end.set()
@@ -557,7 +557,7 @@ def test_the_writer_rests_after_what_nobody_waits_for() -> None:
     mixed = AppendRecords([third], is_missed=True)
     mixed.add([fourth], is_missed=False)
     writing.perform([mixed])
-    assert writing.rest_s == 0, "somebody waits for the fourth"
+    assert writing.rest_s == 0, "a client waits for the fourth record"
     writing.perform([SaveHardState(3, None)])
     assert writing.rest_s == 0
 
@@ -644,11 +644,11 @@ def test_the_reader_leaves_the_mark_to_the_writer() -> None:
     posted.wait_for("on_read")
     reader.stop()
     assert posted.events == [("on_read", ("B", 7, b"".join(raws(records))))]
-    assert LogReader(rig.log, posted.post_all).pause_s is None, "it waits for the next question, and for nothing else"
+    assert LogReader(rig.log, posted.post_all).pause_s is None, "the reader has no timer"
     assert rig.disk.calls == []
 
 
-# Slow fsyncs.
+# Slow fsyncs
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ def test_under_load_it_is_durable_once_a_second_and_nobody_waits_for_that() -> N
     writing.begin()
     marks: list[int] = []
     for record in chain(100, entries=1):
-        now_s += MARK_S / 16  # so the log is never idle
+        now_s += MARK_S / 16  # The log is never idle.
         writing.perform([AppendRecords([record])])
         marks.append(marked())
         assert writing.pause_s in (IDLE_S, None)

@@ -31,7 +31,7 @@ def test_long_work_has_a_low_priority_and_nothing_else() -> None:
 
 @pytest.mark.system
 def test_a_priority_that_may_not_be_lowered_stays(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As where a service's filter of system calls forbids it."""
+    """A service's system call filter may forbid the call."""
 
     def refuse(_: int) -> int:
         raise PermissionError("Operation not permitted")
@@ -51,7 +51,7 @@ def test_what_goes_wrong_is_told() -> None:
 
 @pytest.mark.parametrize("made_as", ['"prod"', "prod", "other"])
 def test_a_log_is_opened_by_the_name_that_it_was_made_with(made_as: str, tmp_path: Path) -> None:
-    """An earlier version took the quotes of a variable for a part of the cluster's name."""
+    """An earlier release treated the quotes in an environment variable as part of the cluster name."""
     ids = ("A", "B", "C")
     open_log(tmp_path, cluster_id=cluster_id(ids, made_as), node_id="A", members=ids).log.close()
     config = load({"id": "A", "data": tmp_path}, {"KVNODE_CLUSTER_NAME": '"prod"'})

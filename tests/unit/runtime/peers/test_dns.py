@@ -36,7 +36,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """On a node's event loop. What this has to handle itself, nobody having waited for it, ends a node."""
+    """Run `main` on uvloop. Fail if an error reaches the loop's exception handler, which could stop a node."""
     faults: list[dict[str, Any]] = []
 
     async def watched() -> None:
@@ -160,7 +160,7 @@ print("stopped")
 
 
 class FakeHub:
-    """What dialing sees of the hub. `dialed`: the addresses at which somebody took a connection."""
+    """The part of Hub that dialing uses. `dialed` receives the address of each established connection."""
 
     def __init__(self) -> None:
         self.machine = SimpleNamespace(channels=("records",))
@@ -194,7 +194,7 @@ async def dialing(host: str, port: int) -> AsyncIterator[FakeHub]:
 
 @pytest.mark.system
 def test_all_addresses_of_a_member_are_dialed(names: FakeNames) -> None:
-    """The first refuses, at the second somebody else hangs up."""
+    """The first address refuses the connection, and an unrelated server at the second one closes it."""
     names.tell("b.test", "127.0.0.2", "127.0.0.3", "127.0.0.1")
 
     async def main() -> None:

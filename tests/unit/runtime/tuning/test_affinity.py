@@ -26,7 +26,7 @@ HOG = "import os, sys\nos.sched_setaffinity(0, {int(sys.argv[1])})\nprint(flush=
 
 
 class Writer:
-    """A thread that waits until it may end."""
+    """A thread that waits until `end` is called."""
 
     def __init__(self) -> None:
         self._may_end = threading.Event()
@@ -37,7 +37,7 @@ class Writer:
     def end(self) -> None:
         self._may_end.set()
         self._thread.join()
-        while Path(f"/proc/self/task/{self.id}").exists():  # the kernel takes its time
+        while Path(f"/proc/self/task/{self.id}").exists():  # The kernel removes the task shortly after the join.
             time.sleep(0.001)
 
 
@@ -51,7 +51,7 @@ def writer() -> Iterator[Writer]:
 
 @pytest.fixture
 def reader() -> Iterator[Writer]:
-    """The thread that is never bound."""
+    """A thread that is never pinned."""
     reader = Writer()
     yield reader
     reader.end()
@@ -69,20 +69,20 @@ def test_both_stay_on_one_cpu_for_a_while(affinity: Affinity, writer: Writer) ->
     assert os.sched_getaffinity(writer.id) == {cpu}
     assert affinity.leave_ms == 1050.0
     affinity.stay(1040.0)
-    assert affinity.leave_ms == 1050.0, "a stay is not made longer by the next record"
-    affinity.leave(1_000_000.0)  # a long time, of which the loop has not waited a quarter
+    assert affinity.leave_ms == 1050.0, "another record does not extend the period"
+    affinity.leave(1_000_000.0)  # The period is so long that the loop has waited for under 25% of it.
     assert os.sched_getaffinity(0) == os.sched_getaffinity(writer.id) == CPUS
     assert affinity.leave_ms == inf
     affinity.stay(1_000_000.0 + GAP_MS - 1)
-    assert os.sched_getaffinity(0) == CPUS, "they have to sleep once, or the kernel can not move them"
+    assert os.sched_getaffinity(0) == CPUS, "the kernel can move the threads only after they sleep"
     affinity.stay(1_000_000.0 + GAP_MS)
     assert len(os.sched_getaffinity(0)) == 1
 
 
 def test_they_stay_where_the_loop_is(affinity: Affinity, writer: Writer) -> None:
     def stays_on() -> set[int]:
-        os.sched_setaffinity(0, {cpu})  # moves this thread before the call returns
-        os.sched_setaffinity(0, CPUS)  # from here on it might move again, but why
+        os.sched_setaffinity(0, {cpu})  # This moves the thread before it returns.
+        os.sched_setaffinity(0, CPUS)  # The thread could now move again, but rarely does.
         affinity.stay(1000.0)
         bound = os.sched_getaffinity(writer.id)
         assert bound == os.sched_getaffinity(0)
@@ -102,7 +102,7 @@ def test_where_the_loop_has_to_wait_they_are_free_for_a_while(affinity: Affinity
         hog.stdout.readline()
         deadline_s = time.monotonic() + 20
         while waits_ms() < waited_ms + 20:
-            assert time.monotonic() < deadline_s, "the kernel lets both run at once, or does not count"
+            assert time.monotonic() < deadline_s, "the kernel reports no wait time"
         hog.kill()
     affinity.leave(50.0)
     assert os.sched_getaffinity(0) == CPUS
@@ -126,7 +126,7 @@ def test_where_there_is_one_cpu_only_they_are_left_alone(affinity: Affinity, wri
     for thread in (0, writer.id, reader.id):
         os.sched_setaffinity(thread, CPUS)
     affinity.stay(1000.0 + FREE_MS)
-    assert affinity.leave_ms < inf, "the process may use more now"
+    assert affinity.leave_ms < inf, "more CPUs are available now"
 
 
 def test_who_has_bound_the_loop_by_itself_is_obeyed(affinity: Affinity, writer: Writer) -> None:
@@ -137,7 +137,7 @@ def test_who_has_bound_the_loop_by_itself_is_obeyed(affinity: Affinity, writer: 
 
 
 def test_what_the_process_may_use_is_asked_anew(affinity: Affinity, writer: Writer, reader: Writer) -> None:
-    """A cpuset that shrinks and grows again must not leave the threads with less than the others."""
+    """After a cpuset shrinks and grows again, the two threads must get all of its CPUs back."""
     affinity.stay(1000.0)
     bound = os.sched_getaffinity(0)
     os.sched_setaffinity(reader.id, bound)
@@ -196,7 +196,7 @@ def test_no_descriptor_is_left(affinity: Affinity, writer: Writer) -> None:
 def test_where_the_kernel_does_not_tell_they_are_free(
     affinity: Affinity, writer: Writer, monkeypatch: pytest.MonkeyPatch, content: bytes
 ) -> None:
-    """As kernels that are built otherwise, or are none, show this file."""
+    """The contents are those of kernels that are built without the statistics, or are emulated."""
     tell(monkeypatch, lambda path: content if path.name == "schedstat" else None)
     affinity.stay(1000.0)
     assert affinity.leave_ms == inf
@@ -207,7 +207,7 @@ def test_where_the_kernel_does_not_tell_they_are_free(
 def test_a_quarter_of_the_time_is_too_much_to_wait(
     affinity: Affinity, writer: Writer, monkeypatch: pytest.MonkeyPatch, whose: str
 ) -> None:
-    """Of either thread, to the millisecond, as no real load gives it."""
+    """The wait time of each thread is faked, because real load cannot produce it to the millisecond."""
     thread = str(writer.id if whose == "writer" else threading.get_native_id())
     waited_ns = 0
 
@@ -229,7 +229,7 @@ def test_a_quarter_of_the_time_is_too_much_to_wait(
 
 
 def tell(monkeypatch: pytest.MonkeyPatch, content_of: Callable[[Path], bytes | None]) -> None:
-    """Let files have other contents; None: their own."""
+    """Override the contents of files. If `content_of` returns None, the real file is read."""
     read_bytes = Path.read_bytes
 
     def read(path: Path) -> bytes:

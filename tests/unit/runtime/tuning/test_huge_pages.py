@@ -137,7 +137,7 @@ def test_what_comes_during_a_pass_is_gone_through_as_well(monkeypatch: pytest.Mo
 
 @needs_kernel
 def test_a_stop_ends_the_rest_and_what_would_follow(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(huge_pages, "REST", 1e6)  # for ever
+    monkeypatch.setattr(huge_pages, "REST", 1e6)  # The delay is effectively infinite.
     memory.use_all()
     before = huge_bytes(os.getpid())
     moving = HugePages()
@@ -200,7 +200,7 @@ def test_never_where_it_is_forbidden_or_unknown(
 
 
 def test_a_mapped_file_may_have_any_name(tmp_path: Path) -> None:
-    """Libraries of an environment in a directory whose name is not UTF-8, for instance."""
+    """For example, a library may be in a directory whose name is not UTF-8."""
     name = os.fsencode(tmp_path) + b"/caf\xe9\r\x1c \xe2\x80\xa8"
     descriptor = os.open(name, os.O_RDWR | os.O_CREAT)
     try:
