@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Final, get_args
 
+from kvnode import log_events
 from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.recovery import Recovered
@@ -327,7 +328,7 @@ class Node:
         for peer, reason in output.drop_links:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:
-            turn.log_event("error", "a member reports damaged records: reading them again", {"after_seq": after_seq})
+            turn.log_event("error", log_events.CORRUPTION_REPORTED, {"after_seq": after_seq})
             self.scrubber.suspect(after_seq)
         for peer in output.behind:
             self.checkpoints.tell_behind(peer)

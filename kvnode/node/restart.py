@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvnode import log_events
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
 from kvnode.node.disk.disk_ops import TruncateDivergedLog
 from kvnode.node.peers.wire import Behind
@@ -44,13 +45,13 @@ class Restart:
     def set_aside(self, after_seq: int, reason: str) -> None:
         """Stop, give up voting and truncate the diverged log after `after_seq` (see repair/divergence.py)."""
         fields: dict[str, object] = {"after_seq": after_seq, "reason": reason}
-        self._turn.log_event("error", "set aside: this log is not the cluster's", fields)
+        self._turn.log_event("error", log_events.RESYNCING, fields)
         self._turn.incidents.divergences["log"] += 1
         self._leave(SET_ASIDE)
         self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 
     def on_diverged_log_truncated(self, after_seq: int) -> None:
-        self._turn.log_event("warning", "records cut, kept in discarded/", {"after_seq": after_seq})
+        self._turn.log_event("warning", log_events.RECORDS_DISCARDED, {"after_seq": after_seq})
         self._turn.outputs.restart = True
 
     def on_behind(self, peer: str, behind: Behind) -> None:

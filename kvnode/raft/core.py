@@ -19,6 +19,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
+from kvnode import log_events
 from kvnode.invariant import invariant
 from kvnode.raft import messages as m
 from kvnode.raft.candidate import Candidate
@@ -231,14 +232,14 @@ class Raft(State):
             self._role, self.leading = Candidate(self, role), None
         elif role is not None:
             self.divergence = None
-            self.log_event("info", "leadership won", term=self.term, last_seq=self.index.last_seq)
+            self.log_event("info", log_events.LEADERSHIP_WON, term=self.term, last_seq=self.index.last_seq)
             self._role = self.leading = Leader(self)
 
     def become_follower(self, term: int, role: Follow = UNKNOWN_LEADER) -> None:
         """Become a follower in `term`, which is the current term or a newer one."""
         if self.leading:
             because = "a newer term" if term > self.term else "step down"
-            self.log_event("info", "leadership lost", term=self.term, because=because)
+            self.log_event("info", log_events.LEADERSHIP_LOST, term=self.term, because=because)
         if term > self.term:
             self.set_hard_state(term, None)
         self.output.reads_void = True

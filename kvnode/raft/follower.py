@@ -17,6 +17,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from kvnode import log_events
 from kvnode.raft import messages as m
 from kvnode.raft.state import Campaign, Divergence, Follow, State
 
@@ -72,7 +73,7 @@ class Follower:
         raft = self.raft
         if self.leader is None:
             self.leader = sender
-            raft.log_event("info", "following", leader=sender, term=raft.term)
+            raft.log_event("info", log_events.FOLLOWING, leader=sender, term=raft.term)
         elif self.leader != sender:
             reason = f"claims to be the leader of term {raft.term}, but {self.leader} is"
             raft.output.drop_links.append((sender, reason))
@@ -110,7 +111,9 @@ class Follower:
                     self._has_rejected = True
                     self._send_position(sender, raft.commit_seq, append.term)
                     return
-                raft.log_event("warning", "conflicting suffix cut", from_seq=record.first_seq, to_seq=index.last_seq)
+                raft.log_event(
+                    "warning", log_events.CONFLICT_TRUNCATED, from_seq=record.first_seq, to_seq=index.last_seq
+                )
                 raft.truncate(record.first_seq - 1)
             raft.append(record)
         self.matched_seq = max(self.matched_seq, append.last_seq)
@@ -126,8 +129,13 @@ class Follower:
         """Record a divergence: the leader lacks or contradicts entries that are committed here."""
         raft = self.raft
         if raft.divergence is None:
-            text = "the leader lacks entries that are committed here"
-            raft.log_event("error", text, leader=leader, its_seq=leader_seq, commit_seq=raft.commit_seq)
+            raft.log_event(
+                "error",
+                log_events.LEADER_LACKS_COMMITTED,
+                leader=leader,
+                its_seq=leader_seq,
+                commit_seq=raft.commit_seq,
+            )
             raft.divergence = Divergence(leader, leader_seq, raft.commit_seq)
 
     def _end_within(self, seq: int) -> int:

@@ -13,6 +13,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from kvnode import log_events
 from kvnode.invariant import invariant
 from kvnode.raft import messages as m
 from kvnode.raft.progress import Progress
@@ -180,7 +181,7 @@ class Leader:
         index = raft.index
         raft.log_event(
             "info",
-            "catch-up sent",
+            log_events.CATCH_UP_SENT,
             member=progress.peer,
             entries=progress.catch_up_to - progress.catch_up_from,
             bytes=index.bytes_until(progress.catch_up_to) - index.bytes_until(progress.catch_up_from),
@@ -280,7 +281,7 @@ class Leader:
         has_no_room = self._transfer_needs_disk_space and not successor.has_disk_space
         is_unfit = self._transfer_is_requested and not self._transfer_sent and self._why_cannot_lead(successor) != ""
         if raft.now_ms >= self._transfer_deadline_ms or has_no_room or is_unfit:
-            raft.log_event("warning", "handing over failed", member=self._transfer_to)
+            raft.log_event("warning", log_events.TRANSFER_FAILED, member=self._transfer_to)
             self._transfer_to = None
         elif not self._transfer_sent and successor.match_seq == raft.index.last_seq:
             self._transfer_sent = True
@@ -399,7 +400,7 @@ class Leader:
         oldest_ms = raft.now_ms - raft.options.election_timeout_max_ms
         heard = 1 + sum(p.voting and p.heard_ms >= oldest_ms for p in self.progress.values())
         if heard < raft.quorum:
-            raft.log_event("warning", "no majority of members was heard", term=raft.term)
+            raft.log_event("warning", log_events.QUORUM_LOST, term=raft.term)
             return Follow()
         return None
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.access.permissions import UNRESTRICTED
 from kvnode.access.rules import FILE_BYTES_MAX, AclError, parse_users
 from kvnode.access.state import Access
@@ -113,7 +114,7 @@ class AccessFiles:
 
     def _warn_if_open(self) -> None:
         for reason in self._exposure.open_ports(self._hub.config, self.access.users):
-            self._logger.warning("unprotected port", reason=reason)
+            self._logger.warning(log_events.UNPROTECTED_PORT, reason=reason)
 
     def _fields(self) -> Iterator[tuple[str, object]]:
         yield "protected", self._hub.config.protected
@@ -224,7 +225,7 @@ class AccessFiles:
 
     def _report_failure(self, part: str, error: Exception) -> None:
         if self.errors.get(part) != str(error):
-            self._logger.error("reload failed; the previous state stays in effect", part=part, reason=str(error))
+            self._logger.error(log_events.RELOAD_FAILED, part=part, reason=str(error))
         self.errors[part] = str(error)
 
     def _reload_users_now(self) -> None:
@@ -244,7 +245,7 @@ class AccessFiles:
         known = self._started_with, self._hub.config  # CONFIG SET may have made the same change already.
         if others := [name for name in names if all(getattr(config, name) != getattr(each, name) for each in known)]:
             shown = ",".join(others).replace("members", "cluster")
-            self._logger.info("some changed settings take effect only after a restart", settings=shown)
+            self._logger.info(log_events.RESTART_NEEDED, settings=shown)
         self._wanted = config
         self.errors.pop("config", None)
 
@@ -259,7 +260,7 @@ class AccessFiles:
         self.access.users = users
         self._hub.on_users_changed()
         self._put_into_effect("users", config, USER_SETTINGS)
-        self._logger.info("users reloaded", users=len(users.by_name))
+        self._logger.info(log_events.USERS_RELOADED, users=len(users.by_name))
 
     def _use_tls(self, config: Config, tls: Tls | None) -> None:
         if tls is None and self.tls is not None:
@@ -269,7 +270,7 @@ class AccessFiles:
         self.tls = tls
         self._put_into_effect("tls", config, TLS_SETTINGS)
         self._hub.use_tls(tls)
-        self._logger.info("TLS reloaded", tls_clients=config.tls_clients, tls_peers=config.tls_peers)
+        self._logger.info(log_events.TLS_RELOADED, tls_clients=config.tls_clients, tls_peers=config.tls_peers)
 
     def _put_into_effect(self, part: str, config: Config, names: tuple[str, ...]) -> None:
         self.errors.pop(part, None)

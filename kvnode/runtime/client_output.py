@@ -15,6 +15,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.config.config import Config
 from kvnode.node.sessions.memory import Unsent
 from kvnode.runtime.tls.connection import Connection
@@ -176,6 +177,7 @@ class ClientOutput:
         for client_id in self._stalled():
             size = self._backlogs[client_id].size - self._backlogs[client_id].offset
             if size > self._config.output_bytes_max:
-                event = "client cut off: it does not read its replies"
-                self._logger.warning(event, client=client_id, unread_bytes=size, limit="output_bytes_max")
+                self._logger.warning(
+                    log_events.CLIENT_NOT_READING, client=client_id, unread_bytes=size, limit="output_bytes_max"
+                )
                 self.abort(client_id)

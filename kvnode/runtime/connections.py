@@ -18,6 +18,7 @@ from contextlib import suppress
 from itertools import count, islice
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.access.state import Access
 from kvnode.config.config import Config, Member
 from kvnode.config.members import MEMBER_URI
@@ -28,7 +29,7 @@ from kvnode.node.node import Node
 from kvnode.node.peers.links import TLS_REQUIRED, WRONG_PORT
 from kvnode.node.peers.wire import DATA
 from kvnode.node.repair.repair_mode import RepairMode
-from kvnode.node.sessions.memory import EVICTED, Unsent, eviction_fields
+from kvnode.node.sessions.memory import Unsent, eviction_fields
 from kvnode.runtime.client_output import SMALL_BYTES, ClientOutput
 from kvnode.runtime.loading import LoadingClient
 from kvnode.runtime.tls.connection import Connection
@@ -138,7 +139,9 @@ class Hub:
         while excess > 0:
             size, client_id = held.pop()
             excess -= size
-            self._logger.warning(EVICTED, **eviction_fields(client_id, self.clients[client_id].address, size))
+            self._logger.warning(
+                log_events.CLIENT_EVICTED, **eviction_fields(client_id, self.clients[client_id].address, size)
+            )
             self.loading[client_id].session.free()
             self.clients[client_id].transport.abort()
 
@@ -205,7 +208,7 @@ class Hub:
         if now_s >= self._next_handshake_warning_s:
             self._next_handshake_warning_s = now_s + HANDSHAKE_WARNING_INTERVAL_S
             self._logger.warning(
-                "connections to the members' port closed: too many that do not say who they are",
+                log_events.TOO_MANY_HANDSHAKES,
                 closed=self._handshakes_closed,
                 limit=f"handshakes_max={self.config.handshakes_max}",
             )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.invariant import InvariantError
 from kvnode.log.errors import DiskError, LogError
 from kvnode.node.repair.repair_mode import EntriesLost
@@ -58,10 +59,10 @@ def log_fatal_error(logger: Any, error: BaseException) -> int:
         reason = f"{error} {advice}" if advice and is_known else advice or str(error)
         if isinstance(error, InvariantError) and not advice:
             reason = f"Invariant violated: {error}. Save a copy of the data directory, restart, and report this bug."
-        logger.error("this node has stopped itself", reason=reason)
+        logger.error(log_events.FATAL_ERROR, reason=reason)
     else:
         reason = f"Unexpected {error!r}. Restart the node, and report this bug with the traceback below."
-        logger.error("this node has stopped itself: a defect in kvnode", reason=reason)
+        logger.error(log_events.FATAL_BUG, reason=reason)
         log_traceback(error)
     if isinstance(error, EntriesLost):
         return EXIT_ENTRIES_LOST

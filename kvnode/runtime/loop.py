@@ -13,6 +13,7 @@ import time
 from collections import deque
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.config.config import Config
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.wal import WriteAheadLog
@@ -25,8 +26,8 @@ from kvnode.runtime.connections import Hub
 from kvnode.runtime.disk.disk import Worker
 from kvnode.runtime.disk.log_writer import LogReader, LogWriter
 from kvnode.runtime.loading import PROGRESS, SET_ASIDE
+from kvnode.runtime.operator_log import TimelineLogger
 from kvnode.runtime.pulse import PulseThread
-from kvnode.runtime.timeline_logger import TimelineLogger
 from kvnode.runtime.tuning.affinity import Affinity, can_bind_threads
 from kvnode.runtime.tuning.garbage import collect_garbage
 from kvnode.runtime.watchdog import Watchdog
@@ -103,7 +104,7 @@ class Runtime:
 
     async def end_incarnation(self) -> None:
         """Close the incarnation's connections, threads and log. Clients in the loading state stay connected."""
-        self.logger.info("opening the log anew")
+        self.logger.info(log_events.REOPENING_LOG)
         self.hub.machine = self.hub.node = None
         if self._timer is not None:
             self._timer.cancel()
@@ -161,9 +162,9 @@ class Runtime:
         """
         error = context.get("exception")
         if "future" in context or "task" in context:
-            self.logger.debug("an error that nobody waits for any more", reason=repr(error))
+            self.logger.debug(log_events.ABANDONED_TASK_FAILED, reason=repr(error))
         elif isinstance(error, (OSError, MemoryError)) and "handle" not in context:
-            self.logger.warning("connection closed", reason=repr(error))
+            self.logger.warning(log_events.CONNECTION_CLOSED, reason=repr(error))
             if "transport" in context:
                 context["transport"].abort()
         else:
@@ -324,7 +325,7 @@ class Runtime:
             self._stop()
             return
         self._is_draining = True
-        self.timeline_logger.log("info", "stopping")
+        self.timeline_logger.log("info", log_events.STOPPING)
         for server in self.client_servers:
             server.close()
         self._stop_deadline_s = self.loop.time() + DRAIN_S_MAX
@@ -354,4 +355,4 @@ class Runtime:
             if done:
                 closing.result()
             else:
-                self.logger.warning("the disk does not finish what it has begun: stopping without it")
+                self.logger.warning(log_events.STOPPING_WITH_STALLED_DISK)

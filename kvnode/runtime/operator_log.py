@@ -9,9 +9,11 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partialmethod
 from queue import Full, Queue
 from typing import Any, TextIO
 
@@ -25,6 +27,7 @@ if sys.modules["rich"] is None:
 
 from kvnode import __version__  # noqa: E402
 from kvnode.config.settings import LOG_LEVELS  # noqa: E402
+from kvnode.node.monitoring.reports.timeline import Timeline  # noqa: E402
 from kvnode.runtime.installation import build_name  # noqa: E402
 
 LINES_MAX = 10_000
@@ -87,6 +90,23 @@ class _Filter:
 
 
 _filter = _Filter()
+
+
+class TimelineLogger:
+    """A logger that also passes each event to the timeline, whatever the log level is."""
+
+    def __init__(self, logger: Any, timeline: Timeline) -> None:
+        self._logger = logger
+        self._timeline = timeline
+
+    def log(self, level: str, event: str, /, **fields: object) -> None:
+        self._timeline.record(time.monotonic() * 1000, event, fields)
+        getattr(self._logger, level)(event, **fields)
+
+    debug = partialmethod(log, "debug")
+    info = partialmethod(log, "info")
+    warning = partialmethod(log, "warning")
+    error = partialmethod(log, "error")
 
 
 def log_traceback(error: BaseException) -> None:

@@ -20,6 +20,7 @@ from typing import Any, Final, cast
 import google_crc32c
 import uvloop
 
+from kvnode import log_events
 from kvnode.config.config import Config, parse_address
 from kvnode.config.members import Address, is_loopback
 from kvnode.log.errors import DiskError
@@ -41,11 +42,6 @@ HTTP_CONNECTIONS_MAX: Final = 128
 KEEPALIVE_S: Final = 300
 """Idle time after which a client gets TCP keepalive probes. As with Redis's tcp-keepalive, three probes are sent at
 intervals of a third of this time. Without them, dead connections would eventually use up `clients_max`."""
-NO_FAST_CHECKSUMS: Final = (
-    "google-crc32c is here without its C part, and so a thousand times slower: a write of some MiB takes seconds, and "
-    "may fail; use a Python with glibc (python:3-slim, not -alpine), or install libcrc32c with its headers, and then "
-    "run: pip install --force-reinstall --no-binary google-crc32c google-crc32c"
-)
 CONSECUTIVE_REPAIRS_MAX = 10
 """Limit on consecutive repairs. If the log is still corrupt after this many, the disk is considered faulty."""
 
@@ -112,7 +108,7 @@ def _within_file_limit(config: Config, logger: Any) -> Config:
     clients_max = max(1, min(config.clients_max, files_max - reserved))
     handshakes_max = min(config.handshakes_max, RESERVED_FILES // 4)
     logger.warning(
-        "fewer clients than configured: this process may not open so many files",
+        log_events.FILE_LIMIT_LOW,
         clients_max=clients_max,
         handshakes_max=handshakes_max,
     )
@@ -139,14 +135,14 @@ async def _serve(
     if google_crc32c.implementation == "c":
         runtime.watchdog.start()
     else:  # The pure-Python checksum of a large value could trigger the watchdog.
-        logger.warning(NO_FAST_CHECKSUMS)
+        logger.warning(log_events.NO_FAST_CHECKSUMS)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # Keep ignoring an ignored signal, as under nohup.
             loop.add_signal_handler(number, runtime.drain)
     others = [member.peer_host for member in config.peers]
     if _are_on_loopback(peers) and not all(map(is_loopback, others)):
         logger.warning(
-            "this node listens on a loopback address, where other machines do not reach it: see --listen",
+            log_events.LISTENING_ON_LOOPBACK,
             address=config.me.peer_address,
         )
 
@@ -159,7 +155,7 @@ async def _serve(
         is_sentinel = address.port != config.me.client_port
         runtime.client_servers += await serve_at([listener], partial(ClientConnection, is_sentinel=is_sentinel))
         if is_sentinel:
-            logger.info("listening for Sentinel clients", address=str(address))
+            logger.info(log_events.LISTENING_FOR_SENTINEL, address=str(address))
     peer_servers = await serve_at(peers, LinkConnection)
     http_servers: list[asyncio.Server] = []  # They stay open during a graceful shutdown, so that /readyz reports it.
     if http:
@@ -167,7 +163,7 @@ async def _serve(
 
         http_server = HttpServer(runtime.hub, loop, logger, HTTP_CONNECTIONS_MAX)
         http_servers = await serve_at(http, lambda _: http_server.make_protocol())
-        logger.info("listening for HTTP", address=config.http)
+        logger.info(log_events.LISTENING_FOR_HTTP, address=config.http)
     dialing = [address_book.dial(runtime.hub, member) for member in config.peers]
     tasks = asyncio.gather(access_files.watch(), *dialing)
     tasks.add_done_callback(runtime.on_tasks_done)
@@ -183,7 +179,7 @@ async def _serve(
         raise
     except BaseException as error:
         return log_fatal_error(logger, error)
-    logger.info("stopped")
+    logger.info(log_events.STOPPED)
     return EXIT_STOPPED
 
 
@@ -204,7 +200,7 @@ async def _run_incarnations(config: Config, runtime: Runtime, logger: Any) -> No
             raise DiskError(f"The log in {config.data} is still corrupt after repeated repairs. Replace the disk.")
         if runtime.hub.node:
             me = config.me
-            logger.info("serving", clients=me.client_address, members=me.peer_address, process_id=os.getpid())
+            logger.info(log_events.SERVING, clients=me.client_address, members=me.peer_address, process_id=os.getpid())
         await asyncio.wait([runtime.over, runtime.stopped], return_when=asyncio.FIRST_COMPLETED)
         if runtime.stopped.done():
             runtime.stopped.result()

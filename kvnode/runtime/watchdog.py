@@ -23,6 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.runtime.exit_codes import EXIT_FAILED
 from kvnode.runtime.operator_log import close_log
 
@@ -76,7 +77,7 @@ class Watchdog:
     def _end(self, _: int) -> None:
         signal.alarm(REPORT_S_MAX)
         self._logger.error(
-            "this node has stopped itself: a defect in kvnode",
+            log_events.FATAL_BUG,
             reason=f"One event-loop iteration used more than {TURN_S_MAX} s of CPU time. "
             "Restart the node, and report this bug with the stack traces below.",
         )

@@ -43,6 +43,7 @@ RANKS = {
     "store": 1,
     "invariant": 0,
     "latencies": 0,
+    "log_events": 0,
     "packing": 0,
     "record_head": 0,
     "reply": 0,

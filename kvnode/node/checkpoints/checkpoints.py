@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.log.checkpoint import Checkpoint
 from kvnode.log.mark import RecordEnd
@@ -252,17 +252,16 @@ class Checkpoints:
         incidents.found["checkpoint"] += len(repaired) + len(lost)
         incidents.repaired["checkpoint"] += len(repaired)
         for reason in repaired:
-            self._turn.log_event("error", "a checkpoint was damaged: it is made anew", {"reason": reason})
+            self._turn.log_event("error", log_events.CHECKPOINT_REBUILT, {"reason": reason})
         for reason in lost:
-            event = "an older checkpoint is damaged and cannot be rebuilt: deleting it"
-            self._turn.log_event("error", event, {"reason": reason})
+            self._turn.log_event("error", log_events.OLD_CHECKPOINT_CORRUPT, {"reason": reason})
         if made == self.newest:
             return
         self.newest = made
         incidents.checkpoints_made += 1
         self.folded_wall_ms = self._turn.wall_ms
         fields: dict[str, object] = {"seq": made.end.seq, "bytes": made.size, "digest": made.digest.hex()}
-        self._turn.log_event("info", "checkpoint made", fields)
+        self._turn.log_event("info", log_events.CHECKPOINT_MADE, fields)
         for peer in self._raft.peers:
             self._peers.send(peer, CheckpointMade(made.end.seq, made.end.checksum, made.digest))
         self._compare(self._made)
@@ -284,7 +283,7 @@ class Checkpoints:
                 fields["disk_bytes_needed"] = self._disk.bytes_needed
         was_replaced, self.is_package_replaced = self.is_package_replaced, cause == job.PACKAGE_REPLACED
         if not (was_replaced and self.is_package_replaced):
-            self._turn.log_event("warning", "no checkpoint was made", fields)
+            self._turn.log_event("warning", log_events.CHECKPOINT_FAILED, fields)
         if seq == self.seq:
             self._failed_seq = max(self._failed_seq, seq)
             self._check_due_ms = self._free_space_due_ms = now_ms + 2 * FOLD_AGAIN_MS
@@ -317,7 +316,7 @@ class Checkpoints:
         for peer in filter(others.__contains__, peers):
             fields = {"seq": end.seq, "here": digest.hex(), "member": peer, "there": others[peer].hex()}
             self._turn.incidents.divergences["checkpoint"] += 1
-            self._turn.log_event("error", "checkpoints differ: one of these members holds another state", fields)
+            self._turn.log_event("error", log_events.CHECKPOINTS_DIFFER, fields)
         if others and max(Counter(others.values()).values()) >= self._raft.quorum:
             self._records.checkpoint_receiver.begin(end.seq, "that of this node differs from a majority's")
 
@@ -354,7 +353,7 @@ class Checkpoints:
             return
         self._asked_early, self._ask_again_ms = request, self._turn.now_ms + FOLD_AGAIN_MS
         if reason := self.want():
-            self._turn.log_event("warning", "disk space is low, but the log cannot be compacted", {"reason": reason})
+            self._turn.log_event("warning", log_events.CANNOT_COMPACT, {"reason": reason})
 
     # The retained log
 
@@ -392,4 +391,4 @@ class Checkpoints:
             self._has_read_history = True
         if reason:
             fields: dict[str, object] = {"before_seq": self._raft.index.base_seq + 1, "reason": reason}
-            self._turn.log_event("warning", "older history can not be read: the log begins after it", fields)
+            self._turn.log_event("warning", log_events.RETAINED_LOG_UNREADABLE, fields)

@@ -12,6 +12,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from kvnode import log_events
 from kvnode.node.disk.disk_ops import ENDS, FindPart, ReadCheckpoint, SavePiece
 from kvnode.node.peers.links import Links
 from kvnode.node.peers.wire import CheckpointPiece, FetchCheckpoint
@@ -41,7 +42,7 @@ class CheckpointReceiver:
         self._least_seq = least_seq
         if not self.is_active:
             self.is_active = True
-            self._turn.log_event("warning", f"fetching a checkpoint: {reason}", {"seq": least_seq})
+            self._turn.log_event("warning", f"{log_events.FETCHING_CHECKPOINT}: {reason}", {"seq": least_seq})
             self._turn.outputs.disk.append(FindPart())
 
     def stop(self) -> None:
@@ -98,12 +99,12 @@ class CheckpointReceiver:
 
     def log_completion(self, seq: int) -> None:
         fields: dict[str, object] = {"seq": seq, "bytes": self.size, "from_members": ",".join(sorted(self._senders))}
-        self._turn.log_event("info", "checkpoint fetched", fields)
+        self._turn.log_event("info", log_events.CHECKPOINT_FETCHED, fields)
 
     def on_piece_saved(self, seq: int, offset: int, bad: str) -> None:
         if bad:
             fields: dict[str, object] = {"member": self.fetcher.skip_member(), "reason": bad}
-            self._turn.log_event("error", "a checkpoint that came is damaged: fetching it again", fields)
+            self._turn.log_event("error", log_events.FETCHED_CHECKPOINT_CORRUPT, fields)
             self._begin_with_the_newest(PAUSE_MS)
             return
         self.offset = offset

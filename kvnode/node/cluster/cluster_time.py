@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.node.cluster.clocks import Clocks, Reading, quorum_bounds
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
@@ -256,7 +256,7 @@ class ClusterTime:
         if abs(step_ms) > TOLERANCE_MS:
             del self._rounds[: self._rounds.index(by)]  # A late reply to an older round must not undo this.
         if abs(step_ms) >= LOGGED_CORRECTION_MS and (self._is_set or step_ms < 0):
-            self._turn.log_event("warning", "cluster time corrected", {"by_ms": round(step_ms)})
+            self._turn.log_event("warning", log_events.TIME_CORRECTED, {"by_ms": round(step_ms)})
 
     def _set(self, offset_ms: float) -> None:
         self._offset_ms = offset_ms

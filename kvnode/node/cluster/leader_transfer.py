@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
@@ -94,7 +94,9 @@ class LeaderTransfer:
             return f"{member!r:.80} is not a member of the cluster", False
         reason = leader.request_transfer(member or None)
         if not reason:
-            self._turn.log_event("info", "handing over leadership", {"to": leader.successor, "because": "requested"})
+            self._turn.log_event(
+                "info", log_events.TRANSFERRING_LEADERSHIP, {"to": leader.successor, "because": "requested"}
+            )
         return reason, False
 
     def on_request(self, peer: str, request: wire.TransferRequest) -> None:

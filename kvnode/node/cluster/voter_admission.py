@@ -41,6 +41,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from kvnode import log_events
 from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
 from kvnode.node.disk.disk_ops import SaveOrigin
 from kvnode.node.peers.peers import Peers
@@ -73,7 +74,7 @@ class VoterAdmission:
         self._gone = gone if is_restored else set()
         self._gone_from_ms = turn.now_ms + raft.options.election_timeout_max_ms  # One that is running can still reply.
         if gone and not is_restored:
-            turn.log_event("warning", "gone_members has no effect: this node is not newly restored", {})
+            turn.log_event("warning", log_events.GONE_MEMBERS_IGNORED, {})
         self._empty: dict[str, bool] = {}
         self._terms: dict[str, int] = {}
         self._target_seq: int | None = None
@@ -155,7 +156,7 @@ class VoterAdmission:
             self.raft.refuse_votes_through(max(term, self.raft.term))
             self.should_persist = True
             how = "the cluster is new" if is_new_cluster else "caught up with the leader"
-            self._turn.log_event("info", "may vote from now on", {"reason": how, "term": self.raft.term})
+            self._turn.log_event("info", log_events.BECAME_VOTER, {"reason": how, "term": self.raft.term})
 
     def on_saved(self) -> None:
         self.is_done = True

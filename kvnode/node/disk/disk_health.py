@@ -23,6 +23,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from kvnode import log_events
 from kvnode.log.space import UNLIMITED, Space, mebibytes
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
@@ -39,12 +40,6 @@ WRITING_MS_MAX: Final = 4000.0
 COPIES_SHARE: Final = 8
 """Receipts may use the margin of a full disk, divided by this number, until a checkpoint has reclaimed the space."""
 
-# Server log events: the disk has filled up (FULL), or has free space again (ROOM).
-FULL: Final = (
-    "the disk is full: this node votes and reads go on, but it logs nothing more. Writes go on if a member with room "
-    "can lead, else they are refused. Free some space: the rest follows by itself"
-)
-ROOM: Final = "the disk has room again: all that waited is written, and this node takes part in writes"
 REFUSED: Final = "MISCONF Errors writing to the log: "
 NOT_APPLIED: Final = "; the command was not applied"
 
@@ -76,7 +71,7 @@ class DiskHealth:
         if self.raft.has_disk_space:
             self.raft.set_disk_space(has_disk_space=False)
             self._full_since_ms = self.turn.now_ms
-            self.turn.log_event("error", FULL, {"reason": text})
+            self.turn.log_event("error", log_events.DISK_FULL, {"reason": text})
 
     def on_room(self) -> None:
         if not self.raft.has_disk_space:
@@ -150,7 +145,9 @@ class DiskHealth:
         if now_ms - self._room_since_ms >= FREE_SPACE_STABLE_MS:
             self._room_since_ms = inf
             raft.set_disk_space(has_disk_space=True)
-            self.turn.log_event("info", ROOM, {"full_s": round((now_ms - self._full_since_ms) / 1000, 1)})
+            self.turn.log_event(
+                "info", log_events.DISK_HAS_SPACE, {"full_s": round((now_ms - self._full_since_ms) / 1000, 1)}
+            )
         if raft.commit_seq == raft.index.last_seq or raft.commit_seq != self._committed_seq:
             self._committed_seq, self._committed_ms = raft.commit_seq, now_ms
         raft.is_disk_stalled = self.stalled_ms > raft.options.election_timeout_ms + self._writing_ms
@@ -184,7 +181,7 @@ class DiskHealth:
     def _lead_with_a_stalled_disk(self, *, has_failed: bool) -> None:
         because = "the disk is slow: no append has completed within the election timeout"
         if has_failed:
-            self.turn.log_event("warning", "stepping down", {"because": because, "ms": round(self.stalled_ms)})
+            self.turn.log_event("warning", log_events.STEPPING_DOWN, {"because": because, "ms": round(self.stalled_ms)})
             self.raft.step_down()
         else:
             self._note_transfer(self.raft.transfer(for_speed=True), because=because, ms=round(self.stalled_ms))
@@ -192,7 +189,7 @@ class DiskHealth:
     def _note_transfer(self, successor: str | None, **fields: object) -> bool:
         if successor is None:
             return False
-        self.turn.log_event("warning", "handing over leadership", {"to": successor, **fields})
+        self.turn.log_event("warning", log_events.TRANSFERRING_LEADERSHIP, {"to": successor, **fields})
         self._successor = successor
         self._needs_rollback = True
         return True
@@ -205,10 +202,10 @@ class DiskHealth:
     def _refuse(self, refusal: str | None) -> None:
         had, self._refusal = self._refusal, refusal
         if refusal and not had:
-            self.turn.log_event("error", "writes are refused", {"answer": refusal})
+            self.turn.log_event("error", log_events.WRITES_REFUSED, {"answer": refusal})
             self._needs_rollback = True
         elif had and not refusal:
-            self.turn.log_event("info", "writes are taken again", {})
+            self.turn.log_event("info", log_events.WRITES_RESUMED, {})
 
 
 def _disks_are_full(full: list[str], *, has_others: bool) -> str:

@@ -6,6 +6,7 @@ memory. Completed operations are reported back to Raft.
 
 from __future__ import annotations
 
+from kvnode import log_events
 from kvnode.log.record import Record
 from kvnode.node.applying import Applier, is_checkpoint
 from kvnode.node.cluster.cluster_time import ClusterTime
@@ -65,4 +66,4 @@ class Storage:
     def on_truncated(self, after_seq: int) -> None:
         self._raft.truncation_done()
         self._disk.finished()
-        self._turn.log_event("warning", "records cut, kept in discarded/", {"after_seq": after_seq})
+        self._turn.log_event("warning", log_events.RECORDS_DISCARDED, {"after_seq": after_seq})

@@ -17,7 +17,7 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.invariant import invariant
 from kvnode.log.record import Record
 from kvnode.net.frames import FrameError
@@ -293,7 +293,7 @@ class ForwardSender:
         try:
             logged = self._logged_outcomes()
         except FrameError as error:
-            self._turn.log_event("error", "forwarded requests cannot be settled", {"reason": str(error)})
+            self._turn.log_event("error", log_events.FORWARDS_NOT_SETTLED, {"reason": str(error)})
             for request_id in final:
                 self._give_up(request_id)
             return
@@ -307,7 +307,7 @@ class ForwardSender:
                 self._run_again(request_id)
         applied = sum(request_id in logged for request_id in final)
         fields: dict[str, object] = {"applied": applied, "retried": len(final) - applied}
-        self._turn.log_event("info", "forwarded requests settled from the log", fields)
+        self._turn.log_event("info", log_events.FORWARDS_SETTLED, fields)
 
     def _is_final(self, request_id: int, request: Request) -> bool:
         fence = self._applied_fence

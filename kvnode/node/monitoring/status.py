@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvnode import __version__, versions
+from kvnode import __version__, log_events, versions
 from kvnode.config.config import Config
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
@@ -36,14 +36,10 @@ ELECTION_TIMEOUTS: Final = 2
 """An election is expected to end within this many maximum election timeouts, which allows for one split vote."""
 
 # Server log event: cluster time is far ahead of the local clock. Only cluster version 2 or later can move it back.
-AHEAD: Final = (
-    "the times in the log are ahead of this machine's clock: it is wrong, or that of a member that led was. They never "
-    "go back, so new entries have such times too, and keys go by them"
-)
 LEADERLESS_MS: Final = 5000.0
 """A warning is logged after this long without a leader."""
 AHEAD_MS: Final = 86_400_000.0
-"""AHEAD is logged only if cluster time is ahead by more than this."""
+"""log_events.LOG_TIME_AHEAD is logged only if cluster time is ahead by more than this."""
 SKEW_MS: Final = 1000.0
 SKEW_DURATION_MS: Final = 5000.0
 """A wall clock that differs from cluster time by SKEW_MS for this long is logged once."""
@@ -310,16 +306,16 @@ class NodeStatus:
             self._leader_ms, self._has_told_leaderless = turn.now_ms, False
         elif not self._has_told_leaderless and turn.now_ms - self._leader_ms > LEADERLESS_MS:
             self._has_told_leaderless = True
-            turn.log_event("warning", "waiting: there is no leader", {"reason": self.why_no_leader()})
+            turn.log_event("warning", log_events.NO_LEADER, {"reason": self.why_no_leader()})
         skew_ms = self._skew_ms()
         if abs(skew_ms) < SKEW_MS:
             self._clock_agreed_ms, self._has_logged_skew = turn.now_ms, False
         elif not self._has_logged_skew and turn.now_ms - self._clock_agreed_ms > SKEW_DURATION_MS:
             self._has_logged_skew = True
-            turn.log_event("warning", "wall clock differs from cluster time", {"skew_ms": skew_ms})
+            turn.log_event("warning", log_events.CLOCK_SKEWED, {"skew_ms": skew_ms})
         if not self._has_told_ahead and -skew_ms > AHEAD_MS and not self._time.may_decrease:
             self._has_told_ahead = True
-            turn.log_event("warning", AHEAD, {"days": round(-skew_ms / 86_400_000)})
+            turn.log_event("warning", log_events.LOG_TIME_AHEAD, {"days": round(-skew_ms / 86_400_000)})
         self._check_checkpoint_overdue()
         self._warn_of_limits()
 
@@ -330,7 +326,7 @@ class NodeStatus:
             if now_ms - self._limit_warned_ms.get(setting, -inf) >= LIMIT_WARNING_INTERVAL_MS:
                 self._limit_warned_ms[setting] = now_ms
                 fields = {"setting": setting, "total": errors.limits[setting], "error": errors.unlogged.pop(setting)}
-                self.turn.log_event("warning", "a command exceeded a limit", fields)
+                self.turn.log_event("warning", log_events.LIMIT_EXCEEDED, fields)
 
     def _check_checkpoint_overdue(self) -> None:
         """Followers check too, because a leader that runs release 0.1.0 reports nothing."""
@@ -343,7 +339,7 @@ class NodeStatus:
             self._checkpoint_due_ms = turn.now_ms  # This node may not know the current version yet.
         elif not self._is_checkpoint_overdue and turn.now_ms - self._checkpoint_due_ms > OVERDUE_MS:
             self._is_checkpoint_overdue = True
-            turn.log_event("warning", "checkpoint overdue", {"reason": VERSION_0})
+            turn.log_event("warning", log_events.CHECKPOINT_OVERDUE, {"reason": VERSION_0})
 
     def _skew_ms(self) -> int:
         return int(self.turn.wall_ms) - self._time.now_ms

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode import log_events
 from kvnode.log.record import Record
 from kvnode.node.turn import Turn
 
@@ -68,4 +69,4 @@ class CatchUp:
             "from_members": ",".join(sorted(self._senders)),
         }
         self._to = 0
-        self._turn.log_event("info", "caught up", fields)
+        self._turn.log_event("info", log_events.CAUGHT_UP, fields)

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.node.turn import Turn
 
 ORIGIN_CHARS_MAX: Final = 100
@@ -83,7 +83,7 @@ class Compatibility:
             self.conflicts.pop(peer, None)
         elif self.conflicts.get(peer) != reason:
             self.conflicts[peer] = reason
-            self._turn.log_event("error", "incompatible member", {"member": peer, "reason": reason})
+            self._turn.log_event("error", log_events.MEMBER_INCOMPATIBLE, {"member": peer, "reason": reason})
         return reason
 
     def describe_stranger(self, peer: str) -> str:

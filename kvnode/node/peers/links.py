@@ -41,7 +41,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.config.members import BACKUP_URI, MEMBER_URI
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
@@ -234,7 +234,7 @@ class Links:
             self._on_gone(link)
 
     def close(self, link: Link, reason: str, level: str = "warning", details: str = "") -> None:
-        self._log_rate_limited(level, "link dropped", link, reason, details)
+        self._log_rate_limited(level, log_events.LINK_DROPPED, link, reason, details)
         self._turn.outputs.link_closes.append(link.id)
         self.on_closed(link.id)
 
@@ -395,7 +395,7 @@ class Links:
             if len(self._differences) >= LINES_MAX:
                 del self._differences[next(iter(self._differences))]
             self._differences[who] = (details, now_ms)
-            self._log_rate_limited("warning", "link dropped", link, ANOTHER_CLUSTER, f": {who[1]} {details}")
+            self._log_rate_limited("warning", log_events.LINK_DROPPED, link, ANOTHER_CLUSTER, f": {who[1]} {details}")
         self._turn.outputs.link_closes.append(link.id)
         self.on_closed(link.id)
 
@@ -440,7 +440,11 @@ class Links:
             elif reason not in self._refusals[link.peer].values():  # Dialing is retried, so log each reason once.
                 ours = f": this node has {_describe_config(self._members, self._cluster_name)}"
                 self._log_rate_limited(
-                    "warning", "refused by member", link, f"{reason:.500}", ours if reason == ANOTHER_CLUSTER else ""
+                    "warning",
+                    log_events.REFUSED_BY_MEMBER,
+                    link,
+                    f"{reason:.500}",
+                    ours if reason == ANOTHER_CLUSTER else "",
                 )
             self._refusals[link.peer][link.channel] = reason
             self._refused_ms[link.peer] = self._turn.now_ms

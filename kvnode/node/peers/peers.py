@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node.cluster.clocks import Clocks
@@ -76,7 +76,7 @@ class Peers:
         for message in held:
             self.send(link.peer, message)
         if link.is_dialed and link.channel != RECORDS and self.is_up(link.peer):
-            self._turn.log_event("info", "member reached", {"member": link.peer, "address": link.address})
+            self._turn.log_event("info", log_events.MEMBER_REACHED, {"member": link.peer, "address": link.address})
             self._queues[link.peer] = deque()
             self.raft.link_up(link.peer, self._turn.now_ms)
 
@@ -84,7 +84,7 @@ class Peers:
         self.sent_heartbeats.pop(link.id, None)
         self._queued_heartbeats.pop(link.id, None)
         if link.channel != RECORDS and link.is_dialed and link.peer in self.raft.links:
-            self._turn.log_event("warning", "member can not be reached", {"member": link.peer, "address": link.address})
+            self._turn.log_event("warning", log_events.MEMBER_LOST, {"member": link.peer, "address": link.address})
             self._queues.pop(link.peer, None)
             self.raft.link_down(link.peer, self._turn.now_ms)
         self._on_gone(link)
@@ -209,9 +209,7 @@ class Peers:
         if queue is None or link is None or waiting is None:
             return None  # The read was started before a disconnect or in an earlier term.
         if len(data) != waiting.size:
-            self._turn.log_event(
-                "error", "records could not be read for a member", {"member": peer, "bytes": len(data)}
-            )
+            self._turn.log_event("error", log_events.RECORDS_UNREADABLE, {"member": peer, "bytes": len(data)})
             queue.clear()
             self.raft.lost_append(peer)
             return waiting.append.prev_seq

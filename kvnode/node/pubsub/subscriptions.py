@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.log.record import Record
 from kvnode.net.replies import RESP3, encode
 from kvnode.node.pubsub.barriers import NO_LIMIT, Barriers
@@ -265,7 +265,7 @@ class Subscriptions:
         self._backlog_bytes = 0
         if not self.count:
             return
-        self._turn.log_event("warning", "subscribers disconnected", {"count": self.count, "reason": reason})
+        self._turn.log_event("warning", log_events.SUBSCRIBERS_DISCONNECTED, {"count": self.count, "reason": reason})
         for session in list(self._sessions.clients.values()):
             if session.subscriber is not None:
                 self.unsubscribe_all(session)

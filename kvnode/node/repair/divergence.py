@@ -47,6 +47,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from kvnode import log_events
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.wire import (
     COMPARED_SEQS_MAX,
@@ -284,7 +285,7 @@ class DivergenceDetector:
             "checksums": checksums,
             "verdict": verdict,
         }
-        self._turn.log_event("error", "histories differ", fields)
+        self._turn.log_event("error", log_events.LOGS_DIVERGE, fields)
 
     # Timers and leader changes
 

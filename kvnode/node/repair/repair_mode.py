@@ -26,6 +26,7 @@ from collections.abc import Iterable
 from math import inf
 from random import Random
 
+from kvnode import log_events
 from kvnode.config.config import Config
 from kvnode.log.damage import Hole
 from kvnode.log.errors import DoesNotFit
@@ -172,7 +173,7 @@ class RepairMode:
         if not self._holes:
             fields: dict[str, object] = {"entries": self._entries, "bytes": self._bytes}
             fields["from_members"] = ",".join(sorted(self._given_by))
-            self.current_turn.log_event("info", "healed: the log is whole again", fields)
+            self.current_turn.log_event("info", log_events.LOG_REPAIRED, fields)
             self.current_turn.outputs.restart = True
             return
         hole = self._holes[0]
@@ -247,7 +248,7 @@ class RepairMode:
             silent = [peer for peer in self._peers if peer not in answers]
             self.current_turn.log_event(
                 "warning",
-                "no member that answers has the missing records",
+                log_events.REPAIR_LACKS_RECORDS,
                 {
                     "from_seq": hole.first_seq,
                     "to_seq": hole.last_seq,
@@ -265,7 +266,7 @@ class RepairMode:
     def _give_up(self, reason: str) -> None:
         self._fetcher.stop()
         self._is_writing = True
-        self.current_turn.log_event("warning", "records cut off: they are no committed history", {"reason": reason})
+        self.current_turn.log_event("warning", log_events.CORRUPT_TAIL_TRUNCATED, {"reason": reason})
         self.current_turn.outputs.disk.append(TruncateAtGap(reason))
 
     # Disk events
@@ -277,7 +278,7 @@ class RepairMode:
             self.current_turn.incidents.repaired["log"] += 1
             if self._is_full:
                 self._is_full = False
-                self.current_turn.log_event("info", "the disk has room again", {})
+                self.current_turn.log_event("info", log_events.REPAIR_DISK_HAS_SPACE, {})
             self._repair_next_gap()
         else:
             self._ask()
@@ -288,7 +289,7 @@ class RepairMode:
         is_same = bool(holes) and holes[0] == self._holes[0]
         self._holes = holes
         if not self._is_full:
-            self.current_turn.log_event("info", "what was fetched does not fit: beginning again", {"reason": reason})
+            self.current_turn.log_event("info", log_events.REPAIR_RESTARTED, {"reason": reason})
         if is_same and self._is_full:
             self._begin_due_ms = self.current_turn.now_ms + FULL_PAUSE_MS
         elif is_same:
@@ -304,15 +305,13 @@ class RepairMode:
         """
         if not self._is_full:
             self._is_full = True
-            self.current_turn.log_event(
-                "error", "the disk is full: healing goes on when there is room", {"reason": text}
-            )
+            self.current_turn.log_event("error", log_events.REPAIR_DISK_FULL, {"reason": text})
 
     def on_disk_room(self) -> None:
         """Do nothing. The pending write was completed or rejected, which does not prove that there is free space."""
 
     def on_truncated_at_gap(self, cut: str) -> None:
-        self.current_turn.log_event("warning", "records cut, kept in discarded/", {"what": cut})
+        self.current_turn.log_event("warning", log_events.RECORDS_DISCARDED, {"what": cut})
         self.current_turn.outputs.restart = True
 
     def on_fetched(self, link_id: int, token: int, after_seq: int, records: bytes, why: str) -> None:

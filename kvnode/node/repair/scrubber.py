@@ -19,6 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
+from kvnode import log_events
 from kvnode.config.config import Config
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import BadRecord, split
@@ -139,7 +140,7 @@ class Scrubber:
             self.passes += 1
             found = self.found - self._found_before
             # This event reports a completed scrub pass.
-            self._turn.log_event("info", "log read again", {"to_seq": self.at_seq, "damaged_places": found})
+            self._turn.log_event("info", log_events.SCRUB_FINISHED, {"to_seq": self.at_seq, "damaged_places": found})
         self.at_seq = 0
         self._due_ms = self._turn.now_ms + self._pause_ms
 
@@ -158,7 +159,7 @@ class Scrubber:
         self._look_due_ms = self._turn.now_ms + LOOK_AGAIN_MS
         if not self._is_in_pass:
             self.suspect(after_seq)
-        self._note_repeatedly("the log can not be read again now", {"reason": reason})
+        self._note_repeatedly(log_events.SCRUB_FAILED, {"reason": reason})
 
     def _is_still_there(self, expected: list[tuple[int, int]]) -> bool:
         """Whether the scrubbed records are still in the log. They may have been truncated and replaced meanwhile."""
@@ -175,12 +176,12 @@ class Scrubber:
         self._turn.incidents.found["log"] += 1
         self._bad.append(bad)
         fields: dict[str, object] = {"from_seq": after_seq + 1, "to_seq": last_seq, "reason": reason}
-        self._turn.log_event("error", "damage in the log: it is healed while this node serves", fields)
+        self._turn.log_event("error", log_events.RECORDS_CORRUPT, fields)
         if self.raft.leading is not None and not self.raft.leading.is_transferring:
             successor = self.raft.transfer()
             if successor is not None:
                 self._turn.log_event(
-                    "info", "handing over leadership", {"to": successor, "because": "the log is corrupt"}
+                    "info", log_events.TRANSFERRING_LEADERSHIP, {"to": successor, "because": "the log is corrupt"}
                 )
 
     def _check_fitness(self) -> None:
@@ -190,7 +191,7 @@ class Scrubber:
         raft.has_unrepairable_record = bad is not None
         if raft.has_unrepairable_record and raft.leading is not None and not raft.leading.is_transferring:
             because = "the log has corrupt records that no peer can supply, so this leader cannot replicate it"
-            self._turn.log_event("warning", "stepping down", {"because": because})
+            self._turn.log_event("warning", log_events.STEPPING_DOWN, {"because": because})
             raft.step_down()
 
     def _expected_checksum(self, after_seq: int, last_seq: int) -> int | None:
@@ -262,7 +263,7 @@ class Scrubber:
         else:
             told = ", ".join(f"{peer}: {why}" for peer, why in sorted(answers.items())) or "none"
             fields: dict[str, object] = {"from_seq": bad.after_seq + 1, "to_seq": bad.last_seq, "answers": told}
-            self._note_repeatedly("damage in the log that no member can heal now", fields)
+            self._note_repeatedly(log_events.RECORDS_UNAVAILABLE, fields)
             if answers and all(why in (ENDS, DIFFERS) for why in answers.values()):
                 self._only_here = bad
             if len(self._bad) > 1:  # Peers may be able to supply the other ranges.
@@ -281,9 +282,7 @@ class Scrubber:
         self._turn.incidents.repaired["log"] += 1
         self._bad.popleft()
         self.suspect(after_seq)
-        self._turn.log_event(
-            "info", "healed: the records can be read again", {"from_seq": after_seq + 1, "to_seq": to_seq}
-        )
+        self._turn.log_event("info", log_events.RECORDS_REPAIRED, {"from_seq": after_seq + 1, "to_seq": to_seq})
 
     def on_not_repaired(self, after_seq: int, to_seq: int, reason: str) -> None:
         """Retry a failed repair later, and also check the records just before the range."""
@@ -292,7 +291,7 @@ class Scrubber:
         self._bad.rotate(-1)
         self._heal_due_ms = self._turn.now_ms + HEAL_AGAIN_MS
         self.suspect(self.raft.index.end_at_or_before(max(0, after_seq - 1), self.raft.term))
-        self._note_repeatedly("damage in the log that can not be healed now", {"reason": reason})
+        self._note_repeatedly(log_events.RECORDS_NOT_REPAIRED, {"reason": reason})
 
     def _note_repeatedly(self, event: str, fields: dict[str, object]) -> None:
         if self._turn.now_ms - self._noted_ms >= REPEAT_NOTE_MS:

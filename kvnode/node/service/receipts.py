@@ -13,7 +13,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Final
 
-from kvnode import versions
+from kvnode import log_events, versions
 from kvnode.access.patterns import PatternSet
 from kvnode.config.parsing import key_patterns
 from kvnode.net.requests import Requests
@@ -198,7 +198,7 @@ class Receipts:
         lines = attempt.reply.split(b"\r\n")
         if count := sum([int(line[1:]) for line in lines if line.startswith(b":")]):
             self._sessions.redelivered += count
-            self._turn.log_event("warning", "popped elements returned", {"count": count, "db": attempt.database})
+            self._turn.log_event("warning", log_events.POPS_RETURNED, {"count": count, "db": attempt.database})
         errors = [line for line in lines if line.startswith((b"-ERR ", b"-WRONGTYPE "))]
         if errors:
             self._warn(f"{errors[0].partition(b' ')[2].decode()}; its receipt stays in database {attempt.database}")
@@ -206,4 +206,4 @@ class Receipts:
     def _warn(self, reason: str) -> None:
         if reason not in self._warned:
             self._warned.add(reason)
-            self._turn.log_event("warning", "popped elements cannot return", {"reason": reason})
+            self._turn.log_event("warning", log_events.POPS_NOT_RETURNED, {"reason": reason})

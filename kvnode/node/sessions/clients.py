@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvnode import log_events
 from kvnode.access.denials import AUTH
 from kvnode.config.config import Config
 from kvnode.net.refused import Refused
@@ -126,7 +127,7 @@ class Clients:
         fault = session.requests.fault
         if fault is not None:
             # Queue the error as the last command, so that the earlier commands are answered first.
-            turn.log_event("info", "client dropped", {"address": session.address, "reason": fault})
+            turn.log_event("info", log_events.CLIENT_DROPPED, {"address": session.address, "reason": fault})
             commands = [*commands, Refused(fault)]
             session.is_ending, session.unparsed = True, None
         if not commands:
@@ -250,7 +251,7 @@ class Clients:
             host, name = access.throttle.last_source
             user = name.decode(errors="replace") or "(unknown)"  # An unknown name may be a password.
             fields: dict[str, object] = {"host": host, "user": user, "times": failures - self._failures_logged}
-            self._turn.log_event("warning", "authentication failed", fields)
+            self._turn.log_event("warning", log_events.AUTHENTICATION_FAILED, fields)
             self._failures_logged, self._warning_due_ms = failures, now_ms + FAILURE_WARNING_INTERVAL_MS
 
     # Incomplete requests

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from kvnode import log_events
 from kvnode.config.config import Config
 from kvnode.node.sessions.session import RemoteSession, Session
 from kvnode.node.turn import Turn
@@ -23,7 +24,6 @@ LINK_BYTES_MAX: Final = 16 * 1024 * 1024
 """A member's forwarded requests wait while more than this has yet to be sent to it."""
 MEASURE_MS: Final = 1000.0
 """The longest interval between measurements. While work waits for memory, every sweep is followed by one."""
-EVICTED: Final = "client cut off: clients hold too much memory, and this one is among the largest"
 
 
 class Unsent:
@@ -133,7 +133,9 @@ class ClientMemory:
             self.measure_after_bytes = 0
             client = self._clients.get(client_id)
             self._turn.log_event(
-                "warning", EVICTED, eviction_fields(client_id, client.address if client else "?", size)
+                "warning",
+                log_events.CLIENT_EVICTED,
+                eviction_fields(client_id, client.address if client else "?", size),
             )
             self._disconnect(client_id)
 

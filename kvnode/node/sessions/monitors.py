@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from kvnode import log_events
 from kvnode.net.refused import Refused
 from kvnode.node.monitoring.redaction import shown
 from kvnode.node.sessions.session import Command, RequestBatch, Session
@@ -147,7 +148,9 @@ class Monitors:
     def _close_all(self) -> None:
         """A monitor is closed rather than left with a gap that it cannot see."""
         reason = "commands arrive faster than this node can show them"
-        self._turn.log_event("warning", "monitors disconnected", {"count": len(self.watching), "reason": reason})
+        self._turn.log_event(
+            "warning", log_events.MONITORS_DISCONNECTED, {"count": len(self.watching), "reason": reason}
+        )
         for session in list(self.watching):
             self.stop(session)
             self._close(session)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.invariant import InvariantError
@@ -423,7 +424,7 @@ class Sessions:
         self.drains_since_ms = self.turn.now_ms
         successor = self.raft.transfer()
         if successor is not None:
-            self.turn.log_event("info", "handing over leadership", {"to": successor})
+            self.turn.log_event("info", log_events.TRANSFERRING_LEADERSHIP, {"to": successor})
 
     @property
     def are_drained(self) -> bool:

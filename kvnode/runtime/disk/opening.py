@@ -15,6 +15,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
+from kvnode import log_events
 from kvnode.access.state import Access
 from kvnode.config.config import Config
 from kvnode.log.errors import DamageError, DiskError, LogError
@@ -98,7 +99,7 @@ def _with_stored_cluster_name(config: Config, logger: Any) -> Config:
         return config
     if found.cluster_id != cluster_id(config.member_ids, given):
         return config
-    logger.warning("the cluster's name keeps the quotes or blanks that it was made with", cluster_name=repr(given))
+    logger.warning(log_events.CLUSTER_NAME_UNCLEANED, cluster_name=repr(given))
     return replace(config, cluster_name=given)
 
 
@@ -119,7 +120,7 @@ async def _open_node(
     gc.freeze()  # The loaded data is long-lived, so exclude it from later collections.
     _report_opened(recovered, logger)
     logger.info(
-        "log read",
+        log_events.LOG_REPLAYED,
         directory=str(config.data),
         entries=recovered.entries,
         last_seq=recovered.last_seq,
@@ -154,7 +155,7 @@ async def _read_with_progress(read: Callable[[], T], config: Config, logger: Any
     if not task.done():
         fields = dict(PROGRESS.fields())
         logger.info(
-            "reading the log: this node takes part when it has read all",
+            log_events.REPLAYING_LOG,
             directory=str(config.data),
             bytes=fields["loading_total_bytes"],
             percent=round(PROGRESS.percent),
@@ -186,16 +187,16 @@ def _report_opened(recovered: Recovered, logger: Any) -> None:
     INCIDENTS.found["directory"] += recovered.is_damaged
     INCIDENTS.found["checkpoint"] += recovered.corrupt_checkpoints
     identity = recovered.identity
-    level, event = logger.warning, "mended while the log was opened"
+    level, event = logger.warning, log_events.REPAIRED_LOCALLY
     if recovered.is_damaged:
-        level, event = logger.error, "damage in the data directory"
+        level, event = logger.error, log_events.DIRECTORY_CORRUPT
     for finding in recovered.findings:
         level(event, what=finding)
     if identity.set_aside:  # The node runs as a non-voter until it has caught up.
-        logger.warning("set aside: no vote until a leader has brought this node up to date", why=identity.set_aside)
-        logger.info("if the directories of all members are copies like this, `kvnode restore` makes a cluster of them")
+        logger.warning(log_events.DEMOTED, why=identity.set_aside)
+        logger.info(log_events.RESTORE_ADVISED)
     elif not identity.may_vote:
-        logger.info("no right to vote yet: waiting for all members, or to be brought up to date by a leader")
+        logger.info(log_events.NOT_YET_VOTER)
 
 
 async def _open_in_repair_mode(
@@ -203,9 +204,9 @@ async def _open_in_repair_mode(
 ) -> tuple[RepairMode, DamagedLog]:
     log = await _read_with_progress(partial(DamagedLog.open, config.data, **about), config, logger)
     for damage in (*log.origin.findings, *log.holes):
-        logger.error("damage in the log", what=str(damage))
+        logger.error(log_events.LOG_CORRUPT, what=str(damage))
     # The node enters repair mode.
-    logger.warning("set aside until the log is healed: asking the other members for the missing records")
+    logger.warning(log_events.REPAIR_STARTED)
     now_ms, origin = time.monotonic() * 1000, log.identity.origin
     INCIDENTS.found["log"] += len(log.holes)
     INCIDENTS.found["checkpoint"] += len(log.origin.findings)

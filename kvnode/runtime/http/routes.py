@@ -8,6 +8,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.node.monitoring.info import replication
 from kvnode.node.repair.repair_mode import RepairMode
 from kvnode.runtime.connections import Hub
@@ -56,7 +57,7 @@ class Routes:
     def _failed(self, path: str, error: Exception) -> Response:
         if time.monotonic() >= self._next_error_s.get(path, 0.0):
             self._next_error_s[path] = time.monotonic() + ERROR_INTERVAL_S
-            self._logger.error("HTTP request failed", path=path, reason=repr(error))
+            self._logger.error(log_events.HTTP_REQUEST_FAILED, path=path, reason=repr(error))
         return FAILED
 
     def _reuse(self, path: str, variant: str, render: Callable[[], Response]) -> Response:

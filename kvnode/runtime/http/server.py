@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.runtime.connections import Hub
 from kvnode.runtime.http.connection import HttpConnection
 from kvnode.runtime.http.messages import Deferred, Request, Response
@@ -70,7 +71,7 @@ class HttpServer:
             try:
                 connection.step()
             except Exception as error:  # A step does not change the node's state, so the node can go on.
-                self._logger.error("HTTP connection closed after an internal error", reason=repr(error))
+                self._logger.error(log_events.HTTP_CONNECTION_FAILED, reason=repr(error))
                 connection.stream.transport.abort()
         self._rested_s = max(self._rested_s, started_s) + min((time.monotonic() - started_s) / TIME_SHARE, REST_S_MAX)
         self._is_step_due = False

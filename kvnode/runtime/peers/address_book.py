@@ -7,6 +7,7 @@ import os
 from dataclasses import replace
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.config.config import Config, Member
 from kvnode.log.directory import ADDRESSES
 from kvnode.log.files import REAL, read_file, replace_durably
@@ -37,7 +38,7 @@ class AddressBook:
             members.append(member := addresses.current_member(self._moves, configured))
             if member != configured:
                 logger.warning(
-                    "the cluster setting lists a replaced machine; using the new address",
+                    log_events.ADDRESS_OUTDATED,
                     member=member.id,
                     configured=configured.peer_address,
                     address=member.peer_address,
@@ -72,7 +73,7 @@ class AddressBook:
             # Safety: a replacement votes only after every member has answered it on a connection that the member
             # dialed. By saving first, all members have durably retired the old address before it votes.
             await self._save(hub, member, moved)
-            self._logger.info("member address changed", member=member.id, address=moved.peer_address)
+            self._logger.info(log_events.ADDRESS_CHANGED, member=member.id, address=moved.peer_address)
             member = moved
 
     async def _save(self, hub: Hub, old: Member, new: Member) -> None:
@@ -86,5 +87,5 @@ class AddressBook:
                 try:
                     return await asyncio.to_thread(replace_durably, REAL, self._path, data)
                 except OSError as error:
-                    self._logger.error("cannot save a member's new address", member=new.id, reason=str(error))
+                    self._logger.error(log_events.ADDRESS_NOT_SAVED, member=new.id, reason=str(error))
                 await asyncio.sleep(SAVE_AGAIN_S)

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
+from kvnode import log_events
 from kvnode.runtime.tls.contexts import PeerCertificate, Tls, format_time
 from kvnode.runtime.tls.transport import TlsTransport
 
@@ -29,7 +30,7 @@ LINES_MAX: Final = 50
 """Limit on distinct refusals per REPEAT_S, for each kind of connection. Any further ones are combined into one line."""
 DAY_S: Final = 86_400
 EXPIRY_WARNING_DAYS: Final = 30
-EVENTS: Final = ("cannot connect to a member with TLS", "peer connection refused", "client connection refused")
+EVENTS: Final = (log_events.TLS_DIAL_FAILED, log_events.PEER_REFUSED, log_events.CLIENT_REFUSED)
 
 
 class TlsGuard:

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from kvnode.node.disk import disk_health
+from kvnode import log_events
 
 START: Final = "start"
 ELECTION: Final = "election"
@@ -20,53 +20,48 @@ CHECKPOINT: Final = "checkpoint"
 MEMBER: Final = "member"
 KINDS: Final = (START, ELECTION, CATCH_UP, REPAIR, CHECKPOINT, MEMBER)
 
-LOG_READ: Final = "log read"
-MEMBER_LOST: Final = "member can not be reached"
-MEMBER_REACHED: Final = "member reached"
-FETCHING_CHECKPOINT: Final = "fetching a checkpoint"
-"""The server log appends a reason to this name."""
 
 SENTENCES: Final = {
-    LOG_READ: (START, "{me} replayed its log up to seq {last_seq}."),
-    "stopping": (START, "{me} began to shut down."),
-    "leadership won": (ELECTION, "{me} was elected leader in term {term}."),
-    "following": (ELECTION, "{me} follows {leader} in term {term}."),
-    "leadership lost": (ELECTION, "{me} is no longer the leader of term {term}."),
-    "no majority of members was heard": (ELECTION, "{me} lost its quorum in term {term}."),
-    "handing over leadership": (ELECTION, "{me} began to transfer leadership to {to}."),
-    "handing over failed": (ELECTION, "{me} could not transfer leadership to {member}."),
-    "waiting: there is no leader": (ELECTION, "{me} has had no leader for several seconds."),
-    MEMBER_LOST: (MEMBER, "{me} lost its connection to {member}."),
-    MEMBER_REACHED: (MEMBER, "{me} is connected to {member} again."),
-    "may vote from now on": (MEMBER, "{me} became a voter."),
-    "incompatible member": (MEMBER, "{me} refused {member} as incompatible. Its server log has the reason."),
-    "cluster version raised": (MEMBER, "{me} is now at cluster version {version}."),
-    disk_health.FULL: (MEMBER, "The disk of {me} is full."),
-    disk_health.ROOM: (MEMBER, "The disk of {me} has free space again."),
-    "caught up": (CATCH_UP, "{me} fetched {entries} ({seqs}) from {from_members}: {bytes} in {ms} ms."),
-    "conflicting suffix cut": (CATCH_UP, "{me} discarded {seqs}, which the cluster never committed."),
-    FETCHING_CHECKPOINT: (CATCH_UP, "{me} began to fetch a checkpoint at seq {seq} or later."),
-    "checkpoint fetched": (CATCH_UP, "{me} fetched the checkpoint at seq {seq} from {from_members}: {bytes}."),
-    "checkpoint made": (CHECKPOINT, "{me} wrote a checkpoint at seq {seq}: {bytes}."),
-    "no checkpoint was made": (CHECKPOINT, "{me} could not write the checkpoint at seq {seq}."),
-    "damage in the data directory": (REPAIR, "{me} found corruption in its data directory."),
-    "set aside until the log is healed: asking the other members for the missing records": (
+    log_events.LOG_REPLAYED: (START, "{me} replayed its log up to seq {last_seq}."),
+    log_events.STOPPING: (START, "{me} began to shut down."),
+    log_events.LEADERSHIP_WON: (ELECTION, "{me} was elected leader in term {term}."),
+    log_events.FOLLOWING: (ELECTION, "{me} follows {leader} in term {term}."),
+    log_events.LEADERSHIP_LOST: (ELECTION, "{me} is no longer the leader of term {term}."),
+    log_events.QUORUM_LOST: (ELECTION, "{me} lost its quorum in term {term}."),
+    log_events.TRANSFERRING_LEADERSHIP: (ELECTION, "{me} began to transfer leadership to {to}."),
+    log_events.TRANSFER_FAILED: (ELECTION, "{me} could not transfer leadership to {member}."),
+    log_events.NO_LEADER: (ELECTION, "{me} has had no leader for several seconds."),
+    log_events.MEMBER_LOST: (MEMBER, "{me} lost its connection to {member}."),
+    log_events.MEMBER_REACHED: (MEMBER, "{me} is connected to {member} again."),
+    log_events.BECAME_VOTER: (MEMBER, "{me} became a voter."),
+    log_events.MEMBER_INCOMPATIBLE: (MEMBER, "{me} refused {member} as incompatible. Its server log has the reason."),
+    log_events.VERSION_RAISED: (MEMBER, "{me} is now at cluster version {version}."),
+    log_events.DISK_FULL: (MEMBER, "The disk of {me} is full."),
+    log_events.DISK_HAS_SPACE: (MEMBER, "The disk of {me} has free space again."),
+    log_events.CAUGHT_UP: (CATCH_UP, "{me} fetched {entries} ({seqs}) from {from_members}: {bytes} in {ms} ms."),
+    log_events.CONFLICT_TRUNCATED: (CATCH_UP, "{me} discarded {seqs}, which the cluster never committed."),
+    log_events.FETCHING_CHECKPOINT: (CATCH_UP, "{me} began to fetch a checkpoint at seq {seq} or later."),
+    log_events.CHECKPOINT_FETCHED: (CATCH_UP, "{me} fetched the checkpoint at seq {seq} from {from_members}: {bytes}."),
+    log_events.CHECKPOINT_MADE: (CHECKPOINT, "{me} wrote a checkpoint at seq {seq}: {bytes}."),
+    log_events.CHECKPOINT_FAILED: (CHECKPOINT, "{me} could not write the checkpoint at seq {seq}."),
+    log_events.DIRECTORY_CORRUPT: (REPAIR, "{me} found corruption in its data directory."),
+    log_events.REPAIR_STARTED: (
         REPAIR,
         "{me} found corruption in its log and is offline until it has repaired it.",
     ),
-    "healed: the log is whole again": (REPAIR, "{me} repaired its log with {entries} from {from_members}."),
-    "damage in the log: it is healed while this node serves": (REPAIR, "{me} found corruption in its log at {seqs}."),
-    "healed: the records can be read again": (REPAIR, "{me} repaired {seqs} of its log."),
-    "records cut off: they are no committed history": (REPAIR, "{me} truncated a corrupt, uncommitted end of its log."),
-    "set aside: this log is not the cluster's": (REPAIR, "{me} truncates its diverged log after seq {after_seq}."),
-    "histories differ": (REPAIR, "{me} found that its log and that of {member} diverge at seq {seq}."),
-    "a checkpoint was damaged: it is made anew": (REPAIR, "{me} rebuilt a corrupt checkpoint."),
-    "an older checkpoint is damaged and cannot be rebuilt: deleting it": (
+    log_events.LOG_REPAIRED: (REPAIR, "{me} repaired its log with {entries} from {from_members}."),
+    log_events.RECORDS_CORRUPT: (REPAIR, "{me} found corruption in its log at {seqs}."),
+    log_events.RECORDS_REPAIRED: (REPAIR, "{me} repaired {seqs} of its log."),
+    log_events.CORRUPT_TAIL_TRUNCATED: (REPAIR, "{me} truncated a corrupt, uncommitted end of its log."),
+    log_events.RESYNCING: (REPAIR, "{me} truncates its diverged log after seq {after_seq}."),
+    log_events.LOGS_DIVERGE: (REPAIR, "{me} found that its log and that of {member} diverge at seq {seq}."),
+    log_events.CHECKPOINT_REBUILT: (REPAIR, "{me} rebuilt a corrupt checkpoint."),
+    log_events.OLD_CHECKPOINT_CORRUPT: (
         REPAIR,
         "{me} deleted a corrupt older checkpoint.",
     ),
-    "a checkpoint that came is damaged: fetching it again": (REPAIR, "{me} received a corrupt checkpoint."),
-    "checkpoints differ: one of these members holds another state": (
+    log_events.FETCHED_CHECKPOINT_CORRUPT: (REPAIR, "{me} received a corrupt checkpoint."),
+    log_events.CHECKPOINTS_DIFFER: (
         REPAIR,
         "{me} and {member} have different checkpoints at seq {seq}.",
     ),
@@ -76,13 +71,13 @@ SENTENCES: Final = {
 
 def describe(member: str, event: str, fields: Mapping[str, object]) -> tuple[str, str, int, int] | None:
     """Return the kind, the text, and the first and last seq (or 0) of an event. Return None if it is not shown."""
-    found = SENTENCES.get(FETCHING_CHECKPOINT if event.startswith(FETCHING_CHECKPOINT) else event)
+    found = SENTENCES.get(log_events.FETCHING_CHECKPOINT if event.startswith(log_events.FETCHING_CHECKPOINT) else event)
     if found is None:
         return None
     kind, sentence = found
     from_seq, entries = _number(fields, "from_seq"), _number(fields, "entries")
     to_seq = _number(fields, "to_seq") or _number(fields, "last_seq") or _number(fields, "seq")
-    if event == LOG_READ and not to_seq:
+    if event == log_events.LOG_REPLAYED and not to_seq:
         sentence = "{me} has an empty log."
     elif "{entries}" in sentence and not entries:
         if kind == CATCH_UP:

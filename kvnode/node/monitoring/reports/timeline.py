@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvnode import __version__
+from kvnode import __version__, log_events
 from kvnode.node.monitoring.reports import sentences
 from kvnode.node.monitoring.reports.messages import TEXT_CHARS_MAX
 
@@ -60,9 +60,9 @@ class Timeline:
 
     def record(self, now_ms: float, event: str, fields: Mapping[str, object]) -> None:
         """Add an event of the server log, if it is one that the timeline shows."""
-        if event == sentences.MEMBER_LOST:
+        if event == log_events.MEMBER_LOST:
             self._lost_peers.add(fields.get("member"))
-        elif event == sentences.MEMBER_REACHED and fields.get("member") not in self._lost_peers:
+        elif event == log_events.MEMBER_REACHED and fields.get("member") not in self._lost_peers:
             return  # The first connection to a peer is part of every start.
         described = sentences.describe(self._member, event, fields)
         if described is not None:

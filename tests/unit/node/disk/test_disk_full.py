@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from kvnode.node.disk.disk_health import FREE_SPACE_STABLE_MS, FULL, ROOM, TRANSFER_RETRY_MS
+from kvnode import log_events
+from kvnode.node.disk.disk_health import FREE_SPACE_STABLE_MS, TRANSFER_RETRY_MS
 from kvnode.raft import messages as m
 from tests.support.small_cluster import Client, Cluster, led_by
 
@@ -59,7 +60,7 @@ def test_a_leader_without_room_hands_over_and_nobody_notices() -> None:
     replies = [client.take() for client in clients]
     assert sorted(reply for of_client in replies for reply in of_client[::2]) == list(range(1, 21))
     assert all(int(read) >= wrote for of_client in replies for wrote, read in zip(*[iter(of_client)] * 2, strict=True))
-    assert notes(cluster, "A", FULL) == [{"reason": "No space left on device"}]
+    assert notes(cluster, "A", log_events.DISK_FULL) == [{"reason": "No space left on device"}]
     assert notes(cluster, "A", "handing over leadership") == [{"to": cluster.leaders[0], "because": "the disk is full"}]
 
 
@@ -407,7 +408,7 @@ def test_writes_go_on_by_themselves() -> None:
     assert cluster.client("A").ask("SET k 2") == ALL_FULL
     cluster.run(200)
     assert [cluster.client(at).ask("INCR n") for at in "ABC"] == [1, 2, 3]
-    assert len(notes(cluster, "A", FULL)) == len(notes(cluster, "A", ROOM)) == 1
+    assert len(notes(cluster, "A", log_events.DISK_FULL)) == len(notes(cluster, "A", log_events.DISK_HAS_SPACE)) == 1
     assert notes(cluster, "A", "writes are taken again") == [{}]
 
 
@@ -437,8 +438,8 @@ def test_room_that_does_not_last_moves_nothing() -> None:
     assert cluster.leaders == ["A"]
     assert cluster["A"].raft.term == 1
     assert cluster.client("A").ask("SET k 2") == ALL_FULL
-    assert len(notes(cluster, "B", FULL)) == 1
-    assert notes(cluster, "B", ROOM) == []
+    assert len(notes(cluster, "B", log_events.DISK_FULL)) == 1
+    assert notes(cluster, "B", log_events.DISK_HAS_SPACE) == []
 
 
 def test_in_a_cluster_of_one() -> None:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode.node.monitoring.status import AHEAD
+from kvnode import log_events
 from kvnode.runtime.http.routes import why_not_ready
 from tests.support.node.stale_directories import set_back
 from tests.support.small_cluster import Cluster, led_by
@@ -107,13 +107,13 @@ def test_a_node_that_waits_for_others_says_so_once_for_each_time() -> None:
 def test_a_log_from_the_future_is_told_of_once() -> None:
     cluster = led_by("A", cluster_version_max=1)
     cluster.client("A").ask("SET k 1")
-    assert told(cluster, "A", AHEAD) == []
+    assert told(cluster, "A", log_events.LOG_TIME_AHEAD) == []
     cluster.crash("A", "B", "C")
     for host in cluster.hosts.values():
         host.wall_offset_ms = -3 * 365 * 86_400_000
     cluster.start("A", "B", "C")
     cluster.run(5000)
-    assert [told(cluster, id, AHEAD) for id in "ABC"] == [[{"days": 1095}]] * 3
+    assert [told(cluster, id, log_events.LOG_TIME_AHEAD) for id in "ABC"] == [[{"days": 1095}]] * 3
 
 
 @pytest.mark.parametrize("fault", ["restart", "slow link", "needs a checkpoint"])

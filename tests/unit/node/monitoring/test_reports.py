@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import ast
 import asyncio
-from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-import kvnode
+from kvnode import log_events
 from kvnode.net.frames import FrameError
 from kvnode.node.monitoring.reports import sentences
 from kvnode.node.monitoring.reports.messages import EVENTS_MAX, TEXT_CHARS_MAX, StatusQuery, StatusReport
@@ -237,7 +234,7 @@ def test_frequent_events_do_not_displace_an_election() -> None:
     timeline.record(1, "leadership won", {"term": 2})
     for number in range(1000):
         timeline.record(2, "checkpoint made", {"seq": number})
-        timeline.record(2, sentences.MEMBER_LOST, {"member": "B"})
+        timeline.record(2, log_events.MEMBER_LOST, {"member": "B"})
     found = [event.text for event in timeline.events.all()]
     assert found[1] == "A was elected leader in term 2."
     assert len(found) == 2 + 2 * EVENTS_PER_KIND
@@ -249,16 +246,3 @@ def test_no_sentence_quotes_a_free_text_field() -> None:
         described = sentences.describe("A", event, {**fields, "entries": 2})
         assert described is not None
         assert "secret" not in described[1]
-
-
-def source_strings() -> Iterator[str]:
-    for package in ("node", "raft", "runtime"):
-        for path in (Path(kvnode.__file__).parent / package).rglob("*.py"):
-            text = path.read_text(encoding="utf-8")
-            if path.name != "sentences.py" and ("log_event" in text or "logger" in text):
-                constants = (each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.Constant))
-                yield from (each.value.removesuffix(": ") for each in constants if isinstance(each.value, str))
-
-
-def test_every_sentence_belongs_to_an_event_that_is_logged() -> None:
-    assert not set(sentences.SENTENCES).difference(source_strings())

@@ -2,11 +2,12 @@
 
 import pytest
 
+from kvnode import log_events
 from kvnode.config.config import KIB, MIB
 from kvnode.node import turn
 from kvnode.node.forwarding import sender
 from kvnode.node.service.read_queues import PATIENCE_MS
-from kvnode.node.sessions.memory import EVICTED, LINK_BYTES_MAX, MEASURE_MS, Unsent
+from kvnode.node.sessions.memory import LINK_BYTES_MAX, MEASURE_MS, Unsent
 from tests.support.small_cluster import Client, _encode, led_by
 
 LIMIT = 8 * MIB
@@ -117,7 +118,7 @@ def test_a_script_that_many_connections_use_counts_once(cluster, at):
 def test_the_largest_holder_is_disconnected_and_the_others_finish(cluster, at):
     clients = [hold(cluster, at, size) for size in (2_000_000, 3_000_000, 2_000_000, 2_000_000)]
     assert [client.is_closed for client in clients] == [False, True, False, False]
-    (fields,) = [fields for _, event, fields in cluster.hosts[at].log_events if event == EVICTED]
+    (fields,) = [fields for _, event, fields in cluster.hosts[at].log_events if event == log_events.CLIENT_EVICTED]
     assert (fields["client"], fields["limit"]) == (clients[1].id, "client_memory_bytes_max")
     assert info(cluster, at, "evicted_clients") == 1
     assert clients[3].take() == [b"OK", b"QUEUED"]
