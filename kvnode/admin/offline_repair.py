@@ -26,7 +26,7 @@ from kvnode.log.identity import Identity
 from kvnode.log.repair.damaged import DamagedLog
 from kvnode.log.repair.filler import select_missing_records
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
-from kvnode.node.peers.wire import Fetched
+from kvnode.node.repair.messages import Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 
 PATIENCE_S = 10.0

@@ -23,8 +23,10 @@ from typing import TypeVar
 from kvnode.config.config import RECORD_BYTES_MAX
 from kvnode.config.members import MEMBER_URI, Address
 from kvnode.net.frames import FrameError, Frames, frame, unpack
+from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
 from kvnode.node.peers import wire
 from kvnode.node.peers.links import TLS_REQUIRED
+from kvnode.node.repair.messages import Fetch, Fetched
 from kvnode.runtime.peers.dialing import look_up
 from kvnode.runtime.tls.contexts import uris_of
 from kvnode.runtime.tls.errors import explain
@@ -39,7 +41,7 @@ RECEIVE_BYTES = 256 * 1024
 _RESP_BEGINS = b"-+:$*"
 _CONNECTION_LOST = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
 
-Answer = TypeVar("Answer", wire.Fetched, wire.CheckpointPiece)
+Answer = TypeVar("Answer", Fetched, CheckpointPiece)
 
 
 class RecordsError(Exception):
@@ -109,13 +111,13 @@ class RecordsClient:
     def close(self) -> None:
         self._socket.close()
 
-    def fetch(self, after_seq: int, after_checksum: int, bytes_max: int) -> wire.Fetched:
+    def fetch(self, after_seq: int, after_checksum: int, bytes_max: int) -> Fetched:
         """Fetch the records that follow (after_seq, after_checksum) in the member's log. Raises RecordsError."""
-        return self._fetch(lambda token: wire.Fetch(token, after_seq, after_checksum, bytes_max), wire.Fetched)
+        return self._fetch(lambda token: Fetch(token, after_seq, after_checksum, bytes_max), Fetched)
 
-    def fetch_checkpoint(self, seq: int, offset: int, bytes_max: int) -> wire.CheckpointPiece:
+    def fetch_checkpoint(self, seq: int, offset: int, bytes_max: int) -> CheckpointPiece:
         """Fetch a piece of the checkpoint at `seq`, where 0 means the newest and 1 the oldest. Raises RecordsError."""
-        return self._fetch(lambda token: wire.FetchCheckpoint(token, seq, offset, bytes_max), wire.CheckpointPiece)
+        return self._fetch(lambda token: FetchCheckpoint(token, seq, offset, bytes_max), CheckpointPiece)
 
     def _fetch(self, make: Callable[[int], wire.RecordsMessage], kind: type[Answer]) -> Answer:
         self._last_token += 1

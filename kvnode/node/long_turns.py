@@ -21,6 +21,7 @@ from typing import Final
 
 from kvnode import versions
 from kvnode.node.peers import wire
+from kvnode.node.peers.messages import Busy
 from kvnode.node.peers.peers import Peers
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.raft.leader import Leader
@@ -76,7 +77,7 @@ class LongTurns:
             self._long_turn = self._turn.number
             elapsed_ms = int((now_s - self._began_s) * 1000)
             if elapsed_ms <= SCRIPT_PHASES * elapsed_limit_ms(config.script_time_max_ms):
-                busy = wire.encode(wire.Busy(max(0, elapsed_ms - self._told_ms)))
+                busy = wire.encode(Busy(max(0, elapsed_ms - self._told_ms)))
                 self._told_ms = elapsed_ms
                 listeners = self._waiting_links()
                 self._resend({id: data + busy if id in listeners else data for id, data in self._heartbeats.items()})
@@ -114,9 +115,9 @@ class LongTurns:
         self._sessions.extend_deadlines(ms)
         if ms > told_ms:
             for link_id in self._waiting_links():
-                self._turn.outputs.link_writes.append((link_id, wire.encode(wire.Busy(int(ms) - told_ms))))
+                self._turn.outputs.link_writes.append((link_id, wire.encode(Busy(int(ms) - told_ms))))
 
-    def on_busy(self, peer: str, busy: wire.Busy) -> None:
+    def on_busy(self, peer: str, busy: Busy) -> None:
         if peer == self._raft.leader:
             self._leader_busy_ms = self._turn.now_ms
         if self._depends_on(peer):

@@ -19,6 +19,7 @@ from kvnode.log.recovery import Recovered
 from kvnode.node import applying
 from kvnode.node.applying import Applier, DeferredApplier
 from kvnode.node.checkpoints.checkpoints import Checkpoints
+from kvnode.node.checkpoints.messages import Behind, CheckpointMade, CheckpointWanted
 from kvnode.node.checkpoints.transfer import CheckpointReceiver
 from kvnode.node.cluster.clocks import Clocks
 from kvnode.node.cluster.cluster_time import ClusterTime
@@ -36,9 +37,11 @@ from kvnode.node.peers import wire
 from kvnode.node.peers.catch_up import CatchUp
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Message
+from kvnode.node.peers.messages import Busy
 from kvnode.node.peers.peers import Peers
 from kvnode.node.peers.tail import Tail
 from kvnode.node.repair.divergence import DivergenceDetector
+from kvnode.node.repair.messages import ComparingMessage
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.restart import INTERVAL_MS, Restart
@@ -198,11 +201,11 @@ class Node:
             forwarding.Forward: self._on_forward,
             forwarding.LoggedForward: self._on_forward,
             **self.admission.message_handlers(),
-            **dict.fromkeys(get_args(wire.ComparingMessage), self.divergence_detector.on_message),
-            wire.Busy: self.long_turns.on_busy,
-            wire.Behind: self.restart.on_behind,
-            wire.CheckpointWanted: self.checkpoints.on_wanted,
-            wire.CheckpointMade: self.checkpoints.on_told,
+            **dict.fromkeys(get_args(ComparingMessage), self.divergence_detector.on_message),
+            Busy: self.long_turns.on_busy,
+            Behind: self.restart.on_behind,
+            CheckpointWanted: self.checkpoints.on_wanted,
+            CheckpointMade: self.checkpoints.on_told,
             **self.time.message_handlers(),
             **self.reporter.message_handlers(),
             **services.message_handlers(),
@@ -395,7 +398,7 @@ class Node:
         else:
             if not self.admission.is_done and isinstance(message, (m.Append, m.Heartbeat)):
                 self.admission.adopt_origin(link.info.origin)
-            if not self.compatibility.identity and isinstance(message, (m.Append, m.Heartbeat, wire.Behind)):
+            if not self.compatibility.identity and isinstance(message, (m.Append, m.Heartbeat, Behind)):
                 # Safety: without the identity, this node could fetch a checkpoint from a node of another cluster.
                 self.admission.adopt_identity(link.info.identity)
             self.on_peer_message(link.peer, message)

@@ -33,10 +33,10 @@ from kvnode.log.retention import RestorePoint
 from kvnode.log.space import UNLIMITED, Space
 from kvnode.node.applying import Applier
 from kvnode.node.checkpoints import job
+from kvnode.node.checkpoints.messages import Behind, CheckpointMade, CheckpointWanted
 from kvnode.node.disk.disk_health import DiskHealth
 from kvnode.node.disk.disk_ops import CompactLog, MakeCheckpoint, ReadFirstRestorePoint, ReadHistory
 from kvnode.node.peers.peers import Peers
-from kvnode.node.peers.wire import Behind, CheckpointMade, CheckpointWanted
 from kvnode.node.repair.record_server import RecordServer
 from kvnode.node.turn import Turn
 from kvnode.store.effects import Entry

@@ -13,9 +13,9 @@ from math import inf
 from typing import Final
 
 from kvnode import log_events
+from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
 from kvnode.node.disk.disk_ops import ENDS, FindPart, ReadCheckpoint, SavePiece
 from kvnode.node.peers.links import Links
-from kvnode.node.peers.wire import CheckpointPiece, FetchCheckpoint
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, PAUSE_MS, Answer, RecordFetcher
 from kvnode.node.turn import Turn
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from kvnode import log_events, versions
 from kvnode.node.cluster.clocks import Clocks, Reading, quorum_bounds
+from kvnode.node.cluster.messages import ClockReading, ClockReply, ClockRequest
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
 from kvnode.node.turn import Turn
@@ -137,10 +138,10 @@ class ClusterTime:
         for peer in self._raft.peers:
             version = self._peers.links.versions.get(peer, 0)
             if version >= versions.CLOCK_READINGS:
-                self._peers.send(peer, wire.ClockReading(int(turn.wall_ms)))
+                self._peers.send(peer, ClockReading(int(turn.wall_ms)))
             # Without the peer's own connection, its version may date from before a rollback.
             if self._answers_requests(peer) and (peer, wire.CONTROL) in self._peers.links.accepted:
-                self._peers.send(peer, wire.ClockRequest(started.number))
+                self._peers.send(peer, ClockRequest(started.number))
         self._correct(started)
 
     def _answers_requests(self, peer: str) -> bool:
@@ -154,19 +155,19 @@ class ClusterTime:
         return [each for each in self._rounds if self._is_fresh(each.started_ms)]
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
-        return {wire.ClockReading: self.on_reading, wire.ClockRequest: self.on_request, wire.ClockReply: self.on_reply}
+        return {ClockReading: self.on_reading, ClockRequest: self.on_request, ClockReply: self.on_reply}
 
-    def on_reading(self, peer: str, reading: wire.ClockReading) -> None:
+    def on_reading(self, peer: str, reading: ClockReading) -> None:
         self._clocks.on_told(peer, reading.wall_ms)
         if not self._answers_requests(peer):
             self.correct()
 
-    def on_request(self, peer: str, request: wire.ClockRequest) -> None:
+    def on_request(self, peer: str, request: ClockRequest) -> None:
         leads = self._raft.leading is not None and self.is_confirmed
         cluster_ms = self.now_ms if self._is_set else 0
-        self._peers.send(peer, wire.ClockReply(request.round, int(self._turn.wall_ms), cluster_ms, leads))
+        self._peers.send(peer, ClockReply(request.round, int(self._turn.wall_ms), cluster_ms, leads))
 
-    def on_reply(self, peer: str, reply: wire.ClockReply) -> None:
+    def on_reply(self, peer: str, reply: ClockReply) -> None:
         answered = next((each for each in self._fresh_rounds() if each.number == reply.round), None)
         if answered is None:
             return

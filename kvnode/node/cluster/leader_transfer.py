@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvnode import log_events, versions
+from kvnode.node.cluster.messages import ShuttingDown, TransferReply, TransferRequest
 from kvnode.node.monitoring.status import NodeStatus
 from kvnode.node.peers import wire
 from kvnode.node.peers.peers import Peers
@@ -50,9 +51,9 @@ class LeaderTransfer:
 
     def message_handlers(self) -> dict[type, Callable[..., object]]:
         return {
-            wire.TransferRequest: self.on_request,
-            wire.TransferReply: self.on_reply,
-            wire.ShuttingDown: self.on_peer_shutting_down,
+            TransferRequest: self.on_request,
+            TransferReply: self.on_reply,
+            ShuttingDown: self.on_peer_shutting_down,
         }
 
     def request(self, pending: PendingReply, member: str, codes: ErrorCodes) -> None:
@@ -73,7 +74,7 @@ class LeaderTransfer:
             self._last_id += 1
             deadline_ms = self._turn.now_ms + raft.options.election_timeout_max_ms
             self._requests[self._last_id] = _Request(pending, codes, leader, deadline_ms)
-            self._peers.send(leader, wire.TransferRequest(raft.term, self._last_id, member))
+            self._peers.send(leader, TransferRequest(raft.term, self._last_id, member))
             return
         self._sessions.answer(pending, codes.reply(reason, is_in_progress))
 
@@ -99,11 +100,11 @@ class LeaderTransfer:
             )
         return reason, False
 
-    def on_request(self, peer: str, request: wire.TransferRequest) -> None:
+    def on_request(self, peer: str, request: TransferRequest) -> None:
         reason, is_in_progress = self._start(request.term, request.member)
-        self._peers.send(peer, wire.TransferReply(request.request_id, reason[: wire.REASON_CHARS_MAX], is_in_progress))
+        self._peers.send(peer, TransferReply(request.request_id, reason[: wire.REASON_CHARS_MAX], is_in_progress))
 
-    def on_reply(self, peer: str, reply: wire.TransferReply) -> None:
+    def on_reply(self, peer: str, reply: TransferReply) -> None:
         request = self._requests.get(reply.request_id)
         if request is not None and request.leader == peer:
             self._answer(reply.request_id, request.codes.reply(reply.reason, reply.is_in_progress))
@@ -131,7 +132,7 @@ class LeaderTransfer:
 
     def _announce_shutdown(self) -> None:
         for peer in filter(self._supports_requests, self._raft.peers):
-            self._peers.send(peer, wire.ShuttingDown())
+            self._peers.send(peer, ShuttingDown())
 
-    def on_peer_shutting_down(self, peer: str, message: wire.ShuttingDown) -> None:
+    def on_peer_shutting_down(self, peer: str, message: ShuttingDown) -> None:
         self._raft.peers_shutting_down.add(peer)

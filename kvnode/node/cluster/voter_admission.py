@@ -43,9 +43,9 @@ from typing import Final
 
 from kvnode import log_events
 from kvnode.log.identity import EMPTY_ORIGIN, Identity, is_restored_at
+from kvnode.node.cluster.messages import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
 from kvnode.node.disk.disk_ops import SaveOrigin
 from kvnode.node.peers.peers import Peers
-from kvnode.node.peers.wire import AdmissionAnswer, AdmissionQuestion, AdmissionTarget
 from kvnode.node.turn import Turn
 
 ASK_INTERVAL_MS: Final = 200.0

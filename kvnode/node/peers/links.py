@@ -45,9 +45,12 @@ from kvnode import log_events, versions
 from kvnode.config.config import Config
 from kvnode.config.members import BACKUP_URI, MEMBER_URI
 from kvnode.net.frames import LARGE_FRAME_BYTES, FrameError, Frames, frame, unpack
+from kvnode.node.checkpoints.messages import CheckpointPiece
 from kvnode.node.cluster.clocks import Clocks
 from kvnode.node.peers import wire
 from kvnode.node.peers.compatibility import Compatibility, PeerInfo
+from kvnode.node.peers.messages import IdentityAdopted, OriginAdopted
+from kvnode.node.repair.messages import Fetched
 from kvnode.node.turn import Turn
 
 HANDSHAKE_TIMEOUT_MS: Final = 5000.0
@@ -155,7 +158,7 @@ class Links:
     def send(self, link: Link, message: Message) -> None:
         self._turn.outputs.link_writes.append((link.id, wire.encode(message)))
 
-    def answer(self, link_id: int, answer: wire.Fetched | wire.CheckpointPiece) -> None:
+    def answer(self, link_id: int, answer: Fetched | CheckpointPiece) -> None:
         """Send the reply to a fetch request, if the link is still open."""
         link = self._links.get(link_id)
         if link is not None:
@@ -194,10 +197,10 @@ class Links:
         """Safety: on every link the origin comes before anything that this node sends as a leader."""
         if link.sent_origin != self.compatibility.origin and link.info.supported >= versions.ORIGINS:
             link.sent_origin = self.compatibility.origin
-            self.send(link, wire.OriginAdopted(link.sent_origin))
+            self.send(link, OriginAdopted(link.sent_origin))
         if link.sent_identity != self.compatibility.identity and link.info.supported >= versions.IDENTITIES:
             link.sent_identity = self.compatibility.identity
-            self.send(link, wire.IdentityAdopted(link.sent_identity))
+            self.send(link, IdentityAdopted(link.sent_identity))
 
     def _close_if_incompatible(self, link: Link) -> None:
         reason = self.compatibility.check(link.peer, link.info)
@@ -311,11 +314,11 @@ class Links:
         if len(body) > LARGE_FRAME_BYTES:
             self.on_large_frame()
         message = wire.decode(body)
-        if type(message) is wire.OriginAdopted and link.peer in self._peers:
+        if type(message) is OriginAdopted and link.peer in self._peers:
             link.info = PeerInfo.parse([link.info.supported, message.origin, link.info.run_id, link.info.identity])
             self._close_if_incompatible(link)
             return
-        if type(message) is wire.IdentityAdopted and link.peer in self._peers:
+        if type(message) is IdentityAdopted and link.peer in self._peers:
             link.info = PeerInfo.parse([link.info.supported, link.info.origin, link.info.run_id, message.identity])
             self._close_if_incompatible(link)
             return

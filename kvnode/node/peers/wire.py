@@ -1,4 +1,6 @@
-"""Peer messages and their encoding. A frame is [code, field, …], with the fields in the order of the message class.
+"""Encodes and decodes peer messages. Each package declares its own in its messages.py.
+
+A frame is [code, field, …], with the fields in the order of the message class.
 
 An Append carries its records in one binary field, exactly as they are stored in the log. The type and range of every
 incoming field is checked, and an invalid message closes the connection. Records that fail verification are reported to
@@ -7,18 +9,32 @@ Raft instead, because a log mismatch before them takes precedence.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from typing import Any, Final, get_type_hints
 
 from kvnode.log.record import BadRecord, Record, split
 from kvnode.net.fields import Rule, is_a, is_number, number, row_of, some
 from kvnode.net.frames import HELLO_BYTES_MAX as HELLO_BYTES_MAX  # re-exported for handshake code
 from kvnode.net.frames import FrameError, frame, frame_head, unpack
+from kvnode.node.checkpoints.messages import Behind, CheckpointMade, CheckpointPiece, CheckpointWanted, FetchCheckpoint
+from kvnode.node.cluster.messages import (
+    AdmissionAnswer,
+    AdmissionQuestion,
+    AdmissionTarget,
+    ClockReading,
+    ClockReply,
+    ClockRequest,
+    ShuttingDown,
+    TransferReply,
+    TransferRequest,
+)
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS
 from kvnode.node.forwarding.messages import Fence, Forward, ForwardReplies, ForwardScripts, LoggedForward, ReplyPart
 from kvnode.node.monitoring.reports.messages import FIELD_RULES, StatusQuery, StatusReport
+from kvnode.node.peers.messages import Busy, IdentityAdopted, OriginAdopted
 from kvnode.node.peers.record_validation import find_damage
 from kvnode.node.pubsub.messages import KINDS, SubscriberCounts
+from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Fetch, Fetched, Resync
 from kvnode.raft import messages as m
 from kvnode.store.database import DATABASES
 
@@ -38,213 +54,7 @@ ENVELOPE_BYTES_MAX: Final = 1024 * 1024
 """The overhead allowed in a frame on top of one record or request of the maximum size."""
 
 
-@dataclass(frozen=True, slots=True)
-class AdmissionQuestion:
-    """A non-voter asks whether a peer is empty and what its term is. `nonce` is new at every start of the sender."""
-
-    nonce: int
-
-
-@dataclass(frozen=True, slots=True)
-class AdmissionAnswer:
-    """Whether the sender was `empty` (no records and no hard state) when asked, and the highest term that it knew."""
-
-    nonce: int
-    empty: bool
-    term: int
-
-
-@dataclass(frozen=True, slots=True)
-class AdmissionTarget:
-    """Tells a non-voter to catch up to `seq`, the leader's commit seq when it received the AdmissionQuestion.
-
-    The sender has committed an entry in `term`, and a quorum has confirmed its leadership since that request."""
-
-    nonce: int
-    term: int
-    seq: int
-
-
-@dataclass(frozen=True, slots=True)
-class CompareQuestion:
-    """The leader of `term` asks for the checksums of the receiver's records that end at `seqs`."""
-
-    nonce: int
-    term: int
-    seqs: list[int]
-
-
-@dataclass(frozen=True, slots=True)
-class CompareAnswer:
-    """The requested checksums, with None if no record ends at that seq. `voting` is whether the sender was a voter."""
-
-    nonce: int
-    checksums: list[int | None]
-    voting: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Resync:
-    """The leader of `term` tells a follower with a diverged log to truncate it and resync.
-
-    The logs match up to `after_seq`, where both have `after_checksum`. At `seq` the leader has `checksum` and the
-    follower does not. A quorum has the leader's record at the point of divergence."""
-
-    term: int
-    after_seq: int
-    after_checksum: int
-    seq: int
-    checksum: int
-    reason: str
-
-
-@dataclass(frozen=True, slots=True)
-class Fetch:
-    """Requests about `bytes_max` bytes of records after `after_seq`, where the sender's log has `after_checksum`."""
-
-    token: int
-    after_seq: int
-    after_checksum: int
-    bytes_max: int
-
-
-@dataclass(frozen=True, slots=True)
-class Fetched:
-    """The reply to a Fetch: either durable `records`, or `why` there are none (see disk_ops.py).
-
-    `leads` means that the sender is the leader and has committed an entry in its term, so any entry that it lacks is
-    uncommitted."""
-
-    token: int
-    records: bytes
-    why: str
-    leads: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Behind:
-    """The leader of `term` tells a follower to fetch a checkpoint at `seq` or later.
-
-    The leader's log starts after `seq`, and the follower's log ends before that."""
-
-    term: int
-    seq: int
-
-
-@dataclass(frozen=True, slots=True)
-class CheckpointWanted:
-    """Asks the leader of `term` to append a CHECKPOINT entry."""
-
-    term: int
-
-
-@dataclass(frozen=True, slots=True)
-class CheckpointMade:
-    """Announces the digest of the sender's checkpoint at `seq`, and its log checksum at that seq."""
-
-    seq: int
-    checksum: int
-    digest: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class ClockReading:
-    """The sender's wall clock, sent periodically. It is only needed below cluster version 2."""
-
-    wall_ms: int
-
-
-@dataclass(frozen=True, slots=True)
-class ClockRequest:
-    """Asks for a ClockReply. It is sent only to members that support cluster version 2."""
-
-    round: int
-
-
-@dataclass(frozen=True, slots=True)
-class ClockReply:
-    """The sender's wall clock and its cluster time (0 if unknown). `leads`: it is a leader whose time is confirmed."""
-
-    round: int
-    wall_ms: int
-    cluster_ms: int
-    leads: bool
-
-
-@dataclass(frozen=True, slots=True)
-class OriginAdopted:
-    """Completes the handshake of a member that had no origin then. It is valid on every channel."""
-
-    origin: str
-
-
-@dataclass(frozen=True, slots=True)
-class IdentityAdopted:
-    """Like OriginAdopted, for the cluster identity. It is sent only to members that support cluster version 3."""
-
-    identity: str
-
-
-@dataclass(frozen=True, slots=True)
-class FetchCheckpoint:
-    """Requests about `bytes_max` bytes of the checkpoint at `seq`, starting at `offset`.
-
-    A `seq` of 0 selects the newest checkpoint, and 1 selects the oldest."""
-
-    token: int
-    seq: int
-    offset: int
-    bytes_max: int
-
-
-@dataclass(frozen=True, slots=True)
-class CheckpointPiece:
-    """A chunk of the checkpoint at `seq`, which has `size` bytes in total. If `records` is empty, `why` is set."""
-
-    token: int
-    records: bytes
-    why: str
-    leads: bool
-    seq: int
-    size: int
-
-
-@dataclass(frozen=True, slots=True)
-class TransferRequest:
-    """Asks the leader of `term` to transfer leadership to `member`, or to the best follower if that is empty.
-
-    This and the next two messages are sent only to members that support cluster version 2."""
-
-    term: int
-    request_id: int
-    member: str
-
-
-@dataclass(frozen=True, slots=True)
-class TransferReply:
-    """`reason` says why a transfer was refused, or is empty. `is_in_progress`: the leader is changing already."""
-
-    request_id: int
-    reason: str
-    is_in_progress: bool
-
-
-@dataclass(frozen=True, slots=True)
-class ShuttingDown:
-    """The sender has begun a graceful shutdown, so it should not become the leader."""
-
-
-@dataclass(frozen=True, slots=True)
-class Busy:
-    """The sender has spent another `duration_ms` on one script, transaction or record, which requests wait for.
-
-    It is sent only to members that support cluster version 3."""
-
-    duration_ms: int
-
-
 # Do not pass these unions to isinstance: compiled code handles a tuple of classes much faster.
-ComparingMessage = CompareQuestion | CompareAnswer | Resync
 PeerMessage = (
     m.Message
     | AdmissionQuestion

@@ -49,14 +49,8 @@ from dataclasses import dataclass, field
 
 from kvnode import log_events
 from kvnode.node.peers.peers import Peers
-from kvnode.node.peers.wire import (
-    COMPARED_SEQS_MAX,
-    REASON_CHARS_MAX,
-    CompareAnswer,
-    CompareQuestion,
-    ComparingMessage,
-    Resync,
-)
+from kvnode.node.peers.wire import COMPARED_SEQS_MAX, REASON_CHARS_MAX
+from kvnode.node.repair.messages import CompareAnswer, CompareQuestion, ComparingMessage, Resync
 from kvnode.node.turn import Turn
 
 ASK_AGAIN_HEARTBEATS = 10

@@ -5,11 +5,12 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
 from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.disk.disk_ops import BEHIND, DAMAGED, DIFFERS, ENDS, FetchRecords
 from kvnode.node.peers.links import Link, Message
 from kvnode.node.peers.peers import Peers
-from kvnode.node.peers.wire import CheckpointPiece, Fetch, FetchCheckpoint, Fetched
+from kvnode.node.repair.messages import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.node.repair.scrubber import Scrubber
 from kvnode.node.turn import Turn

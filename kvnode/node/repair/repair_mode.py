@@ -33,6 +33,7 @@ from kvnode.log.errors import DoesNotFit
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record
 from kvnode.log.repair.filler import select_missing_records
+from kvnode.node.checkpoints.messages import CheckpointPiece, FetchCheckpoint
 from kvnode.node.checkpoints.transfer import CheckpointReceiver, piece_of, read_op_for
 from kvnode.node.cluster.clocks import Clocks
 from kvnode.node.disk.disk_ops import (
@@ -48,7 +49,8 @@ from kvnode.node.disk.disk_ops import (
 )
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links, Message
-from kvnode.node.peers.wire import CONTROL, DATA, RECORDS, CheckpointPiece, Fetch, FetchCheckpoint, Fetched
+from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
+from kvnode.node.repair.messages import Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX, Answer, RecordFetcher, records_after
 from kvnode.node.turn import Turn
 

@@ -15,7 +15,8 @@ import pytest
 
 from kvnode.log.record import Record, split
 from kvnode.node.disk.disk_ops import DIFFERS, ENDS
-from kvnode.node.peers.wire import CONTROL, RECORDS, CompareQuestion, Fetch, Fetched
+from kvnode.node.peers.wire import CONTROL, RECORDS
+from kvnode.node.repair.messages import CompareQuestion, Fetch, Fetched
 from kvnode.node.repair.record_fetcher import FETCH_BYTES_MAX
 from kvnode.raft import messages as m
 from tests.support.cluster.fixtures import CLUSTERS

@@ -13,7 +13,7 @@ from kvnode.log.record import Record
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk.disk_ops import DAMAGED, DIFFERS, ENDS
 from kvnode.node.peers import wire
-from kvnode.node.peers.wire import Fetch, Fetched
+from kvnode.node.repair.messages import Fetch, Fetched
 
 WAIT_S = 10.0
 

@@ -15,7 +15,7 @@ from kvnode.admin.records_client import Address, ClientPort, RecordsClient, Reco
 from kvnode.net.frames import Frames, frame, unpack
 from kvnode.node.disk.disk_ops import ENDS
 from kvnode.node.peers import wire
-from kvnode.node.peers.wire import Fetch, Fetched
+from kvnode.node.repair.messages import Fetch, Fetched
 from tests.support.fake_names import fake_names
 
 pytestmark = pytest.mark.system

@@ -16,9 +16,10 @@ from kvnode.log.checkpoint import checkpoint_path, read_part, write_checkpoint
 from kvnode.log.identity import cluster_id
 from kvnode.log.mark import RecordEnd
 from kvnode.log.record import Record, encode
+from kvnode.node.checkpoints.messages import CheckpointPiece
 from kvnode.node.checkpoints.transfer import piece_of
 from kvnode.node.disk.disk_ops import BEHIND, DIFFERS, ENDS
-from kvnode.node.peers.wire import CheckpointPiece, Fetched
+from kvnode.node.repair.messages import Fetched
 from tests.crash.log_maker import DIRECTORY, MEMBERS, chain, end_of, make_log, raws
 from tests.crash.memory_disk import MemoryDisk
 

@@ -12,7 +12,7 @@ from kvnode.log.retention import plan_retention
 from kvnode.log.segment import segment_name
 from kvnode.log.space import UNLIMITED
 from kvnode.node.checkpoints.job import NO_SPACE, PACKAGE_REPLACED
-from kvnode.node.peers.wire import FetchCheckpoint
+from kvnode.node.checkpoints.messages import FetchCheckpoint
 from tests.simulation.rot import intact_restore_points
 from tests.support.forms import size
 from tests.support.node.checkpoint_files import corrupt, seqs
