@@ -60,7 +60,6 @@ class Executor:
         self._batches = batches
         self._batch_bytes_max = sessions.config.batch_bytes_max
         self._reply_bytes_max = REPLY_BYTES_MAX
-        self._may_block = False  # Attempts and forwarded requests never block.
         # Cache the last data command, unless its other arguments decide which it is or whether it blocks.
         self._last_spec: CommandSpec | None = None
         self._last_name = b""
@@ -72,7 +71,6 @@ class Executor:
         """Execute the batch's commands up to position `end` at most, and add their replies to `pending`."""
         session, evaluation = pending.session, self._evaluation
         self.has_read = self.wrote = self.is_full = self.is_stuck = self.takes_long = False
-        self._may_block = session.id > 0
         evaluation.seen = 0
         evaluation.script_seconds = 0.0
         self._sessions.evaluate_for(session)
@@ -98,7 +96,7 @@ class Executor:
             has_run = True
             reply: Reply
             try:
-                spec = self._spec_of(command)
+                spec = self._spec_of(session, command)
                 if spec is None or is_delayed:
                     self.is_stuck = spec is not None
                     break
@@ -145,14 +143,14 @@ class Executor:
         data = finish(encode_in_slices(reply, protocol), self._evaluation.pulse)
         return Encoded(cast("bytes", data))
 
-    def _spec_of(self, command: Command) -> CommandSpec | None:
+    def _spec_of(self, session: Session, command: Command) -> CommandSpec | None:
         """Return the spec of a read or write that runs in one step, or None for any other command."""
         spec = self._last_spec
         if spec is None or command[0] != self._last_name or len(command) != self._last_count:
             spec = resolve(command)
             if spec.kind is SESSION or spec.whole or spec.is_wide(command):
                 return None
-            if spec.blocks is not None and self._may_block and spec.wait_of(command) is not None:
+            if session.wait_of(spec, command) is not None:
                 return None
             is_cached = spec.blocks is None and "|" not in spec.name
             self._last_spec, self._last_name, self._last_count = spec if is_cached else None, command[0], len(command)

@@ -90,7 +90,7 @@ class FollowerService:
             if spec.controls_transaction:
                 self._transactions.run(session, batch)
                 continue
-            if spec.blocks is not None and session.id > 0 and (wait := spec.wait_of(command)) is not None:
+            if (wait := session.wait_of(spec, command)) is not None:
                 self._waiters.start(session, batch, wait)
                 continue
             if self.raft.divergence is not None and not spec.is_local:
@@ -243,8 +243,7 @@ def _count(session: Session, batch: RequestBatch, fits: Callable[[CommandSpec, C
     for end in range(batch.position, stop):
         try:
             spec = resolve(commands[end])
-            blocks = spec.blocks is not None and session.id > 0 and spec.wait_of(commands[end]) is not None
-            if blocks or not fits(spec, commands[end]):
+            if session.wait_of(spec, commands[end]) is not None or not fits(spec, commands[end]):
                 return end - batch.position
         except CommandError:
             return end - batch.position

@@ -229,7 +229,7 @@ class LeaderService:
             spec = resolve(command)
         except CommandError:
             return True  # `_run_data_commands` reports the error
-        if spec.blocks is not None and session.id > 0 and (wait := spec.wait_of(command)) is not None:
+        if (wait := session.wait_of(spec, command)) is not None:
             if session.pending_replies:
                 return False
             self._waiters.start(session, batch, wait)

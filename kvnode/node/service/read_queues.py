@@ -78,7 +78,7 @@ class ReadQueues:
     def advance(self, may_evaluate: Callable[[], bool], evaluate: Callable[[PendingReply], None]) -> None:
         """Start the reads whose turn has come."""
         for kind, queue in list(self.queues.items()):
-            while queue.waiting and not queue.is_busy and self._has_room(queue):
+            while queue.waiting and not queue.is_busy and self._obtain_memory(queue):
                 if not may_evaluate():
                     self._turn.outputs.wants_turn = True
                     return
@@ -92,7 +92,8 @@ class ReadQueues:
             if not queue.waiting and not queue.is_busy:
                 del self.queues[kind]
 
-    def _has_room(self, queue: ReadQueue) -> bool:
+    def _obtain_memory(self, queue: ReadQueue) -> bool:
+        """Return whether the next read has memory. Once the queue's patience has run out, evict clients for it."""
         if self._memory.has_room(queue.size):
             return True
         queue.advanced_ms = now_ms = self._turn.now_ms

@@ -25,8 +25,10 @@ def _reordered(runnable: list[Session], turn_number: int) -> list[Session]:
     """Let different sessions go first in successive turns of an overloaded node. Each may take a whole turn.
 
     Pipelines alternate with the others. Short commands can be expensive too, so the newest sometimes overtake them."""
-    much = [session for session in runnable if _has_much_work(session)]
-    little = [session for session in runnable if not _has_much_work(session)]
+    much: list[Session] = []
+    little: list[Session] = []
+    for session in runnable:
+        (much if _has_much_work(session) else little).append(session)
     if len(little) > FEW_SESSIONS:
         little.sort(key=lambda session: session.heard_ms, reverse=turn_number % 4 == 1)
     return little + much if turn_number % 2 else much + little

@@ -22,6 +22,8 @@ from kvnode.net.requests import Requests
 from kvnode.node.monitoring.error_stats import MAY_HOLD_ERRORS, ErrorStats
 from kvnode.node.sessions.unavailable import OWN_LIBRARY, replies_before_closing
 from kvnode.reply import Reply
+from kvnode.store.execution.blocking import Wait
+from kvnode.store.execution.spec import CommandSpec
 from kvnode.store.script_sources import RecentScripts
 
 Command = list[bytes]
@@ -289,6 +291,10 @@ class Session:
     @property
     def is_idle(self) -> bool:
         return not self.pending_replies and not self.batches and not self.unchecked and self.unparsed is None
+
+    def wait_of(self, spec: CommandSpec, command: Command) -> Wait | None:
+        """Return what the command waits for, if it blocks at this node. Attempts and forwarded requests never block."""
+        return spec.wait_of(command) if spec.blocks is not None and self.id > 0 else None
 
     def input_memory(self) -> int:
         """Return the memory of the requests that have not run, without those of a transaction."""
