@@ -36,7 +36,7 @@ COMPILED = {
     "kvnode/net": "fields frames replies requests",
     "kvnode/node": "applying long_turns node turn",
     "kvnode/node/checkpoints": "changes fold messages renames runs",
-    "kvnode/node/cluster": "clocks cluster_time messages voter_admission",
+    "kvnode/node/cluster": "clocks cluster cluster_time messages voter_admission",
     "kvnode/node/disk": "disk_health disk_ops storage",
     "kvnode/node/forwarding": "messages outcomes receiver scripts sender",
     "kvnode/node/monitoring": "command_stats error_stats",

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from random import Random
-from typing import Final, get_args
+from typing import Final
 
 from kvnode import log_events
 from kvnode.access.state import Access
@@ -20,11 +20,7 @@ from kvnode.node import applying
 from kvnode.node.applying import Applier, DeferredApplier
 from kvnode.node.checkpoints.checkpoints import Checkpoints
 from kvnode.node.checkpoints.messages import Behind, CheckpointMade, CheckpointWanted
-from kvnode.node.checkpoints.transfer import CheckpointReceiver
-from kvnode.node.cluster.clocks import Clocks
-from kvnode.node.cluster.cluster_time import ClusterTime
-from kvnode.node.cluster.cluster_version import ClusterVersion
-from kvnode.node.cluster.voter_admission import VoterAdmission
+from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.disk.disk_health import DiskHealth
 from kvnode.node.disk.disk_ops import Event, Outputs, SaveVoter
 from kvnode.node.disk.storage import Storage
@@ -33,17 +29,12 @@ from kvnode.node.long_turns import LongTurns, Resend
 from kvnode.node.monitoring.command_stats import CommandStats
 from kvnode.node.monitoring.reports.reporter import Reporter
 from kvnode.node.monitoring.status import NodeStatus
+from kvnode.node.nonces import Nonces
 from kvnode.node.peers import wire
-from kvnode.node.peers.catch_up import CatchUp
-from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Message
 from kvnode.node.peers.messages import Busy
 from kvnode.node.peers.peers import Peers
-from kvnode.node.peers.tail import Tail
-from kvnode.node.repair.divergence import DivergenceDetector
-from kvnode.node.repair.messages import ComparingMessage
-from kvnode.node.repair.record_server import RecordServer
-from kvnode.node.repair.scrubber import Scrubber
+from kvnode.node.repair.repair import Repair
 from kvnode.node.restart import INTERVAL_MS, Restart
 from kvnode.node.service.services import Services
 from kvnode.node.sessions import intake
@@ -57,8 +48,36 @@ SWEEP_INTERVAL_MS: Final = 50.0
 """The resolution of timeouts, and the interval at which blocked sessions are retried."""
 
 
+def _recover_raft(config: Config, recovered: Recovered, random: Random, now_ms: float) -> Raft:
+    base = recovered.base.seq, recovered.base.term, recovered.base.checksum
+    index = LogIndex(recovered.last_seqs, recovered.checksums, recovered.sizes, recovered.terms, base)
+    timing = config.heartbeat_ms, config.election_timeout_ms, config.election_timeout_max_ms
+    return Raft(
+        config.id,
+        config.member_ids,
+        index,
+        term=recovered.hard_state.term,
+        vote=recovered.hard_state.vote,
+        commit_seq=recovered.commit_seq,
+        may_vote=recovered.identity.may_vote,
+        options=Options(*timing, window_bytes=config.catch_up_window_bytes),
+        random=random,
+        now_ms=now_ms,
+    )
+
+
 class Node:
-    """Builds the components of a node and routes events to them. They share `current_turn`."""
+    """Builds the parts of a node around Raft and the keyspace, and routes events to them. They share `current_turn`.
+
+    sessions/     `sessions`, `clients`  client connections and their queued commands
+    peers/        `peers`                the connections to the other members
+    cluster/      `cluster`              cluster time, the cluster version and voter admission
+    disk/         `storage`, `disk`      Raft's disk writes, and a full or stalled disk
+    repair/       `repair`               corruption and divergence
+    checkpoints/  `checkpoints`          checkpoints and log compaction
+    monitoring/   `status`, `reporter`   INFO and the status reports
+    service/      `services`             runs commands, with commands/, forwarding/ and pubsub/
+    """
 
     channels = wire.CHANNELS
 
@@ -84,131 +103,73 @@ class Node:
         seconds. It is cheaper to read, and decides when long-running work yields."""
         self.config = config
         self.current_turn = turn = Turn(now_ms, wall_ms, stopwatch)
-        applier.evaluation.stopwatch = stopwatch
+        self.raft = raft = _recover_raft(config, recovered, random, now_ms)
         self.applier = applier
-        base = recovered.base.seq, recovered.base.term, recovered.base.checksum
-        index = LogIndex(recovered.last_seqs, recovered.checksums, recovered.sizes, recovered.terms, base)
-        timing = config.heartbeat_ms, config.election_timeout_ms, config.election_timeout_max_ms
-        self.raft = raft = Raft(
-            config.id,
-            config.member_ids,
-            index,
-            term=recovered.hard_state.term,
-            vote=recovered.hard_state.vote,
-            commit_seq=recovered.commit_seq,
-            may_vote=recovered.identity.may_vote,
-            options=Options(*timing, window_bytes=config.catch_up_window_bytes),
-            random=random,
-            now_ms=now_ms,
-        )
-        # Counters start at random values, so that a late reply from before a restart cannot match a new request.
-        nonces = (random.getrandbits(n) for n in (50, 62, 48, 62, 48))
-        first_request, admission_nonce, first_fetch, first_comparison, first_part = nonces
-
-        self.tail = Tail(index.last_seq)
-        self.catch_up = CatchUp(turn)
-        self.disk = DiskHealth(turn, raft)
-        self.sessions = Sessions(config, access, turn, raft, applier, self.disk, CommandStats(clock))
-        self.clients = Clients(config, self.sessions)
-        clocks = Clocks(turn)
-        origin, identity = recovered.identity.origin, recovered.identity.cluster_identity
-        self.compatibility = compatibility = Compatibility(
-            turn, config.id, origin, identity, lambda: applier.keyspace.version
-        )
-        self.peers = Peers(
-            config, cluster_id, compatibility, turn, raft, self.tail, clocks, self._on_message, self._on_link_lost
-        )
-        self.long_turns = LongTurns(self.sessions, self.peers, stopwatch, resend)
-        applier.evaluation.pulse = self.peers.links.on_large_frame = self.long_turns.pulse
-        self.time = ClusterTime(
-            turn, self.peers, clocks, applier.keyspace, recovered.time_ms, first_request, self.sessions.retry_waiting
-        )
-        self.storage = Storage(turn, raft, self.tail, applier, self.catch_up, self.time, self.disk)
-        self.admission = VoterAdmission(turn, self.peers, recovered.identity, admission_nonce, config.gone_ids)
-        self.scrubber = Scrubber(config, turn, self.peers, self.tail, first_fetch)
-        self.checkpoint_receiver = CheckpointReceiver(turn, self.peers.links, raft.peers, first_part)
-        self.records = RecordServer(turn, self.peers, self.scrubber, self.checkpoint_receiver)
-        self.checkpoints = Checkpoints(config, turn, self.peers, self.records, applier, self.disk, recovered)
-        self.divergence_detector = DivergenceDetector(turn, self.peers, self._set_aside, first_comparison)
-        self.status = NodeStatus(
-            config,
-            self.sessions,
-            self.clients,
-            self.peers,
-            self.admission,
-            self.scrubber,
-            self.divergence_detector,
-            self.checkpoints,
-            self.catch_up,
-            self.checkpoint_receiver,
-            self.time,
-            log_counters,
-        )
-        self.reporter = Reporter(self.peers, self.status)
+        applier.evaluation.stopwatch = stopwatch
         self.deferred_applier = DeferredApplier(turn, raft, applier)
-        self.cluster_version = ClusterVersion(
-            config, turn, self.peers, applier, f"{admission_nonce:016x}{first_comparison:016x}"
-        )
-        self.services = services = Services(
-            self.sessions, self.peers, self.time, self.status, self.deferred_applier, first_request
-        )
-        self.batches, self.reads, self.leader_service = services.batches, services.reads, services.leader
-        self.restart = Restart(self.sessions, self.checkpoint_receiver, services.scheduler, self._stop_serving)
+        self.disk = disk = DiskHealth(turn, raft)
+        nonces = Nonces(random)
 
-        healing = (
-            self.scrubber.sweep,
-            self.divergence_detector.sweep,
-            self.checkpoint_receiver.tick,
-            self.checkpoints.sweep,
+        # The parts, each from its own package. A part is given only those above it.
+        self.sessions = sessions = Sessions(config, access, turn, raft, applier, disk, CommandStats(clock))
+        self.clients = clients = Clients(config, sessions)
+        self.peers = peers = Peers(
+            config, cluster_id, recovered.identity, turn, raft, applier.keyspace, self._on_message, self._on_link_lost
         )
-        linked = self.peers.sweep, self.clients.sweep
-        self._sweeps = self.long_turns.sweep, self.time.sweep, self.status.sweep, services.sweep, *linked, *healing
-        self._intake = self.clients.intake
-        self._intake.is_log_behind = services.is_log_behind
+        self.compatibility = peers.links.compatibility
+        self.long_turns = LongTurns(sessions, peers, stopwatch, resend)
+        applier.evaluation.pulse = peers.links.on_large_frame = self.long_turns.pulse
+        self.cluster = cluster = Cluster(sessions, peers, recovered, nonces)
+        self.storage = Storage(turn, peers, applier, cluster.time, disk)
+        self.repair = repair = Repair(config, turn, peers, self._resync, nonces)
+        self.checkpoints = Checkpoints(config, turn, peers, repair.record_server, applier, disk, recovered)
+        self.status = status = NodeStatus(sessions, clients, peers, cluster, repair, self.checkpoints, log_counters)
+        self.reporter = Reporter(peers, status)
+        self.services = Services(sessions, peers, cluster.time, status, self.deferred_applier, nonces.request)
+        self.restart = Restart(sessions, repair.checkpoint_receiver, self.services.scheduler, self._stop_serving)
+        clients.intake.is_log_behind = self.services.is_log_behind
+
         self._followed_term, self._followed_leader = raft.term, raft.leader
         self._led_term = 0
         self._notified_commit_seq = raft.commit_seq  # the commit seq last reported to `batches`
         self._logged_identity = ""  # the applied cluster identity last reported to `admission`
         self._sweep_due_ms = now_ms
         self._progress_at_sweep = (0, 0)
-        links = self.peers.links
-        self._handlers: dict[str, Callable[..., object]] = {
+        self._handlers = self._route_events()
+        self._message_handlers = self._route_messages()
+
+    def _route_events(self) -> dict[str, Callable[..., object]]:
+        return {
             **self.clients.handlers(),
-            "on_client_users_changed": services.host.on_users_changed,
-            "on_dialed": links.on_dialed,
-            "on_accepted": links.on_accepted,
-            "on_link_bytes": links.on_bytes,
-            "on_link_closed": links.on_closed,
+            **self.peers.handlers(),
+            **self.cluster.handlers(),
+            **self.repair.handlers(),
+            **self.checkpoints.handlers(),
             "on_appended": self.storage.on_appended,
             "on_truncated": self.storage.on_truncated,
-            "on_hard_state_saved": raft.hard_state_saved,
-            "on_origin_saved": lambda: None,
-            "on_voter_saved": self.admission.on_saved,
+            "on_hard_state_saved": self.raft.hard_state_saved,
             "on_disk_full": self._on_disk_full,
             "on_disk_room": self.disk.on_room,
-            **self.scrubber.handlers(),
-            "on_fetched": self.records.on_fetched,
-            "on_checkpoint_read": self.records.on_checkpoint_read,
-            "on_part_found": self.checkpoint_receiver.on_part_found,
-            "on_piece_saved": self.checkpoint_receiver.on_piece_saved,
             "on_received": self.restart.on_received,
-            **self.checkpoints.handlers(),
             "on_diverged_log_truncated": self.restart.on_diverged_log_truncated,
             "on_status_wanted": self.reporter.ask,
-            "on_shutdown": services.transfer.shut_down,
+            "on_client_users_changed": self.services.host.on_users_changed,
+            "on_shutdown": self.services.transfer.shut_down,
         }
-        self._message_handlers: dict[type, Callable[..., object]] = {  # All other messages go to Raft.
+
+    def _route_messages(self) -> dict[type, Callable[..., object]]:
+        """All other peer messages go to Raft."""
+        return {
+            **self.cluster.message_handlers(),
+            **self.repair.message_handlers(),
+            **self.reporter.message_handlers(),
+            **self.services.message_handlers(),
             forwarding.Forward: self._on_forward,
             forwarding.LoggedForward: self._on_forward,
-            **self.admission.message_handlers(),
-            **dict.fromkeys(get_args(ComparingMessage), self.divergence_detector.on_message),
             Busy: self.long_turns.on_busy,
             Behind: self.restart.on_behind,
             CheckpointWanted: self.checkpoints.on_wanted,
             CheckpointMade: self.checkpoints.on_told,
-            **self.time.message_handlers(),
-            **self.reporter.message_handlers(),
-            **services.message_handlers(),
         }
 
     def __repr__(self) -> str:
@@ -221,10 +182,10 @@ class Node:
         turn = self.current_turn
         turn.begin(now_ms, wall_ms)
         self.applier.budget = applying.ENTRIES_PER_TURN
-        self._intake.short_left = intake.WORK_PER_TURN
+        self.clients.intake.short_left = intake.WORK_PER_TURN
         if not self.restart.is_over:
             self.long_turns.begin_turn()
-            self.time.begin_turn()
+            self.cluster.time.begin_turn()
             self.sessions.begin_turn()
         for event in events:
             handler, arguments = event
@@ -241,26 +202,26 @@ class Node:
             self._settle()
             if self.reporter.queries:
                 self.reporter.answer()
-            self.long_turns.end_turn(self.batches.deadline_ms())
+            self.long_turns.end_turn(self.services.batches.deadline_ms())
         outputs, turn.outputs = turn.outputs, Outputs()
         outputs.deadline_ms = now_ms + INTERVAL_MS if self.restart.is_over else self._deadline_ms()
         return outputs
 
     def _deadline_ms(self) -> float:
-        soon_ms = min(self.batches.deadline_ms(), self.deferred_applier.deadline_ms())
+        soon_ms = min(self.services.batches.deadline_ms(), self.deferred_applier.deadline_ms())
         waiters = self.services.waiters
         due_ms = min(self._sweep_due_ms, waiters.deadline_ms()) if waiters.count else self._sweep_due_ms
         sweep_ms = max(due_ms, self.long_turns.cooldown_until_ms)
-        return min(soon_ms, self.raft.deadline_ms(), self.admission.deadline_ms(), sweep_ms)
+        return min(soon_ms, self.raft.deadline_ms(), self.cluster.admission.deadline_ms(), sweep_ms)
 
     def _do_what_is_due(self) -> None:
         self.raft.tick(self.current_turn.now_ms)
-        if not self.admission.is_done:
-            self.admission.tick()
+        if not self.cluster.admission.is_done:
+            self.cluster.admission.tick()
         if self.current_turn.now_ms >= max(self._sweep_due_ms, self.long_turns.cooldown_until_ms):
             self._sweep()
-        if self._intake.waiting:
-            self._intake.run()
+        if self.clients.intake.waiting:
+            self.clients.intake.run()
 
     def _settle(self) -> None:
         """Run all stages until none has work left. A single-node cluster may reply within the same turn."""
@@ -272,14 +233,14 @@ class Node:
             if runs_commands:
                 self.services.run_commands()
             if self.raft.leading:
-                self.leader_service.maybe_propose()
+                self.services.leader.maybe_propose()
             self.services.sender.flush()
             self.raft.flush()
             if not self._take_raft_output() and not (runs_commands and self.sessions.runnable):
                 break
-        self.reads.run_long()
+        self.services.reads.run_long()
         has_work = self.applier.evaluation.is_rolling_back or (runs_commands and self.sessions.want_turn)
-        if has_work or (self._intake.waiting and self._intake.wants_turn):
+        if has_work or (self.clients.intake.waiting and self.clients.intake.wants_turn):
             self.current_turn.outputs.wants_turn = True
         self.services.scheduler.send_outcomes()
 
@@ -289,19 +250,19 @@ class Node:
             return
         self._followed_term, self._followed_leader = self.raft.term, self.raft.leader
         if self._led_term:
-            self.leader_service.lose_leadership()
+            self.services.leader.lose_leadership()
             self._led_term = 0
             self.sessions.lost_leadership_ms = self.current_turn.now_ms
         self.services.void_reads()
-        self.admission.void()
+        self.cluster.admission.void()
         self.services.on_leader_change()
         self.peers.on_change()
         self.disk.on_change()
-        self.divergence_detector.void()
-        self.time.on_leader_change()
+        self.repair.divergence_detector.void()
+        self.cluster.time.on_leader_change()
         if self.raft.leading:
             self._led_term = self.applier.led_term = self.raft.term
-            self.batches.propose_alone(self.cluster_version.first_entry())
+            self.services.batches.propose_alone(self.cluster.version.first_entry())
         self.sessions.retry_waiting()
 
     def _is_leader_change_handled(self) -> bool:
@@ -309,19 +270,19 @@ class Node:
 
     def _take_raft_output(self) -> bool:
         """Dispatch Raft's output. Return whether it confirmed or canceled reads, which may unblock more work."""
-        if self.raft.output.is_empty and not self.admission.should_persist:
+        if self.raft.output.is_empty and not self.cluster.admission.should_persist:
             return False
         output, turn = self.raft.take_output(), self.current_turn
         if output.disk:
             self.storage.write(output.disk)
-        if self.admission.should_persist:
-            self.admission.should_persist = False
+        if self.cluster.admission.should_persist:
+            self.cluster.admission.should_persist = False
             turn.outputs.disk.append(SaveVoter())
         for peer, message in output.messages:
             self.peers.send(peer, message)
         for ticket, seq in output.reads_ready:
-            self.admission.on_read_ready(ticket)
-            self.reads.on_ready(ticket, seq)
+            self.cluster.admission.on_read_ready(ticket)
+            self.services.reads.on_ready(ticket, seq)
             if self.services.subscriptions.barriers.queue:
                 self.services.subscriptions.barriers.on_read_ready(ticket, seq)
         if output.disk_space_changed:
@@ -332,11 +293,11 @@ class Node:
             self.peers.drop(peer, reason)
         for after_seq in output.suspect_after:
             turn.log_event("error", log_events.CORRUPTION_REPORTED, {"after_seq": after_seq})
-            self.scrubber.suspect(after_seq)
+            self.repair.scrubber.suspect(after_seq)
         for peer in output.behind:
             self.checkpoints.tell_behind(peer)
         for peer, seq in output.differences:
-            self.divergence_detector.on_difference(peer, seq)
+            self.repair.divergence_detector.on_difference(peer, seq)
         turn.outputs.log_events += output.log_events
         return bool(output.reads_ready or output.reads_void)
 
@@ -345,23 +306,23 @@ class Node:
         applied_before, commit_seq = self.applier.applied_seq, self.raft.commit_seq
         if self._notified_commit_seq != commit_seq:
             self._notified_commit_seq = commit_seq
-            self.batches.on_commit()
+            self.services.batches.on_commit()
         if applied_before < commit_seq or self.applier.evaluation.is_rolling_back:
-            self.deferred_applier.apply_now_or_soon(is_waited_for=self.reads.waits_for_applying)
+            self.deferred_applier.apply_now_or_soon(is_waited_for=self.services.reads.waits_for_applying)
         if self._logged_identity is not self.applier.keyspace.identity:
             self._logged_identity = self.applier.keyspace.identity
-            self.admission.adopt_identity(self._logged_identity)
+            self.cluster.admission.adopt_identity(self._logged_identity)
         if self.services.sender.can_settle:
             self.services.sender.settle()
-        self.leader_service.maybe_resume()
+        self.services.leader.maybe_resume()
         if self.applier.keyspace.free_some():
             self.current_turn.outputs.wants_turn = True
         if self.services.waits.pending:
             self.services.waits.check()
-        self.reads.on_applied(self.applier.applied_seq)
+        self.services.reads.on_applied(self.applier.applied_seq)
         leader = self.raft.leading
         if leader is not None and applied_before < leader.noop_seq <= self.applier.applied_seq:
-            self.time.correct()  # The entries just applied may have raised the version, so that time may decrease.
+            self.cluster.time.correct()  # These entries may have raised the version, so that time may decrease.
             self.sessions.retry_waiting()
 
     # Periodic work
@@ -370,11 +331,17 @@ class Node:
         """Check timeouts, run background tasks and retry blocked sessions."""
         self._sweep_due_ms = self.current_turn.now_ms + SWEEP_INTERVAL_MS
         self._check_disk()
-        for sweep in self._sweeps:
-            sweep()
-        if self.leader_service.large_write is None:
-            self.cluster_version.maybe_log(self.batches.propose_alone)
-            self.checkpoints.maybe_log(self.batches.propose_alone, self.leader_service.take_freed())
+        self.long_turns.sweep()
+        self.cluster.time.sweep()
+        self.status.sweep()
+        self.services.sweep()
+        self.peers.sweep()
+        self.clients.sweep()
+        self.repair.sweep()
+        self.checkpoints.sweep()
+        if self.services.leader.large_write is None:
+            self.cluster.version.maybe_log(self.services.batches.propose_alone)
+            self.checkpoints.maybe_log(self.services.batches.propose_alone, self.services.leader.take_freed())
         if self.sessions.is_drain_period_over():
             for session in self.sessions.clients.values():
                 self.sessions.pause(session)
@@ -386,21 +353,21 @@ class Node:
 
     def _check_disk(self) -> None:
         if self.disk.check():
-            self.leader_service.roll_back()
+            self.services.leader.roll_back()
             self.services.waiters.check_all_keys()
-        self.leader_service.rewind()
+        self.services.leader.rewind()
 
     # Peer events
 
     def _on_message(self, link: Link, message: Message) -> None:
         if isinstance(message, wire.RECORDS_MESSAGES):
-            self.records.on_message(link, message)
+            self.repair.record_server.on_message(link, message)
         else:
-            if not self.admission.is_done and isinstance(message, (m.Append, m.Heartbeat)):
-                self.admission.adopt_origin(link.info.origin)
+            if not self.cluster.admission.is_done and isinstance(message, (m.Append, m.Heartbeat)):
+                self.cluster.admission.adopt_origin(link.info.origin)
             if not self.compatibility.identity and isinstance(message, (m.Append, m.Heartbeat, Behind)):
                 # Safety: without the identity, this node could fetch a checkpoint from a node of another cluster.
-                self.admission.adopt_identity(link.info.identity)
+                self.cluster.admission.adopt_identity(link.info.identity)
             self.on_peer_message(link.peer, message)
 
     def on_peer_message(self, peer: str, message: wire.PeerMessage) -> None:
@@ -411,8 +378,8 @@ class Node:
             handler(peer, message)
             return
         if isinstance(message, m.Append) and (message.catch_up_to or message.commit_seq > message.last_seq):
-            self.catch_up.expect(peer, message.catch_up_to)
-            self.catch_up.note_lag(message.term, message.commit_seq)
+            self.peers.catch_up.expect(peer, message.catch_up_to)
+            self.peers.catch_up.note_lag(message.term, message.commit_seq)
         self.raft.step(peer, message, self.current_turn.now_ms)  # type: ignore[arg-type]
         if self.raft.output.disk:
             self._take_raft_output()
@@ -423,7 +390,7 @@ class Node:
 
     def _on_link_lost(self, link: Link) -> None:
         if link.channel == wire.RECORDS:
-            self.records.on_gone(link)
+            self.repair.record_server.on_gone(link)
         elif link.channel == wire.DATA:
             # Forwarding stops when either data connection is lost. A killed leader's connections close one by one,
             # and a client's next command must not be forwarded over one that still looks open.
@@ -439,8 +406,8 @@ class Node:
         self.checkpoints.on_full()
         self._check_disk()
 
-    def _set_aside(self, after_seq: int, reason: str) -> None:
-        self.restart.set_aside(after_seq, reason)
+    def _resync(self, after_seq: int, reason: str) -> None:
+        self.restart.resync(after_seq, reason)
 
     def _stop_serving(self) -> None:
         self._handle_leader_change()

@@ -20,7 +20,7 @@ from kvnode.node.sessions.sessions import Sessions
 INTERVAL_MS: Final = 1000.0
 """The turn interval of a stopped node, which only waits for its disk."""
 INSTALLS: Final = "LOADING this node is installing a checkpoint from a peer; the command was not applied"
-SET_ASIDE: Final = "CLUSTERDOWN this node's log has diverged and it is resyncing; the command was not applied"
+RESYNCS: Final = "CLUSTERDOWN this node's log has diverged and it is resyncing; the command was not applied"
 
 
 class Restart:
@@ -42,12 +42,12 @@ class Restart:
         self._scheduler = scheduler
         self._follow = follow
 
-    def set_aside(self, after_seq: int, reason: str) -> None:
+    def resync(self, after_seq: int, reason: str) -> None:
         """Stop, give up voting and truncate the diverged log after `after_seq` (see repair/divergence.py)."""
         fields: dict[str, object] = {"after_seq": after_seq, "reason": reason}
         self._turn.log_event("error", log_events.RESYNCING, fields)
         self._turn.incidents.divergences["log"] += 1
-        self._leave(SET_ASIDE)
+        self._leave(RESYNCS)
         self._turn.outputs.disk.append(TruncateDivergedLog(after_seq, reason))
 
     def on_diverged_log_truncated(self, after_seq: int) -> None:

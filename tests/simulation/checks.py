@@ -201,7 +201,7 @@ class Checks:
         stands = (host.id, host.life, raft.term, raft.commit_seq, matched)
         has_work = (
             raft.commit_seq < raft.index.last_seq
-            or node.leader_service.evaluation.effects
+            or node.services.leader.evaluation.effects
             or (len(node.sessions.waiting) and not self._may_wait_for_version(node))
         )
         if stands != self._stands or not has_work:
@@ -211,7 +211,7 @@ class Checks:
             if host not in well or len(well) <= len(self.hosts) // 2:
                 self._stands_since_ms = now_ms
             is_brief = now_ms - self._stands_since_ms <= self._stands_ms_max
-            self._require(is_brief, host, f"S15 commits nothing, and has work and a majority: {node.leader_service!r}")
+            self._require(is_brief, host, f"S15 commits nothing, and has work and a majority: {node.services.leader!r}")
 
     def _may_wait_for_version(self, node: Node) -> bool:
         """Whether some clients send commands that need a higher cluster version. Those wait until they time out."""

@@ -139,7 +139,7 @@ class Simulation:
             if n is not None
         )
         leaders = [n for n in nodes if n is not None and n.raft.leading is not None]
-        return is_settled and len(leaders) == 1 and leaders[0].leader_service.can_serve()
+        return is_settled and len(leaders) == 1 and leaders[0].services.leader.can_serve()
 
     def _committed_records(self) -> list[Record]:
         """As a disk has them, as far as it goes back, and compared with what was seen to be committed."""

@@ -12,29 +12,19 @@ from kvnode.node.applying import Applier, is_checkpoint
 from kvnode.node.cluster.cluster_time import ClusterTime
 from kvnode.node.disk import disk_ops
 from kvnode.node.disk.disk_health import DiskHealth
-from kvnode.node.peers.catch_up import CatchUp
-from kvnode.node.peers.tail import Tail
+from kvnode.node.peers.peers import Peers
 from kvnode.node.turn import Turn
-from kvnode.raft import Raft, SaveHardState, TruncateSuffix
+from kvnode.raft import SaveHardState, TruncateSuffix
 from kvnode.record_head import RecordHead
 
 
 class Storage:
-    def __init__(
-        self,
-        turn: Turn,
-        raft: Raft,
-        tail: Tail,
-        applier: Applier,
-        catch_up: CatchUp,
-        time: ClusterTime,
-        disk: DiskHealth,
-    ) -> None:
+    def __init__(self, turn: Turn, peers: Peers, applier: Applier, time: ClusterTime, disk: DiskHealth) -> None:
         self._turn = turn
-        self._raft = raft
-        self._tail = tail
+        self._raft = peers.raft
+        self._tail = peers.tail
         self._applier = applier
-        self._catch_up = catch_up
+        self._catch_up = peers.catch_up
         self._time = time
         self._disk = disk
 

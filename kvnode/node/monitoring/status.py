@@ -6,25 +6,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 from kvnode import __version__, log_events, versions
-from kvnode.config.config import Config
 from kvnode.latencies import Latencies
 from kvnode.log.identity import EMPTY_ORIGIN
 from kvnode.node.checkpoints.checkpoints import Checkpoints
-from kvnode.node.checkpoints.transfer import CheckpointReceiver
-from kvnode.node.cluster.cluster_time import ClusterTime
-from kvnode.node.cluster.voter_admission import VoterAdmission
+from kvnode.node.cluster.cluster import Cluster
 from kvnode.node.disk.disk_health import reason_of
 from kvnode.node.monitoring import info
 from kvnode.node.monitoring.info import Fields, ReplicationInfo, Topology
-from kvnode.node.peers.catch_up import CatchUp
 from kvnode.node.peers.peers import Peers
-from kvnode.node.repair.divergence import DivergenceDetector
-from kvnode.node.repair.scrubber import Scrubber
+from kvnode.node.repair.repair import Repair
 from kvnode.node.sessions.clients import Clients
 from kvnode.node.sessions.sessions import Sessions
 from kvnode.store.commands.scripts import source_bytes
@@ -53,23 +47,23 @@ VERSION_0: Final = (
 )
 
 
-@dataclass
 class NodeStatus:
-    config: Config
-    _sessions: Sessions
-    _clients: Clients
-    _peers: Peers
-    _admission: VoterAdmission
-    _scrubber: Scrubber
-    _divergence_detector: DivergenceDetector
-    checkpoints: Checkpoints
-    _catch_up: CatchUp
-    _checkpoint_receiver: CheckpointReceiver
-    _time: ClusterTime
-    _log_counters: Callable[[], Fields]
-
-    def __post_init__(self) -> None:
-        sessions = self._sessions
+    def __init__(
+        self,
+        sessions: Sessions,
+        clients: Clients,
+        peers: Peers,
+        cluster: Cluster,
+        repair: Repair,
+        checkpoints: Checkpoints,
+        log_counters: Callable[[], Fields],
+    ) -> None:
+        self.config, self.checkpoints, self._log_counters = sessions.config, checkpoints, log_counters
+        self._sessions, self._clients = sessions, clients
+        self._peers, self._catch_up = peers, peers.catch_up
+        self._admission, self._time = cluster.admission, cluster.time
+        self._scrubber, self._divergence_detector = repair.scrubber, repair.divergence_detector
+        self._checkpoint_receiver = repair.checkpoint_receiver
         self.turn, self._raft, self._applier = sessions.turn, sessions.raft, sessions.applier
         self._disk, self._stats = sessions.disk, sessions.stats
         self._started_ms = self._leader_ms = self._clock_agreed_ms = self.turn.now_ms

@@ -12,11 +12,13 @@ from typing import Any, Final
 
 from kvnode import log_events, versions
 from kvnode.config.config import Config
+from kvnode.log.identity import Identity
 from kvnode.net.frames import LARGE_FRAME_BYTES
 from kvnode.node.cluster.clocks import Clocks
 from kvnode.node.disk.disk_ops import ReadRecords
 from kvnode.node.forwarding.messages import ForwardReplies, ForwardScripts, ReplyPart
 from kvnode.node.peers import wire
+from kvnode.node.peers.catch_up import CatchUp
 from kvnode.node.peers.compatibility import Compatibility
 from kvnode.node.peers.links import Link, Links, Message
 from kvnode.node.peers.tail import Tail
@@ -24,6 +26,7 @@ from kvnode.node.peers.wire import CONTROL, DATA, RECORDS
 from kvnode.node.turn import Turn
 from kvnode.raft import Raft
 from kvnode.raft import messages as m
+from kvnode.store.keyspace import KeySpace
 
 SENDING: Final = (CONTROL, DATA)
 REPLIES_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -41,20 +44,24 @@ class Peers:
         self,
         config: Config,
         cluster_id: str,
-        compatibility: Compatibility,
+        identity: Identity,
         turn: Turn,
         raft: Raft,
-        tail: Tail,
-        clocks: Clocks,
+        keyspace: KeySpace,
         on_message: Callable[[Link, Message], None],
         on_gone: Callable[[Link], None],
     ) -> None:
         self.raft = raft
+        self.tail = Tail(raft.index.last_seq)
+        self.catch_up = CatchUp(turn)
+        self.clocks = Clocks(turn)
+        compatibility = Compatibility(
+            turn, config.id, identity.origin, identity.cluster_identity, lambda: keyspace.version
+        )
         self.links = Links(
-            turn, clocks, self._link_opened, on_message, self._link_lost, config, cluster_id, compatibility
+            turn, self.clocks, self._link_opened, on_message, self._link_lost, config, cluster_id, compatibility
         )
         self._turn = turn
-        self._tail = tail
         self._on_gone = on_gone
         self._queues: dict[str, deque[_QueuedAppend]] = {}
         self.sent_heartbeats: dict[int, bytes] = {}
@@ -62,6 +69,14 @@ class Peers:
         self._queued_heartbeats: dict[int, bytes] = {}  # the same for this turn, whose outputs are not sent yet
         self._last_token = 0
         self._reading: dict[str, int] = {}  # member -> token of the disk read in flight for it
+
+    def handlers(self) -> dict[str, Callable[..., object]]:
+        return {
+            "on_dialed": self.links.on_dialed,
+            "on_accepted": self.links.on_accepted,
+            "on_link_bytes": self.links.on_bytes,
+            "on_link_closed": self.links.on_closed,
+        }
 
     def is_up(self, peer: str) -> bool:
         """Whether the outgoing control and data connections to the peer are open."""
@@ -157,7 +172,7 @@ class Peers:
         queue = self._queues.get(peer)
         if queue is None:
             return
-        raw = self._tail.read(append.prev_seq, append.last_seq)
+        raw = self.tail.read(append.prev_seq, append.last_seq)
         if raw is not None and not queue:
             self._write_append(link, append, raw)
             return
@@ -167,8 +182,8 @@ class Peers:
         queue.append(waiting)
         if raw is None:
             index = self.raft.index
-            waiting.middle_seq = min(self._tail.begins_after(), append.last_seq)
-            waiting.rest = self._tail.read(waiting.middle_seq, append.last_seq) or b""
+            waiting.middle_seq = min(self.tail.begins_after(), append.last_seq)
+            waiting.rest = self.tail.read(waiting.middle_seq, append.last_seq) or b""
             waiting.size = index.bytes_until(waiting.middle_seq) - index.bytes_until(append.prev_seq)
             self._maybe_read(peer)
 

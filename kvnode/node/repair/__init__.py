@@ -1,5 +1,6 @@
 """Detection of corrupt or diverged logs, and their repair from peers.
 
+repair.py          builds the components of a serving node
 scrubber.py        finds and repairs corruption while the node is serving
 repair_mode.py     repairs gaps that were found at startup, while the node is offline
 divergence.py      detects diverged logs and makes the node that disagrees with the quorum resync

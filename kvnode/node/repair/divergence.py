@@ -96,12 +96,12 @@ class Difference:
 
 
 class DivergenceDetector:
-    def __init__(self, turn: Turn, peers: Peers, set_aside: Callable[[int, str], None], nonce: int) -> None:
-        """`set_aside(after_seq, reason)` makes this node truncate its log after `after_seq` and resync."""
+    def __init__(self, turn: Turn, peers: Peers, resync: Callable[[int, str], None], nonce: int) -> None:
+        """`resync(after_seq, reason)` makes this node truncate its log after `after_seq` and resync."""
         self.raft = peers.raft
         self._turn = turn
         self._peers = peers
-        self._set_aside = set_aside
+        self._resync = resync
         self._nonce = nonce
         self._differences: dict[str, Difference] = {}
         self._noted: dict[str, tuple[str, float]] = {}  # member -> (last verdict logged, time)
@@ -141,11 +141,11 @@ class DivergenceDetector:
         """
         is_common = self._checksum_at(order.after_seq) == order.after_checksum
         if is_common and order.after_seq < order.seq and self._checksum_at(order.seq) not in (None, order.checksum):
-            self._set_aside(order.after_seq, order.reason)
+            self._resync(order.after_seq, order.reason)
             return
         is_astray = self.raft.divergence is not None and order.after_seq < self.raft.commit_seq
         if is_common and is_astray and self._checksum_at(order.seq) is None:
-            self._set_aside(order.after_seq, order.reason)
+            self._resync(order.after_seq, order.reason)
 
     # Leader side: locating the divergence
 
@@ -229,7 +229,7 @@ class DivergenceDetector:
             self._note(
                 difference, f"leader {raft.id} has diverged from the quorum ({names}) and will resync automatically"
             )
-            self._set_aside(difference.equal_seq, reason)
+            self._resync(difference.equal_seq, reason)
         else:
             self._note(difference, f"{member} and leader {raft.id} have both diverged from the quorum ({names})")
 

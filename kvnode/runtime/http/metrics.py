@@ -159,7 +159,7 @@ def _replication(node: Node) -> Values:
     raft, leader = node.raft, node.raft.leading
     yield "has_leader", raft.leader is not None
     yield "is_leader", leader is not None
-    commit_seq = max(raft.commit_seq, node.catch_up.known_commit_seq(raft.term))
+    commit_seq = max(raft.commit_seq, node.peers.catch_up.known_commit_seq(raft.term))
     yield "lag_entries", max(0, commit_seq - node.applier.applied_seq)
     peers: dict[str, dict[str, Any]] = {peer: dict(node.status.member_fields(peer)) for peer in raft.peers}
     yield "peer_reachable", {peer: fields["alive"] for peer, fields in peers.items()}
@@ -171,7 +171,7 @@ def _replication(node: Node) -> Values:
 
 def _storage(node: Node) -> Values:
     checkpoints = node.checkpoints
-    yield "corrupt_entries", node.scrubber.damaged_entries
+    yield "corrupt_entries", node.repair.scrubber.damaged_entries
     yield "checkpoint_corrupt", checkpoints.is_corrupt
     if checkpoints.newest is not None:
         yield "checkpoint_timestamp_seconds", checkpoints.folded_wall_ms / 1000

@@ -24,7 +24,7 @@ def fill(cluster: Cluster, count: int = 30) -> None:
 
 def forget(cluster: Cluster, member: str) -> None:
     """Evict the member's recent records from memory, as several MiB of later writes would."""
-    tail = cluster[member].tail
+    tail = cluster[member].peers.tail
     tail._bytes += TAIL_BYTES_MAX
     while tail._records:
         tail._forget(last=False)

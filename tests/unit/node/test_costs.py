@@ -59,7 +59,7 @@ def test_a_wide_write_takes_several_turns_and_other_commands_wait_for_it() -> No
     writer.ask("SET k 0")
     slow.send(pairs(b"v"))
     before = cluster["A"].current_turn.number
-    while cluster["A"].leader_service.large_write is None:
+    while cluster["A"].services.leader.large_write is None:
         cluster._step()
     reader.send("PING", [b"EXISTS", KEYS[0], KEYS[-1]])
     writer.send("SET k 1")
@@ -76,7 +76,7 @@ def large_write() -> tuple[Cluster, Client]:
     client = cluster.client("A")
     assert client.ask("INCR n") == 1
     client.send(pairs(b"v"), "INCR n")
-    while cluster["A"].leader_service.large_write is None:
+    while cluster["A"].services.leader.large_write is None:
         cluster._step()
     return cluster, client
 
@@ -97,7 +97,7 @@ def test_one_that_is_half_evaluated_when_no_disk_has_room_is_refused_and_has_no_
     cluster.run(5000)
     replies = client.take()
     assert all(str(reply).startswith(("-MISCONF", "-UNKNOWN")) for reply in replies), replies
-    assert len(cluster["A"].leader_service.evaluation.effects) == 0
+    assert len(cluster["A"].services.leader.evaluation.effects) == 0
 
 
 def test_nobody_sees_a_part_of_a_record(monkeypatch: pytest.MonkeyPatch) -> None:

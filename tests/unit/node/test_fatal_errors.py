@@ -33,13 +33,13 @@ def test_a_log_that_can_not_be_opened_for_a_moment_does_not_end_the_node(monkeyp
 
     monkeypatch.setattr(log, "scrub", fails)
     cluster.run(5 * PAUSE_MS)
-    assert cluster["B"].scrubber.passes == 0
+    assert cluster["B"].repair.scrubber.passes == 0
     assert events(cluster, "B").count("the log can not be read again now") == 1
     corrupt(cluster, "B", 7)
     monkeypatch.setattr(log, "scrub", works)
     cluster.run(3 * PAUSE_MS)
-    assert cluster["B"].scrubber.healed == 1
-    assert cluster["B"].scrubber.passes >= 1
+    assert cluster["B"].repair.scrubber.healed == 1
+    assert cluster["B"].repair.scrubber.passes >= 1
 
 
 serve = importlib.import_module("kvnode.runtime.serve")
@@ -218,7 +218,7 @@ def test_damage_in_records_that_are_cut_is_forgotten() -> None:
     host.corrupt(lost.last_seq)
     forget(cluster, "A")
     cluster.run(4 * PAUSE_MS)
-    scrubbing = cluster["A"].scrubber
+    scrubbing = cluster["A"].repair.scrubber
     assert [(bad.after_seq, bad.last_seq) for bad in scrubbing._bad] == [(before, lost.last_seq)]
     cluster.heal()
     cluster.run(4 * PAUSE_MS)
@@ -241,15 +241,15 @@ def test_a_member_with_another_history_that_verifies_does_not_heal() -> None:
     look_away(cluster, "A")
     cluster.run(3 * PAUSE_MS)
     assert cluster.hosts["B"].rotten == {damaged.last_seq}
-    assert cluster["B"].scrubber.found == 1
-    assert cluster["B"].scrubber.healed == 0
+    assert cluster["B"].repair.scrubber.found == 1
+    assert cluster["B"].repair.scrubber.healed == 0
 
 
 def test_what_was_read_of_a_log_that_is_another_one_by_now_says_nothing() -> None:
     cluster = scrubbed()
     fill(cluster)
     cluster.run(100)
-    scrubbing = cluster["B"].scrubber
+    scrubbing = cluster["B"].repair.scrubber
     bad = [(8, 9, "another record is in its place")]
     scrubbing.on_scrubbed(8, [(9, cluster["B"].raft.index.checksum_at(9) ^ 1)], bad, 0)
     assert scrubbing.found == 0
@@ -264,7 +264,7 @@ def test_who_leads_tells_so_only_when_it_has_committed(monkeypatch: pytest.Monke
     node = cluster["A"]
     told: list[bool] = []
     monkeypatch.setattr(node.peers.links, "answer", lambda _, message: told.append(message.leads))
-    node.records._give(0, 1, b"", "ends")
+    node.repair.record_server._give(0, 1, b"", "ends")
     monkeypatch.setattr(type(node.raft.leading), "has_committed", False)
-    node.records._give(0, 1, b"", "ends")
+    node.repair.record_server._give(0, 1, b"", "ends")
     assert told == [True, False]

@@ -227,11 +227,11 @@ def test_requests_wait_for_a_transaction_that_outlasts_their_timeout() -> None:
     cluster = led_by("A")
     cluster.hosts["A"].work_ms = 10
     own = cluster.client("A").send("MULTI", *["INCR n"] * 500, "EXEC", "GET n")
-    while cluster["A"].leader_service.large_write is None:
+    while cluster["A"].services.leader.large_write is None:
         cluster._step()
     began_ms = cluster.now_ms
     others = [cluster.client(id).send(request) for id in "AB" for request in ("EXISTS other", "SET k v")]
-    while cluster["A"].leader_service.large_write is not None:
+    while cluster["A"].services.leader.large_write is not None:
         step_slowly(cluster, 50)
     assert cluster.now_ms - began_ms > 5_000
     cluster.run(100)

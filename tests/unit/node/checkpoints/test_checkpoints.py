@@ -144,9 +144,9 @@ def test_what_is_committed_here_is_not_given_up_for_a_checkpoint() -> None:
     node.on_peer_message("A", wire.Behind(node.raft.term, commit_seq))
     node.on_peer_message("C", wire.Behind(node.raft.term, commit_seq + 10))
     node.on_peer_message("A", wire.Behind(node.raft.term - 1, commit_seq + 10))
-    assert not node.checkpoint_receiver.is_active
+    assert not node.repair.checkpoint_receiver.is_active
     node.on_peer_message("A", wire.Behind(node.raft.term, commit_seq + 10))
-    assert node.checkpoint_receiver.is_active
+    assert node.repair.checkpoint_receiver.is_active
 
 
 def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,7 +156,7 @@ def test_who_has_forgotten_something_does_not_say_that_its_log_ends(monkeypatch:
     node = cluster["A"]
     monkeypatch.setattr(node.peers.links, "answer", lambda link_id, answer: told.append(answer))
     link = next(link for link in node.peers.links.accepted.values() if link.channel == wire.RECORDS)
-    node.records.on_message(link, wire.Fetch(1, 1, 0, 1000))
+    node.repair.record_server.on_message(link, wire.Fetch(1, 1, 0, 1000))
     assert [answer.why for answer in told] == ["behind"]
 
 
@@ -304,7 +304,7 @@ def half_way(monkeypatch: pytest.MonkeyPatch) -> Cluster:
         make_one(cluster, key)
     cluster.start("C")
     began_ms = cluster.now_ms
-    while cluster["C"].checkpoint_receiver.offset < 100_000:
+    while cluster["C"].repair.checkpoint_receiver.offset < 100_000:
         assert cluster.now_ms < began_ms + 5000
         cluster.run(5)
     assert cluster.now_ms - began_ms >= 9 * transfer.PIECE_PAUSE_MS, "the transfer is rate-limited"
@@ -334,7 +334,7 @@ def test_a_transfer_goes_on_where_it_was_when_either_side_dies(who: str, monkeyp
 @pytest.mark.parametrize("why", ["silence", "no room"])
 def test_a_sender_keeps_what_is_fetched_but_not_for_ever(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = half_way(monkeypatch)
-    sender, seq = cluster.hosts["A"], cluster["C"].checkpoint_receiver.seq
+    sender, seq = cluster.hosts["A"], cluster["C"].repair.checkpoint_receiver.seq
     cluster.crash("C")
     for key in b"a", b"b":
         make_one(cluster, key)

@@ -102,7 +102,7 @@ def test_a_wiped_member_does_not_join_before_it_holds_durably_what_was_committed
         while host.ops and not isinstance(host.ops[0], AppendRecords):
             host.work_on_disk(1)  # Save only the hard state.
     assert cluster["C"].raft.index.last_seq == 2
-    assert not cluster["C"].admission._is_saving
+    assert not cluster["C"].cluster.admission._is_saving
     cluster.start_disk("C")
     cluster.run(1000)
     assert may_vote(cluster, "C")
@@ -180,12 +180,12 @@ def test_even_with_every_member_heard_it_takes_the_true_leader_to_join() -> None
     cluster.run(250)
     node = cluster["C"]
     assert (node.raft.leader, node.raft.term, node.raft.acknowledged_seq) == ("A", 1, 1)
-    node.on_peer_message("B", AdmissionAnswer(node.admission._nonce, False, 2))
+    node.on_peer_message("B", AdmissionAnswer(node.cluster.admission._nonce, False, 2))
     cluster.run(250)
-    assert node.admission.missing() == []
+    assert node.cluster.admission.missing() == []
     assert not may_vote(cluster, "C")
     # Records from A do not count toward a target from B, the leader of term 2.
-    node.on_peer_message("B", AdmissionTarget(node.admission._nonce, 2, 1))
+    node.on_peer_message("B", AdmissionTarget(node.cluster.admission._nonce, 2, 1))
     cluster.run(250)
     assert (node.raft.leader, node.raft.term) == ("A", 1)
     assert not may_vote(cluster, "C")
@@ -202,7 +202,7 @@ def test_every_member_must_have_told_its_term() -> None:
         log.save_hard_state(9, "E")  # E may have won term 9 with the vote that C has lost.
     cluster.start("C")
     cluster.run(2000)
-    assert cluster["C"].admission._target_seq is not None
+    assert cluster["C"].cluster.admission._target_seq is not None
     assert cluster["C"].raft.acknowledged_seq == cluster["A"].raft.commit_seq
     assert not may_vote(cluster, "C")
     cluster.cut_off("E-A E-B E-D")
@@ -329,7 +329,7 @@ def test_a_term_that_no_cluster_reaches_is_not_taken_over() -> None:
     wiped(cluster, "C")
     cluster.start("C")
     node = cluster["C"]
-    node.on_peer_message("B", AdmissionAnswer(node.admission._nonce, False, 2**63 - 1))
+    node.on_peer_message("B", AdmissionAnswer(node.cluster.admission._nonce, False, 2**63 - 1))
     cluster.run(1000)
     assert may_vote(cluster, "C")
     assert cluster["C"].raft.term == 1
@@ -339,16 +339,16 @@ def test_a_term_that_no_cluster_reaches_is_not_taken_over() -> None:
 def test_answers_to_an_earlier_life_do_not_count() -> None:
     cluster = Cluster("ABC", may_vote=False, down="BC")
     node = cluster["A"]
-    nonce = node.admission._nonce
+    nonce = node.cluster.admission._nonce
     for peer in "BC":
         node.on_peer_message(peer, AdmissionAnswer(nonce + 1, True, 0))
     node.on_peer_message("B", AdmissionTarget(nonce + 1, 1, 0))
     cluster.run(100)
-    assert node.admission.missing() == ["B", "C"]
-    assert node.admission._target_seq is None
+    assert node.cluster.admission.missing() == ["B", "C"]
+    assert node.cluster.admission._target_seq is None
     cluster.crash("A")
     cluster.start("A")
-    assert cluster["A"].admission._nonce != nonce
+    assert cluster["A"].cluster.admission._nonce != nonce
 
 
 def test_who_has_a_ballot_but_no_record_is_not_empty() -> None:
@@ -376,7 +376,7 @@ def test_a_leader_that_has_not_committed_in_its_term_names_no_target() -> None:
     assert cluster.leaders == ["A"]
     cluster.start("C")
     cluster.run(500)
-    assert cluster["C"].admission._target_seq is None
+    assert cluster["C"].cluster.admission._target_seq is None
     cluster.start_disk("A", "B")
     cluster.run(500)
     assert may_vote(cluster, "C")

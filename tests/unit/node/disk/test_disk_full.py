@@ -73,11 +73,11 @@ def test_what_is_evaluated_but_in_no_record_is_the_successors() -> None:
     cluster.settle()
     clients += [cluster.client("A").send("INCR n") for _ in range(3)]
     cluster.settle()
-    assert len(cluster["A"].leader_service.evaluation.effects) == 3
+    assert len(cluster["A"].services.leader.evaluation.effects) == 3
     cluster.fill_disk("A")
     cluster.start_disk("A")
     cluster.settle()
-    assert len(cluster["A"].leader_service.evaluation.effects) == 0
+    assert len(cluster["A"].services.leader.evaluation.effects) == 0
     cluster.heal()
     cluster.run(20)
     assert cluster.leaders != ["A"]

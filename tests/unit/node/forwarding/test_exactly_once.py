@@ -283,7 +283,7 @@ def test_a_fence_discards_a_large_write_that_has_not_started():
     cluster.settle()
     client = cluster.client("B").send(LARGE_MSET)
     cluster.settle()
-    assert cluster["A"].leader_service.wide
+    assert cluster["A"].services.leader.wide
     cluster.lose("A>B")
     cluster.run(100)
     cluster.start_disk("B", "C")
@@ -296,7 +296,7 @@ def test_a_fence_waits_for_a_large_write_in_progress():
     cluster = led_by("A")
     cluster.hosts["A"].work_ms = 11
     client = cluster.client("B").send(*LARGE_INCR)
-    step_until(cluster, lambda: cluster["A"].leader_service.large_write)
+    step_until(cluster, lambda: cluster["A"].services.leader.large_write)
     (request_id,) = cluster["B"].services.sender._requests
     cluster["A"].on_peer_message("B", Fence(1, request_id))
     cluster.settle()
@@ -354,7 +354,7 @@ def test_only_its_own_fence_settles_a_request(member, offset):
     cluster.lose("A>B")
     cluster.run(10)
     (request_id,) = cluster["B"].services.sender._requests
-    cluster["A"].batches.propose_fence(member, request_id + offset)
+    cluster["A"].services.batches.propose_fence(member, request_id + offset)
     cluster.hosts["A"].turn()
     cluster.run(200)
     cluster.heal()
@@ -381,7 +381,7 @@ def open_batch_with(cluster, *commands):
     cluster.settle()
     client = cluster.client("B").send(*commands)
     cluster.settle()
-    assert cluster["A"].leader_service.evaluation.effects
+    assert cluster["A"].services.leader.evaluation.effects
     return client
 
 
@@ -399,7 +399,7 @@ def test_a_write_that_was_rolled_back_leaves_no_outcome():
     cluster = led_by("A")
     client = open_batch_with(cluster, "INCR n")
     cluster.hold("A>B")
-    cluster["A"].leader_service.roll_back()
+    cluster["A"].services.leader.roll_back()
     cluster.start_disk("B", "C")
     cluster.client("A").send("INCRBY n 10")
     cluster.settle()
@@ -421,7 +421,7 @@ def test_a_request_that_a_rollback_ended_does_not_resume():
     other.send(f"SET k {'x' * 40_000}")
     cluster.settle()
     cluster.hosts["A"].work_ms = 0
-    assert cluster["A"].leader_service.evaluation.effects == [("SET", b"n", b"1")]
+    assert cluster["A"].services.leader.evaluation.effects == [("SET", b"n", b"1")]
     cluster.hold("A>B")
     cluster.fill_disk("B", "C")
     cluster.hosts["B"].post("on_disk_full", "No space left on device")

@@ -138,7 +138,7 @@ def test_a_node_is_not_serving_while_it_catches_up(fault: str) -> None:
         cluster.start("C")
     cluster.run(200)
     assert cluster["C"].raft.leader == "A"
-    assert cluster["C"].checkpoint_receiver.is_active == (fault == "needs a checkpoint")
+    assert cluster["C"].repair.checkpoint_receiver.is_active == (fault == "needs a checkpoint")
     assert b"serving:0" in cluster.client("C").ask("INFO replication")
     assert cluster["C"].status.state() == "catching up"
     assert b"serving:1" in cluster.client("B").ask("INFO replication")

@@ -167,7 +167,7 @@ def test_the_first_identity_survives_in_checkpoints_and_backups(with_log):
     cluster = led_by("A")
     (identity,) = identities(cluster)
     for _ in range(2):
-        cluster["A"].batches.propose_alone(("IDENTITY", b"f" * 32))
+        cluster["A"].services.batches.propose_alone(("IDENTITY", b"f" * 32))
         assert cluster.client("A").ask("SET k v") == cluster.client("A").ask("FLUSHALL") == b"OK"
         assert identities(cluster) == {identity}
         cluster.client("A").ask("BGSAVE")

@@ -186,7 +186,7 @@ def test_a_returning_member_is_sent_what_it_lacks_from_the_disk(segment_bytes: i
     cluster.hosts["A"].reader_is_stopped = False
     cluster.run(300)
     assert cluster.log("C") == cluster.log("A")
-    assert cluster["C"].catch_up.entries_received == cluster["A"].raft.index.last_seq - 1
+    assert cluster["C"].peers.catch_up.entries_received == cluster["A"].raft.index.last_seq - 1
 
 
 def test_nothing_overtakes_records_that_are_read_from_the_disk() -> None:

@@ -199,13 +199,13 @@ def test_the_place_is_found_with_one_question(wrong: str, seq: int) -> None:
     forge(cluster, wrong, seq)
     cluster.start("A", "B", "C")
     cluster.elect("A")
-    asker = cluster["A"].divergence_detector
+    asker = cluster["A"].repair.divergence_detector
     asked = 0
     for _ in range(100):
         before = asker._nonce
         cluster.run(10)
         asked += asker._nonce - before
-        if cluster["A"].divergence_detector is not asker or was_set_aside(cluster, wrong):
+        if cluster["A"].repair.divergence_detector is not asker or was_set_aside(cluster, wrong):
             break
     assert was_set_aside(cluster, wrong)
     (told,) = {error["seq"] for error in errors(cluster.hosts["A"])}
@@ -330,7 +330,7 @@ def test_what_is_not_true_any_more_is_forgotten() -> None:
     cluster.inject("C", "A", m.LogPosition(1, 2, 1, 12345, True))
     cluster.settle()
     assert not errors(cluster.hosts["A"])
-    assert not cluster["A"].divergence_detector._differences
+    assert not cluster["A"].repair.divergence_detector._differences
     cluster.client("A").ask("SET k 2")
     cluster.run(200)
     assert agree(cluster, "A", "B", "C")
@@ -345,7 +345,7 @@ def test_a_member_that_does_not_have_the_record_yet_does_not_differ() -> None:
     cluster.run(1000)
     assert cluster["C"].raft.index.last_seq == 1
     assert not errors(cluster.hosts["A"])
-    assert not cluster["A"].divergence_detector._differences
+    assert not cluster["A"].repair.divergence_detector._differences
 
 
 def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
@@ -355,15 +355,15 @@ def test_a_difference_is_forgotten_when_its_member_is_away() -> None:
     cluster.start("A", "B", "C", "D")
     cluster.elect("A")
     cluster.run(5000)
-    difference = cluster["A"].divergence_detector._differences["C"]
-    assert cluster["A"].divergence_detector.told() == "C@2,D@2"
+    difference = cluster["A"].repair.divergence_detector._differences["C"]
+    assert cluster["A"].repair.divergence_detector.told() == "C@2,D@2"
     assert b"histories_differ:C@2" in cluster.client("A").ask("INFO raft")
     cluster.run(5000)
-    assert cluster["A"].divergence_detector._differences["C"] is difference
+    assert cluster["A"].repair.divergence_detector._differences["C"] is difference
     cluster.crash("C")
     cluster.run(4000)
     assert cluster.leaders == ["A"]
-    assert cluster["A"].divergence_detector.told() == "D@2"
+    assert cluster["A"].repair.divergence_detector.told() == "D@2"
 
 
 def test_who_leads_no_more_forgets_differences() -> None:
@@ -372,11 +372,11 @@ def test_who_leads_no_more_forgets_differences() -> None:
     cluster.start("A", "C")
     cluster.elect("A")
     cluster.run(1000)
-    assert cluster["A"].divergence_detector.told() == "C@2"
+    assert cluster["A"].repair.divergence_detector.told() == "C@2"
     cluster.cut_off("A")
     cluster.run(1500)
     assert cluster.leaders == []
-    assert not cluster["A"].divergence_detector._differences
+    assert not cluster["A"].repair.divergence_detector._differences
 
 
 def test_a_leader_tells_others_only_when_it_has_committed() -> None:
@@ -408,7 +408,7 @@ def asked_of_c() -> tuple[Cluster, DivergenceDetector]:
     cluster.run(300)
     assert cluster.leaders == ["A"]
     cluster.release("C>A")
-    comparing = cluster["A"].divergence_detector
+    comparing = cluster["A"].repair.divergence_detector
     while not comparing._differences:
         assert cluster._step()
     cluster.hold("C>A")
@@ -778,10 +778,10 @@ def test_answers_to_no_question_are_not_heard(late: CompareAnswer) -> None:
     cluster.start("A", "C")
     cluster.elect("A")
     cluster.run(1000)
-    before = repr(cluster["A"].divergence_detector)
+    before = repr(cluster["A"].repair.divergence_detector)
     cluster.inject("C", "A", late)
     cluster.settle()
-    assert repr(cluster["A"].divergence_detector) == before
+    assert repr(cluster["A"].repair.divergence_detector) == before
 
 
 @pytest.mark.parametrize("extra", [0, 2])
@@ -822,7 +822,7 @@ def test_a_difference_before_the_first_record_is_asked_about_in_few_words() -> N
     assert len(question.seqs) <= 3
     cluster.release("A>C")
     cluster.run(500)
-    assert not cluster["A"].divergence_detector._differences
+    assert not cluster["A"].repair.divergence_detector._differences
     assert agree(cluster, "A", "B", "C")
 
 

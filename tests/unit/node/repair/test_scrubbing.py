@@ -15,7 +15,7 @@ def test_a_pass_reads_the_whole_log_again_and_says_so() -> None:
     cluster = scrubbed()
     fill(cluster)
     cluster.run(3 * PAUSE_MS)
-    scrubbing = cluster["B"].scrubber
+    scrubbing = cluster["B"].repair.scrubber
     assert scrubbing.passes >= 1
     assert scrubbing.bytes_read >= sum(record.size for record in cluster.hosts["B"].records)
     assert (scrubbing.found, scrubbing.damaged_entries) == (0, 0)
@@ -26,7 +26,7 @@ def test_a_rate_of_zero_reads_nothing() -> None:
     fill(cluster)
     corrupt(cluster, "B", 5)
     cluster.run(5 * PAUSE_MS)
-    assert cluster["B"].scrubber.bytes_read == 0
+    assert cluster["B"].repair.scrubber.bytes_read == 0
 
 
 def test_the_rate_is_kept() -> None:
@@ -34,9 +34,9 @@ def test_the_rate_is_kept() -> None:
     fill(cluster)
     size = sum(record.size for record in cluster.hosts["B"].records)
     cluster.run(PAUSE_MS + 100)
-    assert cluster["B"].scrubber.passes == 0, "the pass must not end before the rate limit allows"
+    assert cluster["B"].repair.scrubber.passes == 0, "the pass must not end before the rate limit allows"
     cluster.run(1000 * size / 4096 + 200)
-    assert cluster["B"].scrubber.passes == 1
+    assert cluster["B"].repair.scrubber.passes == 1
 
 
 def test_newest_records_are_healed_from_memory() -> None:
@@ -46,7 +46,7 @@ def test_newest_records_are_healed_from_memory() -> None:
     cluster.cut_off("B")
     cluster.run(2 * PAUSE_MS)
     assert not cluster.hosts["B"].rotten
-    assert cluster["B"].scrubber.healed == 1
+    assert cluster["B"].repair.scrubber.healed == 1
 
 
 def test_older_records_come_from_another_member() -> None:
@@ -57,7 +57,7 @@ def test_older_records_come_from_another_member() -> None:
     forget(cluster, "B")
     cluster.run(3 * PAUSE_MS)
     assert not cluster.hosts["B"].rotten
-    assert cluster["B"].scrubber.found == 3
+    assert cluster["B"].repair.scrubber.found == 3
     assert "damage in the log: it is healed while this node serves" in events(cluster, "B")
     assert events(cluster, "B").count("healed: the records can be read again") == 3
 
@@ -150,7 +150,7 @@ def test_a_cluster_of_one_says_that_nobody_can_heal_it() -> None:
     forget(cluster, "A")
     cluster.run(3 * PAUSE_MS)
     assert events(cluster, "A").count("damage in the log that no member can heal now") == 1
-    assert cluster["A"].scrubber.damaged_entries == 1
+    assert cluster["A"].repair.scrubber.damaged_entries == 1
     assert cluster["A"].status.state() == "damage"
     assert cluster.client("A").ask("GET key4") == VALUE.encode()
 
@@ -163,11 +163,11 @@ def test_damage_in_what_was_cut_meanwhile_is_forgotten() -> None:
     cluster.run(50)
     last_seq = cluster["A"].raft.index.last_seq
     bad = [(last_seq - 1, last_seq, "corrupted")]
-    cluster["A"].scrubber.on_scrubbed(last_seq - 1, [(last_seq, 0)], bad, 10)
+    cluster["A"].repair.scrubber.on_scrubbed(last_seq - 1, [(last_seq, 0)], bad, 10)
     cluster.run(3000)
     cluster.heal()
     cluster.run(3000)
-    assert cluster["A"].scrubber.damaged_entries == 0
+    assert cluster["A"].repair.scrubber.damaged_entries == 0
     assert lonely.replies is not None
 
 
@@ -195,8 +195,8 @@ def test_a_pass_ends_while_clients_write() -> None:
     for number in range(150):
         assert client.ask(f"SET more{number} {VALUE}") == b"OK"
         cluster.run(50)
-    assert cluster["B"].scrubber.passes >= 1
-    assert cluster["B"].scrubber.healed == 1
+    assert cluster["B"].repair.scrubber.passes >= 1
+    assert cluster["B"].repair.scrubber.healed == 1
 
 
 def test_a_member_has_one_question_answered_at_a_time() -> None:
@@ -217,12 +217,12 @@ def test_what_could_not_be_healed_is_tried_again() -> None:
     log = cluster.hosts["B"].log
     heal, log.repair = log.repair, _no_room
     cluster.run(3 * PAUSE_MS)
-    assert cluster["B"].scrubber.damaged_entries == 1
+    assert cluster["B"].repair.scrubber.damaged_entries == 1
     assert "damage in the log that can not be healed now" in events(cluster, "B")
     log.repair = heal
     cluster.run(2 * PAUSE_MS)
     assert not cluster.hosts["B"].rotten
-    assert cluster["B"].scrubber.damaged_entries == 0
+    assert cluster["B"].repair.scrubber.damaged_entries == 0
 
 
 def _no_room(after_seq: int, to_seq: int, data: bytes) -> None:
@@ -246,21 +246,21 @@ def alone_with_damage() -> Cluster:
 def test_who_alone_has_what_it_can_not_read_makes_way() -> None:
     cluster = alone_with_damage()
     cluster.elect("A")
-    cluster["A"].scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
+    cluster["A"].repair.scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
     cluster.run(5000)
     assert "stepping down" in events(cluster, "A")
     (leader,) = cluster.leaders
     assert leader != "A"
     assert cluster.client("A").ask("GET lost") is None
     cluster.run(3 * PAUSE_MS)
-    assert cluster["A"].scrubber.damaged_entries == 0
+    assert cluster["A"].repair.scrubber.damaged_entries == 0
     assert not cluster["A"].raft.has_unrepairable_record
     assert cluster.log("A") == cluster.log(leader)
 
 
 def test_it_does_not_campaign_meanwhile_and_may_lead_again_later() -> None:
     cluster = alone_with_damage()
-    cluster["A"].scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
+    cluster["A"].repair.scrubber.suspect(cluster["A"].raft.index.end_at_or_before(6, cluster["A"].raft.term))
     cluster.run(200)
     assert cluster["A"].raft.has_unrepairable_record
     cluster["A"].raft._role._deadline_ms = cluster.now_ms  # A's election timer fires first.

@@ -388,7 +388,7 @@ def test_a_queued_long_pop_is_dropped_with_its_client():
     write(cluster, [b"RPUSH", b"k", *[b"x"] * 3_000])
     cluster.hosts["A"].post("on_client_bytes", cluster.client("A").id, _encode([b"RPUSH", b"big", *[b"x"] * 3_000]))
     client = cluster.client("A").send("BLMPOP 0 1 k LEFT COUNT 3000")
-    leader = cluster["A"].leader_service
+    leader = cluster["A"].services.leader
     while not any(pending.session.id == 0 for pending in leader.wide):
         cluster.hosts["A"].turn()
     client.close()

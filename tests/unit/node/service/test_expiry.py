@@ -49,7 +49,7 @@ def test_no_key_goes_because_the_leaders_clock_is_ahead() -> None:
 def test_a_read_of_all_keys_shows_what_the_log_has() -> None:
     """B's time is ahead of the leader's until its next reading, so the key looks expired there."""
     cluster = with_a_key(5000)
-    cluster["B"].time.on_record(int(cluster.hosts["A"].wall_ms) + 60_000)
+    cluster["B"].cluster.time.on_record(int(cluster.hosts["A"].wall_ms) + 60_000)
     assert cluster.client("B").ask("OBJECT ENCODING k") == b"embstr"
     client = cluster.client("B").send("KEYS *")
     cluster.run(400)
@@ -237,7 +237,7 @@ def test_time_stands_still_within_a_transaction_of_many_turns() -> None:
     cluster = with_a_key(30)
     cluster.hosts["A"].work_ms = 1
     client = cluster.client("A").send("MULTI", *["GET k"] * 200, "EXEC")
-    while cluster["A"].leader_service.large_write is None:
+    while cluster["A"].services.leader.large_write is None:
         assert cluster._step()
     cluster.now_ms += 30
     cluster.run(100)

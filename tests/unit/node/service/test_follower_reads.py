@@ -33,7 +33,7 @@ def test_an_answer_is_waited_for_until_it_is_applied() -> None:
     reader = cluster.client("B").send("GET k")
     cluster.settle()
     assert cluster.messages("A>B", m.ReadIndexReply) == []
-    assert cluster["B"].reads._applying
+    assert cluster["B"].services.reads._applying
     assert reader.replies == []
     cluster.let_go_link(data)
     cluster.run(10)

@@ -45,7 +45,7 @@ def test_a_command_over_an_inherited_suffix_waits_and_sees_it(request_: str, rep
     client = cluster.client("B").send(request_)
     cluster.settle()
     assert client.replies == []
-    assert not cluster["B"].leader_service.evaluation.effects
+    assert not cluster["B"].services.leader.evaluation.effects
     cluster.start_disk("B", "C")
     cluster.settle()
     assert client.take() == [reply]
@@ -98,7 +98,7 @@ def test_a_commit_that_is_not_applied_yet_is_waited_for() -> None:
     client = cluster.client("B").send("INCR n")
     host.turn()
     assert node.applier.applied_seq < leader.noop_seq
-    assert not node.leader_service.evaluation.effects
+    assert not node.services.leader.evaluation.effects
     cluster.settle()
     assert client.take() == [leader.noop_seq - 1]  # Every earlier entry except the first no-op is an INCR.
 
@@ -123,7 +123,7 @@ def test_a_batch_that_waits_for_company_does_not_follow_when_leadership_is_hande
     assert [client.take() for client in clients] == [[b"OK"]] * 4
     clients[0].send("SET last 1")
     cluster.hosts["A"].turn()
-    assert cluster["A"].leader_service.evaluation.effects, "the batch waits for the other clients"
+    assert cluster["A"].services.leader.evaluation.effects, "the batch waits for the other clients"
     cluster.hosts["A"].post("on_shutdown")
     cluster.hosts["A"].turn()
     cluster.now_ms += 3

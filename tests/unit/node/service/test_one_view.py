@@ -312,7 +312,7 @@ def test_a_long_read_takes_no_snapshot_of_a_half_evaluated_command() -> None:
     reader = connect(cluster)
     cluster.client("A").send([b"HSET", b"h", *(b"%d" % number for number in range(20 * ARGUMENTS_PER_SLICE))])
     turn_until(cluster, lambda: len(cluster["A"].applier.keyspace))
-    assert cluster["A"].leader_service.large_write is not None
+    assert cluster["A"].services.leader.large_write is not None
     reader.send("DEBUG DIGEST")
     cluster.run(20)
     assert reader.take() == [reader.ask("DEBUG DIGEST")]

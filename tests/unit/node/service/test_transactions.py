@@ -291,7 +291,7 @@ def test_keys_count_for_what_a_transaction_changes_and_a_refused_one_for_nothing
 def begin_long(client: Client, *commands: str) -> None:
     client.host.work_ms = 1
     client.send("MULTI", *commands, *["GET other"] * 200, "EXEC")
-    while client.host.up.leader_service.large_write is None:
+    while client.host.up.services.leader.large_write is None:
         assert client.host.cluster._step()
 
 
@@ -303,7 +303,7 @@ def test_a_long_transaction_pauses_for_others_and_is_done_once() -> None:
     other.send("PING", "GET n", "INCR n")
     while not other.replies:
         assert cluster._step()
-    assert cluster["A"].leader_service.large_write is not None
+    assert cluster["A"].services.leader.large_write is not None
     cluster.run(50)
     assert (client.take()[-1][0], other.take()) == (1, [b"PONG", b"1", 2])
 
@@ -323,7 +323,7 @@ def test_a_long_one_with_a_flush_is_taken_back_though_earlier_writes_were_commit
     assert cluster["A"].raft.commit_seq == 1
     while cluster["A"].raft.commit_seq == 1:
         assert cluster._step()
-    assert cluster["A"].leader_service.large_write is not None
+    assert cluster["A"].services.leader.large_write is not None
     cluster.cut_off("A")
     cluster.settle()
     client.close()

@@ -103,7 +103,7 @@ def test_a_node_that_resyncs_closes_in_place_of_a_queued_blocking_command():
     cluster.hold("A>B")
     client = cluster.client("B").send("GET k", "BLPOP k 0", "PING")
     cluster.settle()
-    cluster["B"].restart.set_aside(1, "for the test")
+    cluster["B"].restart.resync(1, "for the test")
     cluster.hosts["B"].turn()
     assert outcome(client) == (["-CLUSTERDOWN"], True)
 

@@ -1,0 +1,44 @@
+"""Builds the components that find and repair a corrupt, diverged or outdated log while the node serves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import get_args
+
+from kvnode.config.config import Config
+from kvnode.node.checkpoints.transfer import CheckpointReceiver
+from kvnode.node.nonces import Nonces
+from kvnode.node.peers.peers import Peers
+from kvnode.node.repair.divergence import DivergenceDetector
+from kvnode.node.repair.messages import ComparingMessage
+from kvnode.node.repair.record_server import RecordServer
+from kvnode.node.repair.scrubber import Scrubber
+from kvnode.node.turn import Turn
+
+
+class Repair:
+    def __init__(
+        self, config: Config, turn: Turn, peers: Peers, resync: Callable[[int, str], None], nonces: Nonces
+    ) -> None:
+        """`resync(after_seq, reason)` truncates a diverged log and restarts the node."""
+        self.scrubber = Scrubber(config, turn, peers, peers.tail, nonces.record_fetch)
+        self.checkpoint_receiver = CheckpointReceiver(turn, peers.links, peers.raft.peers, nonces.checkpoint_fetch)
+        self.record_server = RecordServer(turn, peers, self.scrubber, self.checkpoint_receiver)
+        self.divergence_detector = DivergenceDetector(turn, peers, resync, nonces.comparison)
+
+    def handlers(self) -> dict[str, Callable[..., object]]:
+        return {
+            **self.scrubber.handlers(),
+            "on_fetched": self.record_server.on_fetched,
+            "on_checkpoint_read": self.record_server.on_checkpoint_read,
+            "on_part_found": self.checkpoint_receiver.on_part_found,
+            "on_piece_saved": self.checkpoint_receiver.on_piece_saved,
+        }
+
+    def message_handlers(self) -> dict[type, Callable[..., object]]:
+        return dict.fromkeys(get_args(ComparingMessage), self.divergence_detector.on_message)
+
+    def sweep(self) -> None:
+        self.scrubber.sweep()
+        self.divergence_detector.sweep()
+        self.checkpoint_receiver.tick()
