@@ -22,6 +22,7 @@ MARGIN_SHARE: Final = 16
 """The margin is MARGIN_BYTES or the disk size divided by this number, whichever is less."""
 SPILL_BYTES: Final = 96 * MIB
 """The checkpoint process keeps this much sorted log in memory, and writes its temporary file in steps of this size."""
+MEASUREMENTS_MAX: Final = 3
 FIRST_GROWTH_BYTES_MAX: Final = 256 * MIB
 """The most that is reserved for the first checkpoint. Release 0.1.0 never compacts its log, so the length of such a log
 says little about the data, and reserving all of it could stop writes during a rolling upgrade."""
@@ -88,27 +89,46 @@ UNLIMITED: Final = Space(1 << 60, 0, 0, 0, 0, 0, 0)
 
 def measure_space(files: Files, directory: Path, segments: Iterable[tuple[int, int]]) -> Space:
     """Measure the disk usage of a data directory. `segments` has the first seq and the size of each log segment."""
-    free, total = files.disk_space(directory)
+    free, total, sizes = _measure_with_checkpoints(files, directory)
     if not total:
         return UNLIMITED
     seq = max(checkpoint_seqs(files, directory), default=0)
     newest = checkpoint_path(directory, seq)
     checkpoint = log = history = unfinished = 0
-    for name in files.listdir(newest.parent) if files.kind(newest.parent) else ():
-        with suppress(FileNotFoundError):  # The checkpoint process has just renamed or deleted it.
-            size = file_size(files, directory / DIRECTORY / name)
-            if name == newest.name:
-                checkpoint = size
-            elif name.endswith(newest.suffix) and name < newest.name:
-                history += size
-            else:
-                unfinished += size
+    for name, size in sizes.items():
+        if name == newest.name:
+            checkpoint = size
+        elif name.endswith(newest.suffix) and name < newest.name:
+            history += size
+        else:
+            unfinished += size
     for first_seq, size in segments:
         if first_seq > seq:
             log += size
         else:
             history += size
     return Space(free, min(MARGIN_BYTES, total // MARGIN_SHARE), seq, checkpoint, log, history, unfinished)
+
+
+def _measure_with_checkpoints(files: Files, directory: Path) -> tuple[int, int, dict[str, int]]:
+    """Return the free and the total space, and the size of each checkpoint file, finished or not.
+
+    If the checkpoint process deletes a file in between, its bytes are in neither figure, so measure again."""
+    sizes = _checkpoint_sizes(files, directory)
+    for _ in range(MEASUREMENTS_MAX):
+        free, total = files.disk_space(directory)
+        before, sizes = sizes, _checkpoint_sizes(files, directory)
+        if before.keys() <= sizes.keys():
+            break
+    return free, total, sizes
+
+
+def _checkpoint_sizes(files: Files, directory: Path) -> dict[str, int]:
+    sizes = {}
+    for name in files.listdir(directory / DIRECTORY) if files.kind(directory / DIRECTORY) else ():
+        with suppress(FileNotFoundError):  # The checkpoint process has just renamed or deleted it.
+            sizes[name] = file_size(files, directory / DIRECTORY / name)
+    return sizes
 
 
 def segment_sizes(files: Files, directory: Path) -> list[tuple[int, int]]:

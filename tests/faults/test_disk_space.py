@@ -64,9 +64,13 @@ def test_nodes_report_the_space_that_a_checkpoint_needs(small_disks):
     with pytest.raises(redis.ResponseError, match=r"needs \d+ MiB more disk space"):
         cluster.client("A").set("probe", "x")
 
-    for id in cluster.ids:
+    def settled_need(id):
+        """The file system frees the partial checkpoint a moment after its name is gone."""
         needed = persistence(cluster, id)["disk_bytes_needed"]
-        assert MIB // 2 < needed < 4 * MIB
+        return 3.5 * MIB < needed < 4 * MIB and needed
+
+    for id in cluster.ids:
+        needed = eventually(lambda id=id: settled_need(id), f"{id} needs the checkpoint's size and two margins")
         cluster.resize(id, 16 * MIB + needed)
     eventually(lambda: cluster.ask("A", "SET", "probe", "x") is True, "writes are accepted")
     for id in cluster.ids:
