@@ -106,7 +106,7 @@ def _hold_hashes(count: int) -> int:
     leader = Leader()
     for number in range(count):
         items = [item for field in range(5) for item in (b"field%d" % field, b"value:%d" % number)]
-        leader.keyspace.take(("HSET", b"hash:%d" % number, *items))
+        leader.keyspace.apply_entry(("HSET", b"hash:%d" % number, *items))
     leader.idle()
     _expect_keys(leader, count)
     return resident_bytes()

@@ -84,7 +84,7 @@ class Leader:
     def load(self, entries: Iterable[Entry]) -> None:
         """Apply committed entries. The key index is not updated until `idle`."""
         for entry in entries:
-            self.keyspace.take(entry)
+            self.keyspace.apply_entry(entry)
 
     def idle(self) -> None:
         """Do the work that a node leaves for idle turns."""

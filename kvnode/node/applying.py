@@ -169,7 +169,7 @@ class Applier:
         if is_checkpoint(record):
             self.checkpoint_seq = record.last_seq
         elif record.entries[0][0] in ("LEVEL", "VERSION", "IDENTITY"):
-            self.keyspace.take(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
+            self.keyspace.apply_entry(record.entries[0])  # A leader does not evaluate this entry when it proposes it.
 
     def _apply_some(self, record: Record) -> None:
         """Apply the rest of a record, or as much of it as a whole turn's budget allows.

@@ -78,7 +78,7 @@ def digest_of_log(folded: Iterable[Entry]) -> tuple[int, str]:
             state.update(_heading(number))
             previous = number
         for _, entry in entries:
-            scratch.take(entry)
+            scratch.apply_entry(entry)
         for piece, _ in _pieces(key, scratch.lookup(key), scratch.expires_ms(key)):
             state.update(piece)
         scratch.apply((("DEL", key),))

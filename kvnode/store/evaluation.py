@@ -92,10 +92,7 @@ class Evaluation(View):
         if self.keyspace.version < version and (reason := self.why_not_version(version)):
             raise NotYet(f"CLUSTERDOWN {reason}; the command was not applied")
 
-    def do(self, *effect: Any) -> None:
-        self.take(effect)
-
-    def take(self, effect: Entry) -> Any:
+    def apply(self, effect: Entry) -> Any:
         """Apply an effect, add it to the open batch and return its result.
 
         Safety: an effect of cluster version 2 or later is refused until the log has that version."""
@@ -107,7 +104,7 @@ class Evaluation(View):
             self.keyspace.raise_version(versions.DATABASES)
             entry, size = ("IN", self.keyspace.number, effect), EFFECT_BYTES + IN_BYTES
         self.journal.begin()
-        result = self.keyspace.take(effect)
+        result = self.keyspace.apply_entry(effect)
         self.effects.append(entry)
         for field in effect:
             if isinstance(field, bytes):
@@ -120,9 +117,9 @@ class Evaluation(View):
     def set(self, key: bytes, value: bytes, expires_ms: int = 0) -> None:
         """The hot path of SET, followed by EXPIREAT if there is an expiry time. That needs `require_version_1`."""
         if self.keyspace.number:
-            self.take(("SET", key, value))
+            self.apply(("SET", key, value))
             if expires_ms:
-                self.take(("EXPIREAT", key, expires_ms))
+                self.apply(("EXPIREAT", key, expires_ms))
             return
         self.journal.begin()
         self.keyspace.put(key, value, expires_ms)
@@ -136,7 +133,7 @@ class Evaluation(View):
     def upd(self, key: bytes, value: bytes) -> None:
         """The hot path of UPD, which replaces the value of an existing key and keeps its TTL."""
         if self.keyspace.number:
-            self.take(("UPD", key, value))
+            self.apply(("UPD", key, value))
             return
         self.journal.begin()
         self.keyspace.put(key, value)
@@ -161,7 +158,7 @@ class Evaluation(View):
         """Safety: an expired key is deleted by a logged effect before any command accesses it."""
         for key in keys:
             if self.keyspace.is_expired(key):
-                self.take(("DEL", key))
+                self.apply(("DEL", key))
                 self.expired_keys += 1
 
     def expire_in(self, number: int, keys: Iterable[bytes]) -> None:

@@ -49,9 +49,9 @@ class KeySpace(Contents):
             if verb == "SET" and len(entry) == 3:  # the hot path
                 self.put(entry[1], entry[2], 0)
             else:
-                self.take(entry)
+                self.apply_entry(entry)
 
-    def take(self, entry: Entry) -> Any:
+    def apply_entry(self, entry: Entry) -> Any:
         """Apply one entry and return its effect's result."""
         effect = EFFECTS.get(entry[0])
         if effect is None:
@@ -99,7 +99,7 @@ def _in(keyspace: KeySpace, entry: Entry) -> None:
         raise InvariantError(f"cannot apply entry: {entry!r:.200}")
     keyspace.select(number)
     try:
-        keyspace.take(effect)
+        keyspace.apply_entry(effect)
     finally:
         keyspace.select(0)
 

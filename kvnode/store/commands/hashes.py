@@ -109,7 +109,7 @@ def _put(store: Evaluation, args: list[bytes]) -> int:
             limits.check_value_bytes(len(args[i]))  # raises
     HASH.check(store.lookup(args[1]))
     store.require_version_1()
-    added: int = store.take(("HSET", *args[1:]))
+    added: int = store.apply(("HSET", *args[1:]))
     return added
 
 
@@ -125,7 +125,7 @@ def hdel(store: Evaluation, args: list[bytes]) -> Reply:
     found = [field for field in dict.fromkeys(args[2:]) if fields.get(field) is not None]
     if found:
         store.require_version_1()
-        store.take(("HDEL", args[1], *found))
+        store.apply(("HDEL", args[1], *found))
     return len(found)
 
 

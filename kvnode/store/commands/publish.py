@@ -39,5 +39,5 @@ def _log(store: Evaluation, verb: str, channel: bytes, message: bytes) -> int:
     """Safety: A message is logged even if no subscriber is known, because the counts lag behind the subscriptions."""
     store.limits.check_channel(channel)
     store.limits.check_value_bytes(len(message))
-    store.take((verb, channel, message))
+    store.apply((verb, channel, message))
     return store.count_subscribers(channel, verb == "SPUBLISH")

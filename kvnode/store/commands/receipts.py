@@ -101,9 +101,9 @@ def _leave_receipt(store: Evaluation, args: list[bytes], reply: Reply) -> Reply:
         has_previous = HASH.read(store.lookup(RECEIPTS)).get(args[2]) is not None
     except CommandError:
         return reply  # Somebody has overwritten the hash. The queue keeps working, and the leader logs a warning.
-    store.do("HSET", RECEIPTS, args[1], msgpack.packb(_receipt(_unwrapped(args), reply)))
+    store.apply(("HSET", RECEIPTS, args[1], msgpack.packb(_receipt(_unwrapped(args), reply))))
     if has_previous:
-        store.do("HDEL", RECEIPTS, args[2])
+        store.apply(("HDEL", RECEIPTS, args[2]))
     return reply
 
 
@@ -138,7 +138,7 @@ def return_elements(store: Evaluation, args: list[bytes]) -> Reply:
         count = _return_members(store, key, items)
     else:
         count = _return_to_list(store, verb, key, destination, items)
-    store.do("HDEL", RECEIPTS, args[1])
+    store.apply(("HDEL", RECEIPTS, args[1]))
     return count
 
 
@@ -175,7 +175,7 @@ def _return_members(store: Evaluation, key: bytes, items: list[bytes]) -> int:
             fields += logged_score(parse_score(score, MALFORMED)), member
     store.expire([key])
     for effect in split("ZADD", key, fields, 2):
-        store.take(effect)
+        store.apply(effect)
     return len(fields) // 2
 
 
@@ -190,9 +190,9 @@ def _return_to_list(store: Evaluation, verb: str, key: bytes, destination: bytes
         raise _other_type(key) from None
     store.expire([key])
     if destination is not None:
-        store.do("LSPLICE", destination, position, 1)
+        store.apply(("LSPLICE", destination, position, 1))
     for effect in split(verb, key, reversed(items)):
-        store.take(effect)
+        store.apply(effect)
     return len(items)
 
 

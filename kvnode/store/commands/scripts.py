@@ -177,7 +177,7 @@ def _load(store: Evaluation, args: list[bytes]) -> Reply:
                 "remove them with SCRIPT FLUSH, or use EVAL"
             )
         store.scripts.load(args[1])
-        store.do("SCRIPTLOAD", args[1])
+        store.apply(("SCRIPTLOAD", args[1]))
     return sha
 
 
@@ -186,7 +186,7 @@ def _flush(store: Evaluation, args: list[bytes]) -> Reply:
     """Other connections keep the scripts that they have used, so that none of their transactions commits in part."""
     _require_shared_scripts(store)
     store.caller_scripts.clear()
-    store.do("SCRIPTFLUSH")
+    store.apply(("SCRIPTFLUSH",))
     return OK
 
 

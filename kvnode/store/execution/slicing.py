@@ -59,10 +59,10 @@ def store_result(
     if is_long:
         yield
     if store.lookup(key) is not None:
-        store.do("DEL", key)
+        store.apply(("DEL", key))
     for elements in slices:
         for effect in split(verb, key, elements):
-            store.take(effect)
+            store.apply(effect)
             if is_long:
                 yield
         if is_long:

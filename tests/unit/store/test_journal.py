@@ -92,7 +92,7 @@ def run_command(random: Random, evaluation: Evaluation) -> None:
         if effect[0] == "SET":
             evaluation.set(effect[1], effect[2], random.randint(0, 1))
         else:
-            evaluation.take(effect)
+            evaluation.apply(effect)
         while savepoints and random.random() < 0.4:
             savepoint, expected = savepoints.pop()
             evaluation.roll_back_to(savepoint)
@@ -145,7 +145,7 @@ def test_the_random_effects_cover_strings_and_hashes_in_every_representation() -
     for _ in range(2_000):
         effect = random_effect(random, keyspace)
         before = [*map(form_of, KEYS)]
-        keyspace.take(effect)
+        keyspace.apply_entry(effect)
         verbs.add(effect[0])
         if effect[0] != "RENAME":
             changes.update(zip(before, map(form_of, KEYS), strict=True))

@@ -43,12 +43,12 @@ def replace(store: Evaluation, key: bytes, effects: list[Entry], expires_ms: int
     if expires_ms or not is_string:
         store.require_version(max(versions.HASHES_AND_EXPIRY, EFFECTS[effects[0][0]].version))
     if not is_string and store.lookup(key) is not None:
-        store.do("DEL", key)
+        store.apply(("DEL", key))
     for effect in effects:
-        store.take(effect)
+        store.apply(effect)
         store.pulse()
     if expires_ms:
-        store.do("EXPIREAT", key, expires_ms)
+        store.apply(("EXPIREAT", key, expires_ms))
 
 
 @command(
@@ -93,7 +93,7 @@ def restore(store: Evaluation, args: list[bytes]) -> Reply:
     store.limits.check(key, b"")
     if 0 < expires_ms <= store.now_ms:
         if exists:
-            store.do("DEL", key)
+            store.apply(("DEL", key))
     else:
         replace(store, key, effects, expires_ms)
     return OK

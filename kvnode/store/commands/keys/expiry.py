@@ -36,10 +36,10 @@ def parse_expiry(now_ms: int, unit: bytes, number: bytes, name: str, least: int 
 def set_expiry(store: Evaluation, key: bytes, expires_ms: int) -> None:
     """Set the expiry time of an existing key, or delete the key if that time has passed."""
     if expires_ms <= store.now_ms:
-        store.do("DEL", key)
+        store.apply(("DEL", key))
     elif expires_ms != store.expires_ms(key):
         store.require_version_1()
-        store.do("EXPIREAT", key, expires_ms)
+        store.apply(("EXPIREAT", key, expires_ms))
     else:
         store.watches.changed(key)  # As in Redis, setting the same expiry time again aborts watchers.
 
@@ -112,7 +112,7 @@ def persist(store: Evaluation, args: list[bytes]) -> Reply:
     if store.lookup(key) is None or not store.expires_ms(key):
         return 0
     store.require_version_1()
-    store.do("PERSIST", key)
+    store.apply(("PERSIST", key))
     return 1
 
 

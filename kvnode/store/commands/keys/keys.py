@@ -26,7 +26,7 @@ def delete(store: Evaluation, args: list[bytes]) -> int:
     count = 0
     for key in args[1:]:
         if store.lookup(key) is not None:
-            store.do("DEL", key)
+            store.apply(("DEL", key))
             count += 1
     return count
 
@@ -45,7 +45,7 @@ def type_(view: View, args: list[bytes]) -> Reply:
 @command("FLUSHALL [ASYNC|SYNC]", WRITE, "Delete every key in every database", frees=True, group="server")
 def flushall(store: Evaluation, args: list[bytes]) -> Reply:
     _check_flush(args)
-    store.do("FLUSHALL")
+    store.apply(("FLUSHALL",))
     return OK
 
 
@@ -56,7 +56,7 @@ def flushdb(store: Evaluation, args: list[bytes]) -> Reply:
     Safety: FLUSHALL stands in only for database 0, and only while no other database has keys."""
     _check_flush(args)
     is_only_database = store.keyspace.number == 0 and len(store.keyspace) == store.keyspace.db.count
-    store.do("FLUSHALL" if is_only_database else "FLUSHDB")
+    store.apply(("FLUSHALL" if is_only_database else "FLUSHDB",))
     return OK
 
 
@@ -86,10 +86,10 @@ def _rename(store: Evaluation, source: bytes, target: bytes, *, replaces: bool) 
         return False
     store.limits.check(target, b"")
     if store.keyspace.version >= versions.RENAME_EFFECT and memory_of(value) > RENAME_COPIES_BYTES_MAX:
-        store.do("RENAME", source, target)
+        store.apply(("RENAME", source, target))
     else:
         _copy(store, source, target, value)
-        store.do("DEL", source)
+        store.apply(("DEL", source))
     return True
 
 
@@ -137,7 +137,7 @@ def move(store: Evaluation, args: list[bytes]) -> Reply:
         raise _same_object()
     if not _copy_to(store, args[1], number, args[1], replaces=False):
         return 0
-    store.do("DEL", args[1])
+    store.apply(("DEL", args[1]))
     return 1
 
 

@@ -29,7 +29,7 @@ def _verb_at(end: bytes, verbs: dict[bytes, str]) -> str:
 
 
 def _pop_one(store: Evaluation, verb: str, key: bytes) -> bytes:
-    element: bytes = store.take((verb, key, 1))[0]
+    element: bytes = store.apply((verb, key, 1))[0]
     return element
 
 
@@ -39,7 +39,7 @@ def _pop_slice(store: Evaluation, verb: str, key: bytes, count: int, size: int =
     found = list_.read(0, count) if verb == "LPOP" else list_.read(list_.count - count, list_.count)[::-1]
     store.limits.check_reply_bytes(size + sum(map(len, found)))
     if count:
-        store.take((verb, key, count))
+        store.apply((verb, key, count))
     return found
 
 
@@ -217,7 +217,7 @@ def _move(store: Evaluation, source: bytes, target: bytes, pop: str, push: str) 
     list_of(store.lookup(target))  # Safety: the target is checked before anything changes.
     store.limits.check(target, b"")
     # Safety: the push comes first. Popping first would delete a rotated list of one element, and its expiry time.
-    store.take((push, target, list_.item(0 if pop == "LPOP" else list_.count - 1)))
+    store.apply((push, target, list_.item(0 if pop == "LPOP" else list_.count - 1)))
     return _pop_one(store, pop, source)
 
 

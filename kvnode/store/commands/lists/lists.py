@@ -44,10 +44,10 @@ def _push(store: Evaluation, args: list[bytes], verb: str, creates: bool) -> int
             limits.check(key, args[i])  # raises
     length = 0
     if len(args) == 3:
-        length = store.take((verb, key, args[2]))
+        length = store.apply((verb, key, args[2]))
     else:
         for effect in split(verb, key, args[2:]):
-            length = store.take(effect)
+            length = store.apply(effect)
     return length
 
 
@@ -157,7 +157,7 @@ def lset(store: Evaluation, args: list[bytes]) -> Reply:
     if position is None:
         raise CommandError("ERR index out of range")
     store.limits.check_value_bytes(len(args[3]))
-    store.take(("LSPLICE", args[1], position, 1, args[3]))
+    store.apply(("LSPLICE", args[1], position, 1, args[3]))
     return OK
 
 
@@ -196,21 +196,21 @@ def ltrim(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
         return OK
     after = list_.count - stop
     if start == stop:
-        store.do("DEL", args[1])
+        store.apply(("DEL", args[1]))
     elif start + after > LIST_SLICE:
         return _trim_in_slices(store, args[1], start, after)
     else:
         if start:
-            store.take(("LPOP", args[1], start))
+            store.apply(("LPOP", args[1], start))
         if after:
-            store.take(("RPOP", args[1], after))
+            store.apply(("RPOP", args[1], after))
     return OK
 
 
 def _trim_in_slices(store: Evaluation, key: bytes, before: int, after: int) -> LongCommand:
     for verb, count in (("LPOP", before), ("RPOP", after)):
         for left in range(count, 0, -LIST_SLICE):
-            store.take((verb, key, min(left, LIST_SLICE)))
+            store.apply((verb, key, min(left, LIST_SLICE)))
             yield
     return OK
 
@@ -304,7 +304,7 @@ def _insert(store: Evaluation, args: list[bytes]) -> LongCommand:
     found = yield from _search(list_, pivot, 1, False)
     if not found:
         return -1
-    store.take(("LSPLICE", key, found[0] + (1 if keyword(where) == b"AFTER" else 0), 0, element))
+    store.apply(("LSPLICE", key, found[0] + (1 if keyword(where) == b"AFTER" else 0), 0, element))
     return list_.count
 
 
@@ -335,7 +335,7 @@ def _remove(store: Evaluation, args: list[bytes]) -> LongCommand:
         is_slice_end = (i + 1) % ARGUMENTS_PER_SLICE == 0
         adjacent += 1
         if is_slice_end or i + 1 == len(found) or found[i + 1] != position - 1:
-            store.take(("LSPLICE", args[1], position, adjacent))
+            store.apply(("LSPLICE", args[1], position, adjacent))
             adjacent = 0
         if is_slice_end:
             yield
@@ -351,7 +351,7 @@ def _remove_in_ranges(store: Evaluation, key: bytes, element: bytes, found: list
     last = found[0]
     for i, position in enumerate(found):
         if i + 1 == len(found) or last - found[i + 1] >= length_max:
-            store.take(("LREM", key, position, last - position + 1))
+            store.apply(("LREM", key, position, last - position + 1))
             last = found[min(i + 1, len(found) - 1)]
             if is_long:
                 yield

@@ -45,10 +45,10 @@ def dicts_of(view: View, key: bytes) -> Iterator[dict[bytes, Any]]:
 def _log(store: Evaluation, verb: str, key: bytes, members: list[bytes]) -> int:
     """Add or remove members, and return their number."""
     if len(members) == 1:
-        store.take((verb, key, members[0]))
+        store.apply((verb, key, members[0]))
     else:
         for effect in split(verb, key, members):
-            store.take(effect)
+            store.apply(effect)
     return len(members)
 
 
@@ -93,9 +93,9 @@ def smove(store: Evaluation, args: list[bytes]) -> Reply:
         return 0
     if source != target:
         store.limits.check(target, b"")
-        store.take(("SREM", source, member))
+        store.apply(("SREM", source, member))
         if is_new:
-            store.take(("SADD", target, member))
+            store.apply(("SADD", target, member))
     return 1
 
 
@@ -227,7 +227,7 @@ def spop(store: Evaluation, args: list[bytes]) -> Reply | LongCommand:
     if not members.count:
         return None
     member = members.pick(store.keyspace.random)
-    store.take(("SREM", args[1], member))
+    store.apply(("SREM", args[1], member))
     return member
 
 
@@ -238,7 +238,7 @@ def _pop(store: Evaluation, key: bytes, count: int) -> LongCommand:
         return Members(found)
     reply = yield from list_members(store, members, members.dicts)
     if members.count:
-        store.do("DEL", key)
+        store.apply(("DEL", key))
     return reply
 
 

@@ -70,10 +70,10 @@ def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> L
 
 def remove_members(store: Evaluation, key: bytes, members: list[bytes]) -> None:
     if len(members) == 1:
-        store.take(("ZREM", key, members[0]))
+        store.apply(("ZREM", key, members[0]))
         return
     for entry in split("ZREM", key, members):
-        store.take(entry)
+        store.apply(entry)
 
 
 def is_quick_removal(store: Evaluation, zset: SortedSet, start: int, stop: int) -> bool:
@@ -87,15 +87,15 @@ def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Genera
     """Remove the members with ranks in [start, stop), and return their number."""
     zset = sorted_set(store, key)
     if 0 < zset.count == stop - start:
-        store.do("DEL", key)
+        store.apply(("DEL", key))
     elif store.keyspace.version >= versions.RANGE_REMOVALS:
         for left in range(stop - start, 0, -RANK_SLICE):
-            store.take(("ZREMRANGE", key, start, min(left, RANK_SLICE)))
+            store.apply(("ZREMRANGE", key, start, min(left, RANK_SLICE)))
             yield
     else:
         for scored in zset.slices(start, stop):
             for entry in split("ZREM", key, [pair[1] for pair in scored]):
-                store.take(entry)
+                store.apply(entry)
                 yield
     return stop - start
 
@@ -110,7 +110,7 @@ def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> Lo
             _delete(store, key)
         count += len(scored)
         for entry in split("ZADD", key, fields_of(scored), 2):
-            store.take(entry)
+            store.apply(entry)
             yield
         yield
     if not count:
@@ -120,4 +120,4 @@ def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> Lo
 
 def _delete(store: Evaluation, key: bytes) -> None:
     if store.lookup(key) is not None:
-        store.do("DEL", key)
+        store.apply(("DEL", key))

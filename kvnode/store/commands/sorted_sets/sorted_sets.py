@@ -80,7 +80,7 @@ def _add(store: Evaluation, args: list[bytes], flags: int) -> Reply:
         is_changed = is_allowed and score != current
     if is_changed:
         is_plain = not flags & INCR and args[start].isdigit()  # Digits are logged as they are, which is faster.
-        store.take(("ZADD", key, args[start] if is_plain else logged_score(score), member))
+        store.apply(("ZADD", key, args[start] if is_plain else logged_score(score), member))
     if flags & INCR:
         return score_reply(score) if is_allowed else None
     return 1 if is_changed and (old is None or flags & CH) else 0
@@ -98,7 +98,7 @@ def _add_many(store: Evaluation, args: list[bytes], flags: int, start: int, scor
             changed[member] = score
             count += 1 if old is None or flags & CH else 0
     for entry in split("ZADD", args[1], fields_of([(score, member) for member, score in changed.items()]), 2):
-        store.take(entry)
+        store.apply(entry)
     return count
 
 

@@ -86,10 +86,10 @@ class Claim:
                 dropped.append(format_id(id_))
         self._unlogged.clear()
         if dropped:
-            self._store.take(("XACK", self._key, self._group, *dropped))
+            self._store.apply(("XACK", self._key, self._group, *dropped))
         if deliveries:
             see_consumer(self._store, self.stream, self._key, self._group, self._consumer, 1)
-            self._store.take(("XCLAIM", self._key, self._group, self._consumer, self.delivered_ms, *deliveries))
+            self._store.apply(("XCLAIM", self._key, self._group, self._consumer, self.delivered_ms, *deliveries))
 
 
 @command(

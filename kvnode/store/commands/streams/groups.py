@@ -30,7 +30,7 @@ NO_KEY: Final = (
 
 
 def put_group(store: Evaluation, key: bytes, group: bytes, last_id: bytes, read: int) -> None:
-    store.take(("XGROUP", key, group, format_id(last_id), b"%d" % read))
+    store.apply(("XGROUP", key, group, format_id(last_id), b"%d" % read))
 
 
 def see_consumer(store: Evaluation, stream: Stream, key: bytes, group: bytes, consumer: bytes, step_ms: int) -> None:
@@ -38,7 +38,7 @@ def see_consumer(store: Evaluation, stream: Stream, key: bytes, group: bytes, co
     check_name("consumer", consumer)
     seen = stream.consumers.get(scope(group) + consumer)
     if seen is None or abs(store.now_ms - SEEN.unpack(seen)[0]) >= step_ms:
-        store.take(("XCONSUMER", key, group, consumer, store.now_ms))
+        store.apply(("XCONSUMER", key, group, consumer, store.now_ms))
 
 
 def _parse_options(args: list[bytes], may_create: bool) -> tuple[bool, int]:
@@ -147,13 +147,13 @@ def _remove(
     count = 0
     for page in stream.owned.pages(prefix, prefix + END, INT64_MAX):
         if store.keyspace.version >= versions.RANGE_REMOVALS:
-            store.take(("XACKFIRST", key, group, consumer, len(page) // 2))
+            store.apply(("XACKFIRST", key, group, consumer, len(page) // 2))
         else:
-            store.take(("XACK", key, group, *[format_id(name[-ID_BYTES:]) for name in page[::2]]))
+            store.apply(("XACK", key, group, *[format_id(name[-ID_BYTES:]) for name in page[::2]]))
         count += len(page) // 2
         if work.is_due(len(page) // 2):
             yield
-    store.take(("XDELCONSUMER", key, group, consumer))
+    store.apply(("XDELCONSUMER", key, group, consumer))
     if work.is_due(1):
         yield
     return count
@@ -178,7 +178,7 @@ def _destroy(store: Evaluation, args: list[bytes]) -> LongCommand:
     for page in stream.consumers.pages(prefix, prefix + END, INT64_MAX):
         for name in page[::2]:
             yield from _remove(store, work, stream, args, name[len(prefix) :])
-    store.do("XDELGROUP", args[2], args[3])
+    store.apply(("XDELGROUP", args[2], args[3]))
     return 1
 
 
@@ -196,5 +196,5 @@ def xack(store: Evaluation, args: list[bytes]) -> Reply:
     prefix, ids = scope(args[2]), dict.fromkeys([parse_id(text) for text in args[3:]])
     found = [format_id(id_) for id_ in ids if stream.pending.get(prefix + id_) is not None]
     if found:
-        store.take(("XACK", args[1], args[2], *found))
+        store.apply(("XACK", args[1], args[2], *found))
     return len(found)

@@ -303,7 +303,7 @@ def _deliver(
             deliveries += (format_id(id_), b"1")
         put_group(store, key, request.group, page[-2], read)
         if not request.skips_pending:
-            store.take(("XCLAIM", key, request.group, request.consumer, store.now_ms, *deliveries))
+            store.apply(("XCLAIM", key, request.group, request.consumer, store.now_ms, *deliveries))
         rows.flat += page
         if work.is_due_after(page):
             yield
@@ -323,7 +323,7 @@ def _deliver_again(
                 count = DELIVERY.unpack_from(stream.pending.get(prefix + page[i]))[1]
                 deliveries += (format_id(page[i]), b"%d" % min(count + 1, NUMBER_MAX))
         if deliveries:
-            store.take(("XCLAIM", key, request.group, request.consumer, store.now_ms, *deliveries))
+            store.apply(("XCLAIM", key, request.group, request.consumer, store.now_ms, *deliveries))
         rows.flat += page
         if work.is_due_after(page):
             yield

@@ -118,7 +118,7 @@ def xadd(store: Evaluation, args: list[bytes]) -> Reply:
     if stream is None and not options.creates:
         return None
     id_ = _next_id(options, ZERO_ID if stream is None else stream.last_id(), store.now_ms)
-    store.take(("XADD", args[1], id_, *args[options.end + 1 :]))
+    store.apply(("XADD", args[1], id_, *args[options.end + 1 :]))
     if options.trims:
         _trim(store, args[1], options)
     return id_
@@ -155,7 +155,7 @@ def _trim(store: Evaluation, key: bytes, options: Options) -> int:
     stream = stream_of(store.lookup(key))
     excess = 0 if stream is None else options.excess(stream)
     if excess:
-        store.take(("XTRIM", key, excess))
+        store.apply(("XTRIM", key, excess))
     return excess
 
 
@@ -167,7 +167,7 @@ def xdel(store: Evaluation, args: list[bytes]) -> Reply:
     ids = dict.fromkeys([parse_id(text) for text in args[2:]])
     found = [format_id(id_) for id_ in ids if stream.entries.get(id_) is not None]
     if found:
-        store.take(("XDEL", args[1], *found))
+        store.apply(("XDEL", args[1], *found))
     return len(found)
 
 
@@ -231,5 +231,5 @@ def xsetid(store: Evaluation, args: list[bytes]) -> Reply:
     added = stream.added() if added < 0 else added
     deleted_id = stream.deleted_id() if deleted_id == ZERO_ID else deleted_id
     if (last_id, added, deleted_id) != (stream.last_id(), stream.added(), stream.deleted_id()):
-        store.do("XSETID", args[1], format_id(last_id), added, format_id(deleted_id))
+        store.apply(("XSETID", args[1], format_id(last_id), added, format_id(deleted_id)))
     return OK

@@ -172,7 +172,7 @@ def bitop(store: Evaluation, args: list[bytes]) -> Reply:
         store.limits.check(args[2], result)
         store.set(args[2], result)
     elif store.lookup(args[2]) is not None:
-        store.do("DEL", args[2])
+        store.apply(("DEL", args[2]))
     return size
 
 

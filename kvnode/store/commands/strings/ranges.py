@@ -36,7 +36,7 @@ def write(store: Evaluation, key: bytes, offset: int, data: bytes) -> None:
     if read(value, offset, end) != data:
         allow(store, key, end)
         padding = max(0, offset - size_of(value))
-        store.do("SETRANGE", key, offset, data)
+        store.apply(("SETRANGE", key, offset, data))
         store.add_padding(padding)
 
 
@@ -102,7 +102,7 @@ def append(store: Evaluation, args: list[bytes]) -> Reply:
     size = size_of(value) + len(operand)
     if operand:
         store.limits.check_value_bytes(size)
-    store.do("APPEND", key, operand)
+    store.apply(("APPEND", key, operand))
     return size
 
 

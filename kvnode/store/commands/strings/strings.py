@@ -50,7 +50,7 @@ def _set_until(store: Evaluation, key: bytes, value: bytes, expires_ms: int) -> 
         store.require_version_1()
         store.set(key, value, expires_ms)
     elif store.lookup(key) is not None:
-        store.do("DEL", key)
+        store.apply(("DEL", key))
     else:
         store.watches.changed(key)  # Redis creates the key and then expires it, which aborts watchers.
 
@@ -157,7 +157,7 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
         set_expiry(store, key, expires_ms)
     elif unit == b"PERSIST" and store.expires_ms(key):
         store.require_version_1()
-        store.do("PERSIST", key)
+        store.apply(("PERSIST", key))
     return value
 
 
@@ -165,7 +165,7 @@ def getex(store: Evaluation, args: list[bytes]) -> Reply:
 def getdel(store: Evaluation, args: list[bytes]) -> Reply:
     old = store.get(args[1])
     if old is not None:
-        store.do("DEL", args[1])
+        store.apply(("DEL", args[1]))
     return old
 
 
@@ -197,7 +197,7 @@ def delex(store: Evaluation, args: list[bytes]) -> Reply:
 def _delete_if(store: Evaluation, key: bytes, condition_holds: bool) -> int:
     if not condition_holds or store.lookup(key) is None:
         return 0
-    store.do("DEL", key)
+    store.apply(("DEL", key))
     return 1
 
 

@@ -23,7 +23,7 @@ def test_a_long_consumer_name_is_refused_before_entries_are_delivered():
     cluster.settle()
     client.take()
     evaluation, taken = cluster["A"].applier.evaluation, []
-    evaluation.take = taken.append
+    evaluation.apply = taken.append
     assert "the limit is" in client.ask([b"XREADGROUP", b"GROUP", b"g", b"c" * 2_000, b"STREAMS", b"s", b">"])
     assert taken == []
 

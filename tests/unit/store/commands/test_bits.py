@@ -37,7 +37,7 @@ def store_of(value: bytes, *, is_edited: bool) -> Evaluation:
     evaluation = Evaluation(KeySpace())
     evaluation.set(b"k", value[:-1] if is_edited else value)
     if is_edited and value:
-        evaluation.do("APPEND", b"k", value[-1:])
+        evaluation.apply(("APPEND", b"k", value[-1:]))
     evaluation.mark_logged(1)
     evaluation.journal.commit(1)
     return evaluation

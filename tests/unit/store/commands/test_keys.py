@@ -158,7 +158,7 @@ def database_differs(redis: Connection, ours: dict[bytes, Any]) -> list[Any]:
 def test_encoding_of_hashes_as_redis(redis, count: int, field_bytes: int) -> None:
     fields = [field for n in range(count) for field in (b"%d" % n, b"v" * field_bytes)]
     leader = Leader()
-    leader.evaluation.do("HSET", b"h", *fields)
+    leader.evaluation.apply(("HSET", b"h", *fields))
     redis.prepare("HSET", "h", *fields)
     assert leader.ask("OBJECT", "ENCODING", "h") == redis.ask("OBJECT", "ENCODING", "h")
 
@@ -201,7 +201,7 @@ def test_whole_values_as_a_plain_dict(steps: list[tuple[Any, ...]]) -> None:
             case "HSET":
                 if not isinstance(value, bytes):
                     leader.evaluation.expire([key])
-                    leader.evaluation.do("HSET", *args)
+                    leader.evaluation.apply(("HSET", *args))
                     leader.evaluation.finish(len(leader.evaluation.effects) - 1)
                     now[key] = {**(value or {}), args[1]: args[2]}, deadline
             case "PEXPIRE":
@@ -251,7 +251,7 @@ def with_hash(count: int, field_bytes: int = 8, limits: Limits = DEFAULT_LIMITS)
     for start in range(0, count, 5_000):
         numbers = range(start, min(start + 5_000, count))
         pairs = [(b"%0*d" % (field_bytes, n * 7919 % count), b"%d" % n) for n in numbers]
-        leader.evaluation.do("HSET", b"h", *(word for pair in pairs for word in pair))
+        leader.evaluation.apply(("HSET", b"h", *(word for pair in pairs for word in pair)))
     leader.commit()
     return leader
 
@@ -260,7 +260,7 @@ def test_a_hash_is_written_in_order_and_in_parts() -> None:
     leader = with_hash(SPREAD_MIN * 2, field_bytes=200)
     leader.ask("PEXPIREAT", "h", "5000")
     leader.commit()
-    leader.evaluation.do("SET", b"other", b"replaced")
+    leader.evaluation.apply(("SET", b"other", b"replaced"))
     leader.commit()
     before = leader.content()[b"h"]
     assert leader.ask("RENAME", "h", "other") == b"OK"
@@ -332,7 +332,7 @@ def test_what_is_too_much_for_one_command() -> None:
     leader = with_hash(ELEMENTS_MAX + 1)
     text = f"-ERR value has too many elements ({ELEMENTS_MAX + 1}, the limit for this command is {ELEMENTS_MAX})"
     assert {leader.ask(*words) for words in (("RENAME", "h", "x"), ("COPY", "h", "x"), ("DUMP", "h"))} == {text}
-    leader.evaluation.do("HDEL", b"h", b"%08d" % 0)
+    leader.evaluation.apply(("HDEL", b"h", b"%08d" % 0))
     assert leader.ask("RESTORE", "x", "0", leader.ask("DUMP", "h")) == b"OK"
     assert leader.content()[b"h"] == leader.content()[b"x"]
 

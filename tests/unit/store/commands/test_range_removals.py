@@ -38,7 +38,7 @@ def list_(leader):
 def stream(leader):
     """Consumer `a` owns a long run of pending entries, and then alternates with `b`. Another group has some too."""
     for number in range(COUNT):
-        leader.evaluation.do("XADD", KEY, b"%d-0" % (number + 1), b"f", b"v")
+        leader.evaluation.apply(("XADD", KEY, b"%d-0" % (number + 1), b"f", b"v"))
     for group in ("g", "other"):
         leader.ask("XGROUP", "CREATE", KEY, group, 0)
     leader.ask("XREADGROUP", "GROUP", "other", "a", "COUNT", 10, "STREAMS", KEY, ">")

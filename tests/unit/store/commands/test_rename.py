@@ -30,7 +30,7 @@ VALUES = SMALL | LARGE
 def leader_with(*effects: tuple[Any, ...], version: int = versions.RENAME_EFFECT) -> Leader:
     leader = Leader()
     for effect in (("VERSION", version), *effects):
-        leader.evaluation.take(effect)
+        leader.evaluation.apply(effect)
     leader.commit()
     return leader
 

@@ -138,7 +138,7 @@ def test_values_and_their_deadlines(request_: str, reply: Reply, value: bytes | 
     evaluation = Evaluation(KeySpace())
     evaluation.keyspace.now_ms = 1_000
     evaluation.set(b"old", b"x")
-    evaluation.do("EXPIREAT", b"old", 5_000)
+    evaluation.apply(("EXPIREAT", b"old", 5_000))
     evaluation.mark_logged(2)
     answered = run(evaluation, request_)
     assert (answered.text if isinstance(answered, Status) else answered) == reply
@@ -402,5 +402,5 @@ def test_lcs_finds_the_one_that_redis_finds(live_redis) -> None:
 def test_a_string_that_is_padded_with_megabytes_is_read_whole() -> None:
     size = 8 * 1024 * 1024
     evaluation = Evaluation(KeySpace())
-    evaluation.do("SETRANGE", b"k", size, b"end")
+    evaluation.apply(("SETRANGE", b"k", size, b"end"))
     assert evaluation.get(b"k") == bytes(size) + b"end"

@@ -107,7 +107,7 @@ def test_a_set_that_shrinks_during_a_scan_releases_memory():
 def test_a_rollback_releases_memory(kind):
     leader = Leader(version=versions.SUPPORTED)
     for number in range(900):
-        leader.evaluation.take(FILLS[kind](number, b"%08d" % number))
+        leader.evaluation.apply(FILLS[kind](number, b"%08d" % number))
         if number == 40:
             leader.commit()
     leader.roll_back()
