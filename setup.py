@@ -52,13 +52,12 @@ COMPILED = {
     "kvnode/runtime/http": "stream",
     "kvnode/runtime/tls": "connection transport",
     "kvnode/scripting": "clock machine memory scripts source values",
-    "kvnode/store": "command_table contents database effects evaluation expiries journal keyspace limits memory_limit "
-    "nested_calls running scan_order script_sources sequence slices table view watches",
-    "kvnode/store/commands": "hashes receipts scripts transactions",
+    "kvnode/store": "command_table contents database effects evaluation expiries journal key_batches keyspace limits "
+    "memory_limit nested_calls running scan_order script_sources sequence table view watches",
+    "kvnode/store/commands": "hashes lists receipts scripts transactions",
     "kvnode/store/commands/keys": "expiry",
-    "kvnode/store/commands/lists": "list_pops lists",
     "kvnode/store/commands/sets": "sets",
-    "kvnode/store/commands/sorted_sets": "pops ranges scored scores sorted_sets",
+    "kvnode/store/commands/sorted_sets": "pops ranges scores sorted_sets",
     "kvnode/store/commands/streams": "arguments streams",
     "kvnode/store/commands/strings": "strings",
     "kvnode/store/execution": "arguments spec",

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.store.commands.strings.bitfield import only_reads
+from kvnode.store.commands.strings.bits import only_reads
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword
 from kvnode.store.execution.spec import READ, CommandSpec, counted_keys
 

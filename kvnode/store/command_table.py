@@ -6,15 +6,14 @@ from dataclasses import replace
 from typing import Final
 
 from kvnode.reply import CommandError
-from kvnode.store.commands import hashes, publish, receipts, scripts, transactions
+from kvnode.store.commands import hashes, lists, publish, receipts, scripts, transactions
 from kvnode.store.commands.keys import dumps, expiry, inspection, keys, scans, sort
-from kvnode.store.commands.lists import list_pops, lists
 from kvnode.store.commands.sets import algebra, sets
 from kvnode.store.commands.sorted_sets import algebra as sorted_set_algebra
 from kvnode.store.commands.sorted_sets import pops, sorted_sets
 from kvnode.store.commands.sorted_sets import ranges as sorted_set_ranges
 from kvnode.store.commands.streams import claims, groups, info, reads, streams
-from kvnode.store.commands.strings import bitfield, bits, lcs, ranges, strings
+from kvnode.store.commands.strings import bits, lcs, ranges, strings
 from kvnode.store.execution.arguments import printable
 from kvnode.store.execution.spec import CommandSpec, declared_in
 
@@ -51,9 +50,9 @@ def find(name: bytes) -> CommandSpec | None:
 
 register(
     *declared_in("string", strings, ranges, lcs),
-    *declared_in("bitmap", bits, bitfield),
+    *declared_in("bitmap", bits),
     *declared_in("hash", hashes),
-    *declared_in("list", lists, list_pops),
+    *declared_in("list", lists),
     *declared_in("set", sets, algebra),
     *declared_in("sorted-set", sorted_sets, sorted_set_ranges, pops, sorted_set_algebra),
     *declared_in("stream", streams, reads, groups, claims, info),

@@ -11,7 +11,7 @@ from typing import Any, Final
 from sortedcontainers import SortedList, SortedSet
 
 from kvnode.store.expiries import Expiries
-from kvnode.store.slices import take_last
+from kvnode.store.key_batches import take_last
 from kvnode.store.table import Garbage, Table
 
 DATABASES: Final = 16

@@ -22,7 +22,7 @@ from itertools import accumulate
 from operator import or_
 from typing import Final
 
-from kvnode.store.slices import count_within
+from kvnode.store.key_batches import count_within
 
 STEPS_MAX: Final = 1_000_000
 """Byte comparisons in one slice, which take 1 to 4 ms."""

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final
 
-from kvnode.store.slices import count_within, take_last
+from kvnode.store.key_batches import count_within, take_last
 
 PLACES: Final = 1 << 48
 LEAF_NAMES_MAX: Final = 256

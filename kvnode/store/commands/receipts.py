@@ -21,7 +21,7 @@ import msgpack
 
 from kvnode import versions
 from kvnode.reply import CommandError, NullArray, Reply
-from kvnode.store.commands.lists import list_pops
+from kvnode.store.commands import lists
 from kvnode.store.commands.sorted_sets import pops
 from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.effects import split
@@ -46,7 +46,7 @@ def protected(pop: list[bytes], receipt_id: bytes, previous: bytes) -> list[byte
 
 def protected_pops() -> list[CommandSpec]:
     """Return the internal forms. Each keeps its command's name and flags, so statistics and limits treat it alike."""
-    specs = [*declared_in("list", list_pops), *declared_in("sorted-set", pops)]
+    specs = [*declared_in("list", lists), *declared_in("sorted-set", pops)]
     added = FIRST_OWN_ARGUMENT - 1
     return [
         replace(
@@ -112,9 +112,9 @@ def _receipt(pop: list[bytes], reply: Any) -> list[Any]:
     if name in (b"BLPOP", b"BRPOP"):
         return ["LPUSH" if name == b"BLPOP" else "RPUSH", reply[0], None, reply[1:]]
     if name == b"BLMPOP":
-        return [list_pops.PUSH_AT[keyword(pop[3 + int(pop[2])])], reply[0], None, reply[1]]
+        return [lists.PUSH_AT[keyword(pop[3 + int(pop[2])])], reply[0], None, reply[1]]
     if name in (b"BLMOVE", b"BRPOPLPUSH"):
-        return [list_pops.PUSH_AT[keyword(pop[3])] if name == b"BLMOVE" else "RPUSH", pop[1], pop[2], [reply]]
+        return [lists.PUSH_AT[keyword(pop[3])] if name == b"BLMOVE" else "RPUSH", pop[1], pop[2], [reply]]
     pairs = reply[1] if name == b"BZMPOP" else [reply[1:]]
     return ["ZADD", reply[0], None, [item for member, score in pairs for item in (score.fallback, member)]]
 

@@ -7,13 +7,13 @@ from itertools import islice
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.sorted_sets.scored import (
+from kvnode.store.commands.sorted_sets.scores import (
     QUICK_BYTES_MAX,
     QUICK_MEMBERS_MAX,
     list_in_slices,
+    parse_score,
     store_members,
 )
-from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, check_key_count, keyword, parse_int64, syntax_error
 from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command, finish

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import NullArray, Pairs, Reply
-from kvnode.store.commands.sorted_sets.scored import (
+from kvnode.store.commands.sorted_sets.scores import (
     Listing,
     is_quick_write,
     remove_members,
     remove_ranks,
+    score_reply,
     sorted_set,
 )
-from kvnode.store.commands.sorted_sets.scores import score_reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import check_key_count, keyword, syntax_error
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout

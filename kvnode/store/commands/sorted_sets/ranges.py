@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.sorted_sets.scored import (
+from kvnode.store.commands.sorted_sets.scores import (
     QUICK_MEMBERS_MAX,
     is_quick_removal,
     is_quick_write,
     list_at_once,
     list_in_slices,
+    parse_score_bound,
     remove_ranks,
     sorted_set,
     store_members,
 )
-from kvnode.store.commands.sorted_sets.scores import parse_score_bound
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.spec import READ, WRITE, LongCommand, command, finish

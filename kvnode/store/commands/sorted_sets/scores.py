@@ -1,13 +1,21 @@
-"""Parses and formats the scores of sorted sets, which are C doubles in Redis."""
+"""What the sorted set commands share: parsing and formatting scores, and listing and removing scored members."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Generator, Iterable
 from math import inf, isinf
-from typing import Final
+from typing import Any, Final
 
-from kvnode.reply import CommandError, Resp3Value
+from kvnode import versions
+from kvnode.reply import CommandError, Pairs, Reply, Resp3Value
+from kvnode.store.effects import split
+from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.floats import FLOAT_BYTES_MAX, NOT_A_FLOAT
+from kvnode.store.execution.long_list import LongList
+from kvnode.store.execution.spec import LongCommand
+from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet, fields_of
+from kvnode.store.view import DETACHED, View
 
 EXACT_DIGITS_MAX: Final = 15
 INVALID_BOUND: Final = "ERR min or max is not a float"
@@ -19,6 +27,13 @@ _NUMBER: Final = re.compile(
     re.IGNORECASE,
 )
 """What C's strtod accepts, except NaN. The groups are the digits of a decimal and of a hexadecimal number."""
+
+QUICK_MEMBERS_MAX: Final = 1_000
+QUICK_BYTES_MAX: Final = 1024 * 1024
+"""A command that handles more members, or writes more bytes, runs in slices."""
+
+
+# Scores, which are C doubles in Redis
 
 
 def parse_score(data: bytes, error: str = NOT_A_FLOAT, allows_overflow: bool = False) -> float:
@@ -55,3 +70,109 @@ def format_score(score: float) -> bytes:
 def score_reply(score: float) -> Resp3Value:
     text = format_score(score)
     return Resp3Value(b",%b\r\n" % text, text)
+
+
+# Members with their scores
+
+
+def sorted_set(view: View, key: bytes) -> SortedSet:
+    return SORTED_SET.read(view.lookup(key))
+
+
+def is_quick_write(zset: SortedSet, start: int, stop: int) -> bool:
+    """Whether the members with these ranks can be removed or stored in one step."""
+    if stop - start > QUICK_MEMBERS_MAX:
+        return False
+    return zset.size <= QUICK_BYTES_MAX or sum([len(pair[1]) for pair in zset.between(start, stop)]) <= QUICK_BYTES_MAX
+
+
+class Listing:
+    """Converts members to the elements of a reply, within the limit on its size."""
+
+    def __init__(self, view: View, with_scores: bool) -> None:
+        self._limits = view.limits
+        self._with_scores = with_scores
+        self._size = 0
+
+    def elements(self, scored: Scored) -> list[Reply]:
+        """Return the next members, each followed by its score if scores are wanted."""
+        flat: list[Reply] = []
+        for pair in scored:
+            member: bytes = pair[1]
+            flat.append(member)
+            self._size += len(member)
+            if self._with_scores:
+                score = score_reply(pair[0])
+                flat.append(score)
+                self._size += len(score.data)
+        self._limits.check_reply_bytes(self._size)
+        return flat
+
+
+def list_at_once(view: View, scored: Scored, with_scores: bool) -> Reply:
+    flat = Listing(view, with_scores).elements(scored)
+    return Pairs(flat) if with_scores else flat
+
+
+def list_in_slices(view: View, slices: Iterable[Scored], with_scores: bool) -> LongCommand:
+    """`slices` must have made its copy when it yields the first one."""
+    listing, flat = Listing(view, with_scores), LongList(view.keyspace.garbage)
+    for scored in slices:
+        flat.add(listing.elements(scored))
+        yield DETACHED
+    return Pairs(flat) if with_scores else flat
+
+
+def remove_members(store: Evaluation, key: bytes, members: list[bytes]) -> None:
+    if len(members) == 1:
+        store.apply(("ZREM", key, members[0]))
+        return
+    for entry in split("ZREM", key, members):
+        store.apply(entry)
+
+
+def is_quick_removal(store: Evaluation, zset: SortedSet, start: int, stop: int) -> bool:
+    """Whether `remove_ranks` can run in one step. The size of the members matters only if they are logged."""
+    if store.keyspace.version >= versions.RANGE_REMOVALS and stop - start <= RANK_SLICE:
+        return True
+    return stop - start == zset.count or is_quick_write(zset, start, stop)
+
+
+def remove_ranks(store: Evaluation, key: bytes, start: int, stop: int) -> Generator[Any, None, int]:
+    """Remove the members with ranks in [start, stop), and return their number."""
+    zset = sorted_set(store, key)
+    if 0 < zset.count == stop - start:
+        store.apply(("DEL", key))
+    elif store.keyspace.version >= versions.RANGE_REMOVALS:
+        for left in range(stop - start, 0, -RANK_SLICE):
+            store.apply(("ZREMRANGE", key, start, min(left, RANK_SLICE)))
+            yield
+    else:
+        for scored in zset.slices(start, stop):
+            for entry in split("ZREM", key, [pair[1] for pair in scored]):
+                store.apply(entry)
+                yield
+    return stop - start
+
+
+def store_members(store: Evaluation, key: bytes, slices: Iterable[Scored]) -> LongCommand:
+    """Replace whatever `key` holds, and return the number of members. `slices` may have been read from that key."""
+    count = 0
+    for scored in slices:
+        if scored and not count:
+            store.limits.check(key, b"")
+            store.require_version(versions.COLLECTIONS)
+            _delete(store, key)
+        count += len(scored)
+        for entry in split("ZADD", key, fields_of(scored), 2):
+            store.apply(entry)
+            yield
+        yield
+    if not count:
+        _delete(store, key)
+    return count
+
+
+def _delete(store: Evaluation, key: bytes) -> None:
+    if store.lookup(key) is not None:
+        store.apply(("DEL", key))

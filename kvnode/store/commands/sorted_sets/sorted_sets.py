@@ -7,8 +7,15 @@ from typing import Final
 
 from kvnode.reply import CommandError, Reply
 from kvnode.store.commands.keys.scans import Page, parse_cursor, parse_scan_options, scan_pages
-from kvnode.store.commands.sorted_sets.scored import QUICK_MEMBERS_MAX, list_in_slices, remove_members, sorted_set
-from kvnode.store.commands.sorted_sets.scores import format_score, parse_score, score_reply
+from kvnode.store.commands.sorted_sets.scores import (
+    QUICK_MEMBERS_MAX,
+    format_score,
+    list_in_slices,
+    parse_score,
+    remove_members,
+    score_reply,
+    sorted_set,
+)
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error

@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.reply import CommandError
 from kvnode.store.command_table import resolve
-from kvnode.store.commands.lists.lists import SEARCH_SLICE
+from kvnode.store.commands.lists import SEARCH_SLICE
 from kvnode.store.execution.slicing import WORK_SLICE
 from kvnode.store.limits import Limits
 from kvnode.store.sequence import Deque

@@ -1,4 +1,4 @@
-"""Helpers that divide long work into slices of a few milliseconds, bounded by key count and by bytes."""
+"""Takes batches from lists of keys, bounded by count and by bytes, so that handling one takes a few milliseconds."""
 
 from __future__ import annotations
 
