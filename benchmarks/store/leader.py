@@ -17,7 +17,7 @@ from kvnode.store import running
 from kvnode.store.commands import transactions
 from kvnode.store.effects import Entry
 from kvnode.store.evaluation import UNDO_SLICE
-from kvnode.store.execution.spec import finish
+from kvnode.store.execution.slicing import finish
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import MIB
 

@@ -32,7 +32,7 @@ from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.scripts import is_eval
 from kvnode.store.execution.arguments import keyword
-from kvnode.store.execution.spec import finish
+from kvnode.store.execution.slicing import finish
 from kvnode.store.script_sources import sha_of
 
 READING: Final = "this node is reading its log"

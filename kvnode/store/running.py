@@ -10,7 +10,8 @@ from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.transactions import Pace
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.databases import parse_database
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, CommandSpec, LongCommand, Slices, is_scalar
+from kvnode.store.execution.slicing import LongCommand, Slices
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, WRITE, CommandSpec, is_scalar
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.table import SPREAD_MIN, free_some
 

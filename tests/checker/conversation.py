@@ -42,7 +42,8 @@ from kvnode.reply import OK, CommandError
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.command_table import resolve
 from kvnode.store.effects import Entry
-from kvnode.store.execution.spec import CommandSpec, Kind, finish
+from kvnode.store.execution.slicing import finish
+from kvnode.store.execution.spec import CommandSpec, Kind
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.running import evaluation_of

@@ -18,7 +18,7 @@ from kvnode.node.disk.disk_ops import Event
 from kvnode.node.node import Node
 from kvnode.node.service.waiters import Waiters
 from kvnode.store.digest import digest
-from kvnode.store.execution.spec import finish
+from kvnode.store.execution.slicing import finish
 from kvnode.store.view import View
 from tests.simulation.checks import Checks
 from tests.simulation.host import Host

@@ -22,7 +22,8 @@ from kvnode.reply import OK, CommandError, Members, Reply
 from kvnode.store.command_table import all_commands, find, find_full, resolve
 from kvnode.store.commands.sorted_sets.scores import score_reply
 from kvnode.store.execution.arguments import keyword, parse_int64, printable
-from kvnode.store.execution.spec import SESSION, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import SESSION, command
 
 ENTRIES_SHOWN: Final = 10
 PASSWORD_BITS: Final = 256

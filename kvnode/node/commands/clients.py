@@ -9,7 +9,8 @@ from kvnode.node.sessions.description import describe
 from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.execution.arguments import keyword, parse_int64, printable, syntax_error
-from kvnode.store.execution.spec import SESSION, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import SESSION, command
 
 SESSIONS_PER_SLICE: Final = 500
 """Connections to process in one slice, which takes 1 to 2 ms."""

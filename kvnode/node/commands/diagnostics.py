@@ -11,7 +11,8 @@ from kvnode.node.sessions.session import Command, Session
 from kvnode.reply import OK, CommandError, Reply, Verbatim
 from kvnode.store.digest import digest
 from kvnode.store.execution.arguments import parse_int64
-from kvnode.store.execution.spec import SESSION, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import SESSION, command
 from kvnode.store.view import View
 
 ENTRIES_SHOWN: Final = 10

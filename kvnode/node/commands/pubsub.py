@@ -10,7 +10,8 @@ from kvnode.node.pubsub.messages import CHANNEL, PATTERN, SHARD_CHANNEL
 from kvnode.node.pubsub.subscriptions import push
 from kvnode.node.sessions.session import Command, RequestBatch, Session
 from kvnode.reply import CommandError, Encoded, Reply
-from kvnode.store.execution.spec import SESSION, CommandSpec, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import SESSION, CommandSpec, command
 from kvnode.store.glob import Pattern
 
 NAMES_AT_ONCE: Final = 1_000

@@ -26,7 +26,8 @@ from kvnode.store.command_table import GET, SET, resolve
 from kvnode.store.commands.strings.strings import set_
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.evaluation import NotYet, Savepoint, TakesLong
-from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, finish, is_scalar
+from kvnode.store.execution.slicing import finish
+from kvnode.store.execution.spec import READ, SESSION, WRITE, CommandSpec, is_scalar
 from kvnode.store.journal import OPEN
 from kvnode.store.running import check_collection_changes
 

@@ -37,7 +37,8 @@ from kvnode.reply import CommandError, Encoded, Reply
 from kvnode.store.command_table import resolve
 from kvnode.store.commands.transactions import remember_scripts
 from kvnode.store.execution.databases import in_database
-from kvnode.store.execution.spec import READ, WRITE, CommandSpec, LongCommand
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import READ, WRITE, CommandSpec
 from kvnode.store.journal import OPEN
 from kvnode.store.running import run_in_slices
 

@@ -20,7 +20,8 @@ from kvnode.node.sessions.session import RequestBatch, Session
 from kvnode.reply import CommandError, Reply
 from kvnode.scripting.scripts import Scripts
 from kvnode.store.command_table import resolve
-from kvnode.store.execution.spec import CommandSpec, LongCommand
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import CommandSpec
 
 COSTS: Final = {
     "CLIENT|KILL": 250,

@@ -37,7 +37,8 @@ from kvnode.reply import CommandError, Reply, over_limit
 from kvnode.store.command_table import GET, resolve
 from kvnode.store.commands.transactions import size_of
 from kvnode.store.execution.databases import in_database
-from kvnode.store.execution.spec import CommandSpec, LongCommand, is_scalar
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import CommandSpec, is_scalar
 from kvnode.store.journal import OPEN
 from kvnode.store.table import memory_of
 from kvnode.store.view import DETACHED, Snapshot, View

@@ -25,7 +25,8 @@ from kvnode.store.command_table import find, resolve
 from kvnode.store.commands.scripts import FLUSH, as_eval, find_source, sha_in
 from kvnode.store.commands.transactions import ANSWERED, WATCH, pack, remember_scripts
 from kvnode.store.execution.databases import parse_database
-from kvnode.store.execution.spec import CommandSpec, Kind, finish
+from kvnode.store.execution.slicing import finish
+from kvnode.store.execution.spec import CommandSpec, Kind
 
 QUEUED: Final = Encoded(b"+QUEUED\r\n")
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."

@@ -5,9 +5,11 @@ from __future__ import annotations
 from kvnode.reply import OK, CommandError, Pairs, Reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, parse_int64
-from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices, scan_elements
+from kvnode.store.execution.elements import PICKS_MAX, collect, parse_random_count, random_slices
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
-from kvnode.store.execution.spec import READ, WRITE, LongCommand, command, finish
+from kvnode.store.execution.scanning import scan_elements
+from kvnode.store.execution.slicing import LongCommand, finish
+from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.table import SPREAD_MIN, Table
 from kvnode.store.types.hashes import HASH
 from kvnode.store.view import View

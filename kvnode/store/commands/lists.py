@@ -15,8 +15,8 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, check_key_count, each_option, keyword, parse_int64, syntax_error
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.elements import NOT_POSITIVE, collect, parse_at_least
-from kvnode.store.execution.slicing import at_once_or
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand, at_once_or
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.lists import LIST_SLICE, list_of
 from kvnode.store.view import DETACHED, View

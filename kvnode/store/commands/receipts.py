@@ -27,7 +27,8 @@ from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import keyword, printable
-from kvnode.store.execution.spec import WRITE, CommandSpec, LongCommand, command, declared_in
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import WRITE, CommandSpec, command, declared_in
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.lists import list_of
 from kvnode.store.types.sorted_sets import SORTED_SET, logged_score

@@ -17,7 +17,8 @@ from kvnode import versions
 from kvnode.reply import OK, CommandAborted, CommandError, Reply
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import parse_int64
-from kvnode.store.execution.spec import READ, WRITE, command, finish, is_scalar
+from kvnode.store.execution.slicing import finish
+from kvnode.store.execution.spec import READ, WRITE, command, is_scalar
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 from kvnode.store.table import Table

@@ -28,7 +28,8 @@ from kvnode.reply import (
 )
 from kvnode.store.commands import scripts
 from kvnode.store.evaluation import Evaluation, NotYet, TakesLong
-from kvnode.store.execution.spec import WRITE, LongCommand, Slices, command, is_scalar
+from kvnode.store.execution.slicing import LongCommand, Slices
+from kvnode.store.execution.spec import WRITE, command, is_scalar
 from kvnode.store.memory_limit import OOM
 from kvnode.store.script_sources import RecentScripts, sha_of
 

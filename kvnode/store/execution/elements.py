@@ -7,19 +7,15 @@ from random import Random
 from typing import Any, Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.keys.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, LongCommand, Slices
-from kvnode.store.scan_order import PLACES
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE
 from kvnode.store.table import SPREAD_MIN, Table
-from kvnode.store.types.tables import TableType
 from kvnode.store.view import DETACHED, View
 
 PICKS_MAX: Final = 1_000
 """Up to this many random elements of a large table are picked one by one. For more, the table is copied."""
 REPEATED_MAX: Final = 1_000_000
 """The limit on a negative count of random elements, which the size of the collection does not bound."""
-ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 
 
@@ -78,32 +74,3 @@ def random_slices(table: Table, random: Random, count: int) -> Iterator[list[byt
             other = random.randrange(i, len(names))
             names[i], names[other] = names[other], names[i]
         yield table.items_of(names[begin:end])
-
-
-def scan_elements(view: View, type_: TableType, args: list[bytes], *, with_values: bool = True) -> Reply | LongCommand:
-    """Run a request of the form `HSCAN key cursor [options]`. A small value is returned in one page."""
-    place = parse_cursor(args[2])
-    if not type_.read(view.lookup(args[1])).count:
-        return [b"0", []]
-    pattern, count, wanted_type = parse_scan_options(view.limits, args[3:])
-    if wanted_type:
-        raise syntax_error()
-
-    def read_page(place: int, count: int, bytes_max: int) -> Page | None:
-        table = type_.read(view.lookup(args[1]))
-        if table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX:
-            items = table.sorted_items()
-            values = dict(zip(items[::2], items[1::2], strict=True))
-            return Page(items[::2], values if with_values else None, table.count, PLACES)
-        while page := table.page(place, count, bytes_max):
-            if not with_values:
-                return Page(page[0], None, len(page[0]), page[1])
-            values = {name: table.get(name) for name in page[0]}
-            if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
-                return Page(page[0], values, len(values), page[1])
-            count = max(1, count // 4)
-        return None
-
-    reading = scan_pages(view, read_page, place, count, pattern)
-    slices = Slices(reading)
-    return reading if slices.run_next() else slices.reply  # Most pages take a single slice.

@@ -8,12 +8,15 @@ from typing import Any, Final
 from kvnode.reply import Reply
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import LongCommand, Slices
+from kvnode.store.table import SPREAD_MIN, Garbage
 from kvnode.store.view import DETACHED, Snapshot, View
 
 WORK_SLICE: Final = 5_000
 """The work between two yields. The unit is one operation on a table, which takes up to half a microsecond."""
 STORED_BYTES_AT_ONCE: Final = 1024 * 1024
+
+LongCommand = Generator[Any, None, Reply]
+"""A long command. It yields after each slice of a few milliseconds and returns the reply."""
 
 Work = Generator[int, None, Any]
 """A computation that yields how much work it has done since it last yielded."""
@@ -68,3 +71,51 @@ def store_result(
         if is_long:
             yield
     return count
+
+
+class Slices:
+    """Runs a LongCommand step by step. Use it in a `with` statement, which closes a LongCommand that has not ended."""
+
+    def __init__(self, reading: LongCommand) -> None:
+        self._reading = reading
+        self.reply: Reply = None
+
+    def __enter__(self) -> Slices:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self._reading.close()
+
+    def run_next(self) -> bool:
+        """Run one slice and return whether more follow. If not, `reply` is set."""
+        try:
+            next(self._reading)
+        except StopIteration as stop:
+            self.reply = stop.value
+            return False
+        return True
+
+
+def finish(reading: LongCommand, between: Callable[[], None] = lambda: None) -> Reply:
+    """Run all slices at once and return the reply. `between` is called after each slice and may raise."""
+    with Slices(reading) as slices:
+        while slices.run_next():
+            between()
+    return slices.reply
+
+
+class LongList(list[Reply]):
+    """Freeing a million scores at once would stall the node, so the parts keep them alive until `free_some` runs."""
+
+    def __init__(self, garbage: Garbage) -> None:
+        self._garbage = garbage
+        self._parts: list[list[Reply]] = []
+
+    def __del__(self) -> None:
+        if len(self) > SPREAD_MIN:
+            self._garbage += self._parts
+
+    def add(self, part: list[Reply]) -> None:
+        """Append the elements of `part`, which nothing else may use afterwards."""
+        self.extend(part)
+        self._parts.append(part)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
@@ -12,11 +12,9 @@ from typing import Any, Final, TypeVar
 
 from kvnode.reply import OK, CommandError, Reply
 from kvnode.store.execution.blocking import Wait
+from kvnode.store.execution.slicing import LongCommand
 from kvnode.store.execution.syntax import Arg, count, key_positions, parse, without_types
 from kvnode.store.view import View
-
-LongCommand = Generator[Any, None, Reply]
-"""A long command. It yields after each slice of a few milliseconds and returns the reply."""
 
 Evaluate = Callable[[Any, list[bytes]], Reply | LongCommand]
 Handler = TypeVar("Handler", bound=Callable[..., Reply | LongCommand])
@@ -28,37 +26,6 @@ ARGUMENTS_PER_SLICE: Final = 2_000
 def is_scalar(reply: object) -> bool:
     """Recognize the most common replies. On the hot path, this avoids the slow check for a Generator."""
     return reply is OK or reply is None or isinstance(reply, (bytes, int))
-
-
-class Slices:
-    """Runs a LongCommand step by step. Use it in a `with` statement, which closes a LongCommand that has not ended."""
-
-    def __init__(self, reading: LongCommand) -> None:
-        self._reading = reading
-        self.reply: Reply = None
-
-    def __enter__(self) -> Slices:
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        self._reading.close()
-
-    def run_next(self) -> bool:
-        """Run one slice and return whether more follow. If not, `reply` is set."""
-        try:
-            next(self._reading)
-        except StopIteration as stop:
-            self.reply = stop.value
-            return False
-        return True
-
-
-def finish(reading: LongCommand, between: Callable[[], None] = lambda: None) -> Reply:
-    """Run all slices at once and return the reply. `between` is called after each slice and may raise."""
-    with Slices(reading) as slices:
-        while slices.run_next():
-            between()
-    return slices.reply
 
 
 class Kind(Enum):

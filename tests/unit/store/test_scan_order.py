@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kvnode.store import scan_order
-from kvnode.store.commands.keys import scans
+from kvnode.store.execution import scanning
 from kvnode.store.keyspace import KeySpace
 from kvnode.store.limits import Limits
 from kvnode.store.scan_order import PLACES, UPDATE_SLICE, place_of
@@ -54,7 +54,7 @@ def test_count_is_kept(count: int) -> None:
 
 
 def test_count_may_be_larger_than_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scans, "SCAN_SLICE", 2_000)
+    monkeypatch.setattr(scanning, "SCAN_SLICE", 2_000)
     cursor, keys = run(view_of(*MANY), b"SCAN", b"0", b"COUNT", b"1000000")
     assert cursor == b"0"
     assert sorted(keys) == MANY
@@ -193,7 +193,7 @@ def test_a_scan_of_one_page_shows_one_moment_and_says_when_that_begins() -> None
 
 def test_before_its_time_is_up_a_scan_answers_with_nothing_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """With many keys the first one of a node has more to do than a request may take."""
-    monkeypatch.setattr(scans, "SCAN_SLICES_MAX", 3)
+    monkeypatch.setattr(scanning, "SCAN_SLICES_MAX", 3)
     view = view_of(*MANY)
     cursor, keys = run(view, b"SCAN", b"0")
     assert (cursor, keys) == (b"%d" % 2**51, [])

@@ -5,26 +5,19 @@ KEYS and RANGE read a snapshot in key order. SCAN reads the live keys, in the or
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.execution.arguments import INT64_MAX, each_option, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, LongCommand, command
+from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
+from kvnode.store.execution.scanning import Page, parse_cursor, parse_scan_options, scan_pages
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import READ, command
 from kvnode.store.glob import Pattern
-from kvnode.store.limits import Limits
-from kvnode.store.scan_order import PLACES
 from kvnode.store.types.registry import TYPES, type_name
 from kvnode.store.types.strings import string_of
 from kvnode.store.view import DETACHED, READ_SLICE, View, indexed
 
 DRAWS_MAX: Final = 100
-SCAN_COUNT: Final = 10
-SCAN_SLICE: Final = 10_000  # names
-SCAN_SLICES_MAX: Final = 100
-"""After this many slices, about a second, a scan returns what it has found, which may be nothing yet."""
-CURSOR_OF_PLACE_0: Final = 1 << 51
-"""Cursors stay below 2**52, because some clients parse them as floats. Lower ones are from 0.1.0 and are refused."""
 
 
 @command("DBSIZE", READ, "Count the keys in the selected database", whole=True, group="server")
@@ -131,62 +124,3 @@ def scan(view: View, args: list[bytes]) -> LongCommand:
         return Page(keys, None, len(page[0]), page[1])
 
     return scan_pages(view, read_page, place, count, pattern)
-
-
-def parse_scan_options(limits: Limits, options: list[bytes]) -> tuple[Pattern, int, bytes]:
-    """Return MATCH, COUNT and TYPE, which is b"" if it is not given."""
-    pattern = b"*"
-    count = SCAN_COUNT
-    type_ = b""
-    for option, value in each_option(options, [], [b"MATCH", b"COUNT", b"TYPE"]):
-        if option == b"MATCH":
-            limits.check_pattern(value)
-            pattern = value
-        elif option == b"TYPE":
-            type_ = keyword(value).lower() or b"none"
-        elif (count := parse_int64(value)) < 1:
-            raise syntax_error()
-    return Pattern(pattern), count, type_
-
-
-def parse_cursor(data: bytes) -> int:
-    """Return the place at which a scan continues."""
-    if len(data) > 20 or not data.isdigit() or int(data) >= 2**64:
-        raise CommandError("ERR invalid cursor")
-    cursor = int(data)
-    if cursor == 0:
-        return 0
-    if not CURSOR_OF_PLACE_0 <= cursor < CURSOR_OF_PLACE_0 + PLACES:
-        raise CommandError(f"ERR unknown cursor {cursor}; restart the scan with cursor 0")
-    return cursor - CURSOR_OF_PLACE_0
-
-
-class Page(NamedTuple):
-    """Part of a scan. `visited` also counts names that were filtered out, and the next page begins at `end`."""
-
-    names: list[bytes]
-    values: dict[bytes, bytes] | None
-    visited: int
-    end: int
-
-
-def scan_pages(
-    view: View, read_page: Callable[[int, int, int], Page | None], place: int, count: int, pattern: Pattern
-) -> LongCommand:
-    """Visit `count` names from `place` on. `read_page` is called like `Table.page`, and may also return None."""
-    found: list[Reply] = []
-    size = 0
-    bytes_max = view.limits.reply_bytes_max // 4
-    for _ in range(SCAN_SLICES_MAX):
-        page = read_page(place, min(count, SCAN_SLICE), min(pattern.slice_bytes, bytes_max))
-        if page is not None:
-            place, count, values = page.end, count - page.visited, page.values
-            matching = yield from pattern.select(page.names)
-            if values is not None:
-                matching = [part for name in matching for part in (name, values[name])]
-            size += sum(map(len, matching))
-            found += matching
-            if count <= 0 or place == PLACES or size > bytes_max:
-                break
-        yield
-    return [b"%d" % (0 if place == PLACES else CURSOR_OF_PLACE_0 + place), found]

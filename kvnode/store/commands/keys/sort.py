@@ -17,8 +17,8 @@ from kvnode.store.commands.sets.sets import dicts_of
 from kvnode.store.commands.sorted_sets.scores import parse_score
 from kvnode.store.evaluation import Evaluation, TakesLong
 from kvnode.store.execution.arguments import keyword, parse_int64, syntax_error
-from kvnode.store.execution.slicing import WORK_SLICE, Work, at_once_or, on_snapshot, paced, store_result
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
+from kvnode.store.execution.slicing import WORK_SLICE, LongCommand, Work, at_once_or, on_snapshot, paced, store_result
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.sequence import Deque
 from kvnode.store.types.hashes import HASH
 from kvnode.store.types.sets import SET

@@ -15,8 +15,8 @@ from kvnode.store.commands.sets.sets import dicts_of, list_members, members_of
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, each_option
 from kvnode.store.execution.elements import parse_at_least
-from kvnode.store.execution.slicing import Work, at_once_or, on_snapshot, paced, store_result
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand, Work, at_once_or, on_snapshot, paced, store_result
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.table import Table
 from kvnode.store.view import View
 

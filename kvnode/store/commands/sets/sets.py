@@ -16,10 +16,10 @@ from kvnode.store.execution.elements import (
     parse_at_least,
     parse_random_count,
     random_slices,
-    scan_elements,
 )
-from kvnode.store.execution.slicing import on_snapshot
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command, finish
+from kvnode.store.execution.scanning import scan_elements
+from kvnode.store.execution.slicing import LongCommand, finish, on_snapshot
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.table import SPREAD_MIN, Table, sorted_names
 from kvnode.store.types.sets import SET, is_intset
 from kvnode.store.view import View

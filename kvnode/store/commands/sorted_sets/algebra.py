@@ -16,7 +16,8 @@ from kvnode.store.commands.sorted_sets.scores import (
 )
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, check_key_count, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command, finish
+from kvnode.store.execution.slicing import LongCommand, finish
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.table import Garbage, Table
 from kvnode.store.types.sets import SET
 from kvnode.store.types.sorted_sets import Scored, SortedSet

@@ -17,8 +17,8 @@ from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import check_key_count, keyword, syntax_error
 from kvnode.store.execution.blocking import Wait, for_element, parse_timeout
 from kvnode.store.execution.elements import NOT_POSITIVE, parse_at_least
-from kvnode.store.execution.long_list import LongList
-from kvnode.store.execution.spec import WRITE, LongCommand, command, finish
+from kvnode.store.execution.slicing import LongCommand, LongList, finish
+from kvnode.store.execution.spec import WRITE, command
 from kvnode.store.types.sorted_sets import SortedSet
 
 POP: Final = "O(N*log(M)) for M members in the set and N popped"

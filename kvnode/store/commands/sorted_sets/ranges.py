@@ -18,7 +18,8 @@ from kvnode.store.commands.sorted_sets.scores import (
 )
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WRITE, LongCommand, command, finish
+from kvnode.store.execution.slicing import LongCommand, finish
+from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet
 from kvnode.store.view import View
 

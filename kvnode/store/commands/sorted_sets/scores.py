@@ -12,8 +12,7 @@ from kvnode.reply import CommandError, Pairs, Reply, Resp3Value
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.floats import FLOAT_BYTES_MAX, NOT_A_FLOAT
-from kvnode.store.execution.long_list import LongList
-from kvnode.store.execution.spec import LongCommand
+from kvnode.store.execution.slicing import LongCommand, LongList
 from kvnode.store.types.sorted_sets import RANK_SLICE, SORTED_SET, Scored, SortedSet, fields_of
 from kvnode.store.view import DETACHED, View
 

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Final
 
 from kvnode.reply import CommandError, Reply
-from kvnode.store.commands.keys.scans import Page, parse_cursor, parse_scan_options, scan_pages
 from kvnode.store.commands.sorted_sets.scores import (
     QUICK_MEMBERS_MAX,
     format_score,
@@ -19,8 +18,10 @@ from kvnode.store.commands.sorted_sets.scores import (
 from kvnode.store.effects import split
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import OPTIONS_MAX, keyword, syntax_error
-from kvnode.store.execution.elements import ONE_PAGE_BYTES_MAX, parse_random_count
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, Slices, command, finish
+from kvnode.store.execution.elements import parse_random_count
+from kvnode.store.execution.scanning import ONE_PAGE_BYTES_MAX, Page, parse_cursor, parse_scan_options, scan_pages
+from kvnode.store.execution.slicing import LongCommand, Slices, finish
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.scan_order import PLACES
 from kvnode.store.table import SPREAD_MIN
 from kvnode.store.types.sorted_sets import LISTPACK_MEMBERS_MAX, SortedSet, fields_of, logged_score

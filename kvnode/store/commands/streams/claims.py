@@ -18,7 +18,8 @@ from kvnode.store.execution.arguments import (
     printable,
     syntax_error,
 )
-from kvnode.store.execution.spec import WRITE, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import WRITE, command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import DELIVERY, END, ID_BYTES, NUMBER_MAX, ZERO_ID, format_id, scope
 

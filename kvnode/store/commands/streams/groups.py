@@ -18,7 +18,8 @@ from kvnode.store.commands.streams.arguments import (
 from kvnode.store.commands.streams.stream_slices import Work, run_write
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64
-from kvnode.store.execution.spec import WRITE, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import WRITE, command
 from kvnode.store.types.stream_value import END, ID_BYTES, SEEN, UNKNOWN, ZERO_ID, Stream, format_id, scope
 
 SEEN_STEP_MS: Final = 10_000

@@ -18,7 +18,8 @@ from kvnode.store.commands.streams.arguments import (
 from kvnode.store.commands.streams.stream_slices import Lookup, Work, entry_reply, run_read
 from kvnode.store.commands.streams.streams import BATCH_ENTRIES
 from kvnode.store.execution.arguments import INT64_MAX, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import READ, command
 from kvnode.store.types.sorted_table import SortedTable
 from kvnode.store.types.stream_value import (
     DELIVERY,

@@ -21,7 +21,8 @@ from kvnode.store.commands.streams.stream_slices import (
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.blocking import EVERYONE, Demand, Wait
-from kvnode.store.execution.spec import READ, WRITE, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.types.sorted_table import after
 from kvnode.store.types.stream_value import (
     DELIVERY,

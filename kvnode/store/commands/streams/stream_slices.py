@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kvnode.reply import CommandError, NullArray, Reply, Rows
 from kvnode.store.evaluation import Evaluation
-from kvnode.store.execution.spec import LongCommand, Slices
+from kvnode.store.execution.slicing import LongCommand, Slices
 from kvnode.store.types.stream_value import Stream, format_id, unpack_fields
 from kvnode.store.view import DETACHED, View
 

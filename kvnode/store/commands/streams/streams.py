@@ -9,7 +9,8 @@ from kvnode.store.commands.streams.arguments import UINT64_MAX, parse_end, parse
 from kvnode.store.commands.streams.stream_slices import Lookup, Work, entry_reply, run_read
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, OPTIONS_MAX, each_option, keyword, parse_int64, syntax_error
-from kvnode.store.execution.spec import READ, WRITE, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import READ, WRITE, command
 from kvnode.store.types.stream_value import FIELDS_MAX, ID, ID_BYTES, MAX_ID, ZERO_ID, Stream, format_id
 from kvnode.store.view import View
 

@@ -10,7 +10,8 @@ from kvnode.store.commands.strings.ranges import string_at
 from kvnode.store.evaluation import Evaluation
 from kvnode.store.execution.arguments import INT64_MAX, INT64_MIN, OPTIONS_MAX, keyword, parse_int64, syntax_error
 from kvnode.store.execution.floats import add_floats, format_float, parse_float
-from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, LongCommand, command
+from kvnode.store.execution.slicing import LongCommand
+from kvnode.store.execution.spec import ARGUMENTS_PER_SLICE, READ, WRITE, command
 from kvnode.store.view import View
 
 _TIMES: Final = "EX seconds:int|PX milliseconds:int|EXAT unix-time-seconds:time|PXAT unix-time-milliseconds:time"

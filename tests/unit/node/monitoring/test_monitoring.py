@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvnode.node.monitoring.command_stats import RUNS_PER_SAMPLE, CommandStats
-from kvnode.store.commands.keys.scans import SCAN_SLICE
+from kvnode.store.execution.scanning import SCAN_SLICE
 from tests.support.small_cluster import Client, Cluster, led_by
 
 

@@ -1,0 +1,112 @@
+"""The cursors, options and pages that SCAN, HSCAN, SSCAN and ZSCAN share. store/scan_order.py defines the order."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvnode.reply import CommandError, Reply
+from kvnode.store.execution.arguments import each_option, keyword, parse_int64, syntax_error
+from kvnode.store.execution.slicing import LongCommand, Slices
+from kvnode.store.glob import Pattern
+from kvnode.store.limits import Limits
+from kvnode.store.scan_order import PLACES
+from kvnode.store.table import SPREAD_MIN
+from kvnode.store.types.tables import TableType
+from kvnode.store.view import View
+
+ONE_PAGE_BYTES_MAX: Final = 1024 * 1024
+SCAN_COUNT: Final = 10
+SCAN_SLICE: Final = 10_000  # names
+SCAN_SLICES_MAX: Final = 100
+"""After this many slices, about a second, a scan returns what it has found, which may be nothing yet."""
+CURSOR_OF_PLACE_0: Final = 1 << 51
+"""Cursors stay below 2**52, because some clients parse them as floats. Lower ones are from 0.1.0 and are refused."""
+
+
+def parse_scan_options(limits: Limits, options: list[bytes]) -> tuple[Pattern, int, bytes]:
+    """Return MATCH, COUNT and TYPE, which is b"" if it is not given."""
+    pattern = b"*"
+    count = SCAN_COUNT
+    type_ = b""
+    for option, value in each_option(options, [], [b"MATCH", b"COUNT", b"TYPE"]):
+        if option == b"MATCH":
+            limits.check_pattern(value)
+            pattern = value
+        elif option == b"TYPE":
+            type_ = keyword(value).lower() or b"none"
+        elif (count := parse_int64(value)) < 1:
+            raise syntax_error()
+    return Pattern(pattern), count, type_
+
+
+def parse_cursor(data: bytes) -> int:
+    """Return the place at which a scan continues."""
+    if len(data) > 20 or not data.isdigit() or int(data) >= 2**64:
+        raise CommandError("ERR invalid cursor")
+    cursor = int(data)
+    if cursor == 0:
+        return 0
+    if not CURSOR_OF_PLACE_0 <= cursor < CURSOR_OF_PLACE_0 + PLACES:
+        raise CommandError(f"ERR unknown cursor {cursor}; restart the scan with cursor 0")
+    return cursor - CURSOR_OF_PLACE_0
+
+
+class Page(NamedTuple):
+    """Part of a scan. `visited` also counts names that were filtered out, and the next page begins at `end`."""
+
+    names: list[bytes]
+    values: dict[bytes, bytes] | None
+    visited: int
+    end: int
+
+
+def scan_pages(
+    view: View, read_page: Callable[[int, int, int], Page | None], place: int, count: int, pattern: Pattern
+) -> LongCommand:
+    """Visit `count` names from `place` on. `read_page` is called like `Table.page`, and may also return None."""
+    found: list[Reply] = []
+    size = 0
+    bytes_max = view.limits.reply_bytes_max // 4
+    for _ in range(SCAN_SLICES_MAX):
+        page = read_page(place, min(count, SCAN_SLICE), min(pattern.slice_bytes, bytes_max))
+        if page is not None:
+            place, count, values = page.end, count - page.visited, page.values
+            matching = yield from pattern.select(page.names)
+            if values is not None:
+                matching = [part for name in matching for part in (name, values[name])]
+            size += sum(map(len, matching))
+            found += matching
+            if count <= 0 or place == PLACES or size > bytes_max:
+                break
+        yield
+    return [b"%d" % (0 if place == PLACES else CURSOR_OF_PLACE_0 + place), found]
+
+
+def scan_elements(view: View, type_: TableType, args: list[bytes], *, with_values: bool = True) -> Reply | LongCommand:
+    """Run a request of the form `HSCAN key cursor [options]`. A small value is returned in one page."""
+    place = parse_cursor(args[2])
+    if not type_.read(view.lookup(args[1])).count:
+        return [b"0", []]
+    pattern, count, wanted_type = parse_scan_options(view.limits, args[3:])
+    if wanted_type:
+        raise syntax_error()
+
+    def read_page(place: int, count: int, bytes_max: int) -> Page | None:
+        table = type_.read(view.lookup(args[1]))
+        if table.count <= SPREAD_MIN and table.size <= ONE_PAGE_BYTES_MAX:
+            items = table.sorted_items()
+            values = dict(zip(items[::2], items[1::2], strict=True))
+            return Page(items[::2], values if with_values else None, table.count, PLACES)
+        while page := table.page(place, count, bytes_max):
+            if not with_values:
+                return Page(page[0], None, len(page[0]), page[1])
+            values = {name: table.get(name) for name in page[0]}
+            if count == 1 or sum(map(len, values.values())) <= view.limits.reply_bytes_max // 4:
+                return Page(page[0], values, len(values), page[1])
+            count = max(1, count // 4)
+        return None
+
+    reading = scan_pages(view, read_page, place, count, pattern)
+    slices = Slices(reading)
+    return reading if slices.run_next() else slices.reply  # Most pages take a single slice.
