@@ -8,6 +8,7 @@ The client sends commands to any node over the Redis protocol. If a node fails, 
 only when a retry cannot apply a write twice.
 """
 
+from kvclient import moved_modules  # noqa: F401 - importing it registers the old module names
 from kvclient.calls import NodeStatus
 from kvclient.client import AsyncKVClient, KVClient
 from kvclient.errors import (

@@ -10,7 +10,7 @@ import unicodedata
 from collections.abc import Sequence
 from difflib import SequenceMatcher
 
-from kvclient.cli import words
+from kvclient.command_names import KNOWN, without_prompt
 
 HIDDEN = "(not shown, because it may contain a password)"
 
@@ -31,7 +31,7 @@ def _is_secret_line(line: str) -> bool:
     if _URL_WITH_PASSWORD.search(line):
         return True
     # Quotes, a comment sign, and the odd spaces that come with a paste must not hide the command's name.
-    normal = unicodedata.normalize("NFKC", words.without_prompt(line)).upper()
+    normal = unicodedata.normalize("NFKC", without_prompt(line)).upper()
     name, *rest = re.findall(r"[^\s\"'“”‘’`#\0\ufeff\u200b]+", normal) or [""]
     if "AUTH" in rest[:-1] or "SETUSER" in rest:
         return True
@@ -44,16 +44,10 @@ def _is_secret_line(line: str) -> bool:
             return bool(rest) and rest[0] not in _PUBLIC_ACL
         case "CONFIG" | "SENTINEL":
             return rest[:1] != ["GET"] and any(map(_PASSWORD_SETTING.search, rest))
-    if name in words.KNOWN:
+    if name in KNOWN:
         return False
     is_typo = any(SequenceMatcher(None, name[:20], each).ratio() >= 0.7 for each in ("AUTH", "HELLO", "MIGRATE"))
     return is_typo or sorted(name[:5]) == sorted("AUTH") or any(map(_PASSWORD_SETTING.search, [name, *rest]))
-
-
-def has_unknown_command(text: str) -> bool:
-    """Whether a command in `text` has an unknown name. It may be a password that was pasted into the wrong window."""
-    names = map(words.command_name, words.lines(text))
-    return any(name not in words.KNOWN and name != "?" and not name.startswith("#") for name in names)
 
 
 def is_secret_command(command: Sequence[bytes]) -> bool:

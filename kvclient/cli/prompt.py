@@ -20,8 +20,8 @@ from prompt_toolkit.styles import Style
 
 from kvclient.cli.command_table import Table, choices, hint
 from kvclient.cli.terminal import echo
-from kvclient.cli.words import command_start_lines, typed
-from kvclient.redaction import has_unknown_command, is_secret
+from kvclient.cli.words import command_start_lines, has_unknown_command, typed
+from kvclient.redaction import is_secret
 
 
 def new_session(table: Table, prompt: Callable[[], str]) -> PromptSession[str]:

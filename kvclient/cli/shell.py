@@ -24,6 +24,7 @@ from kvclient.cli.render import printable
 from kvclient.cli.streams import exit_if_output_closed
 from kvclient.cli.terminal import echo
 from kvclient.client import KVClient
+from kvclient.command_names import COMMANDS
 from kvclient.credentials import credentials_in
 from kvclient.errors import AuthenticationError, KVError, PermissionDenied, code_of
 from kvclient.redaction import HIDDEN, is_secret
@@ -181,7 +182,7 @@ class Shell:
         try:
             table = command_table.parse(self._client.command("COMMAND", "DOCS"))
         except PermissionDenied:
-            table = {name: command_table.Command(name) for name in sorted(words.COMMANDS - self._table.keys())}
+            table = {name: command_table.Command(name) for name in sorted(COMMANDS - self._table.keys())}
         except KVError:
             return
         self._table.update(table)

@@ -22,6 +22,7 @@ from difflib import get_close_matches
 from functools import lru_cache
 from itertools import accumulate
 
+from kvclient.command_names import BEFORE_NAME, COMMANDS, KNOWN, UNSUPPORTED, without_prompt
 from kvclient.request_base import READS
 
 _SPACE = " \t\v\f\0\r\n"
@@ -29,47 +30,14 @@ _BLANK, _BARE, _END_OF_WORD = r"[ \t\v\f\0]", r"""[^ \t\v\f\0\r\n"']""", r"(?=[ 
 _QUOTED = r""""(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\'|\\)*+'"""
 # A quote that starts in the middle of an argument, such as an apostrophe, cannot span lines.
 _QUOTED_IN_LINE = r""""(?:[^"\\\r\n]++|\\[^\r\n])*+"|'(?:[^'\\\r\n]++|\\'|\\)*+'"""
-# The prompts of this shell and of redis-cli: "10.0.0.1:3000> ", "127.0.0.1:6379[1]> ", "not connected> ", "> ".
-_PROMPT = r"""(?:(?:not connected|(?:redis )?[^\s"'>]+:[0-9]+)(?:\[[0-9]+\])?(?:\(TX\))?)?>[ \t]*"""
-_BEFORE = rf"(?:{_BLANK}|\ufeff)*(?:{_PROMPT})*"
 _WORD = re.compile(rf"({_BARE}*+)({_QUOTED})?{_END_OF_WORD}", re.DOTALL)
 _WORDS_OF_COMMAND = rf"(?:{_BLANK}++|(?:{_QUOTED}|{_BARE}++(?:{_QUOTED_IN_LINE})?){_END_OF_WORD})*+"
 # A malformed command or a comment extends to the end of its line.
-_COMMAND = re.compile(rf"({_BEFORE}(?:(?!#){_WORDS_OF_COMMAND})?[^\r\n]*+)(?:[\r\n]|\Z)", re.DOTALL)
+_COMMAND = re.compile(rf"({BEFORE_NAME}(?:(?!#){_WORDS_OF_COMMAND})?[^\r\n]*+)(?:[\r\n]|\Z)", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPES = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"a": b"\a", b"b": b"\b"}
 _LOOKS_QUOTED = re.compile(r"(?<!\S)[“”„‟«‘‚]|[”»](?!\S)")
 _JOINERS = "\u200c\u200d"  # These zero-width characters are normal in some scripts and in emoji.
-
-_NAMES = """
-    ACL APPEND AUTH BGSAVE BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH BZMPOP
-    BZPOPMAX BZPOPMIN CLEAR CLIENT CLUSTER COMMAND CONFIG COPY DBSIZE DEBUG DECR DECRBY DEL DELEX DELIFEQ DISCARD DUMP
-    ECHO EVAL EVALSHA EVALSHA_RO EVAL_RO EXEC EXISTS EXIT EXPIRE EXPIREAT EXPIRETIME FAILOVER FLUSHALL FLUSHDB GET
-    GETBIT GETDEL GETEX GETRANGE GETSET HDEL HELLO HELP HEXISTS HGET HGETALL HINCRBY HINCRBYFLOAT HKEYS HLEN HMGET HMSET
-    HRANDFIELD HSCAN HSET HSETNX HSTRLEN HVALS INCR INCRBY INCRBYFLOAT INFO KEYS LASTSAVE LATENCY LCS LINDEX LINSERT
-    LLEN LMOVE LMPOP LPOP LPOS LPUSH LPUSHX LRANGE LREM LSET LTRIM MEMORY MGET MONITOR MOVE MSET MSETNX MULTI OBJECT
-    PERSIST PEXPIRE PEXPIREAT PEXPIRETIME PING PSETEX PSUBSCRIBE PTTL PUBLISH PUBSUB PUNSUBSCRIBE QUIT RANDOMKEY RANGE
-    READONLY READWRITE RENAME RENAMENX RESET RESTORE ROLE RPOP RPOPLPUSH RPUSH RPUSHX SADD SCAN SCARD SCRIPT SDIFF
-    SDIFFSTORE SELECT SENTINEL SET SETBIT SETEX SETNX SETRANGE SINTER SINTERCARD SINTERSTORE SISMEMBER SLOWLOG SMEMBERS
-    SMISMEMBER SMOVE SORT SORT_RO SPOP SPUBLISH SRANDMEMBER SREM SSCAN SSUBSCRIBE STRLEN SUBSCRIBE SUBSTR SUNION
-    SUNIONSTORE SUNSUBSCRIBE TIME TOUCH TTL TYPE UNLINK UNSUBSCRIBE UNWATCH UPD WAIT WATCH XACK XADD XAUTOCLAIM XCLAIM
-    XDEL XGROUP XINFO XLEN XPENDING XRANGE XREAD XREADGROUP XREVRANGE XSETID XTRIM ZADD ZCARD ZCOUNT ZDIFF ZDIFFSTORE
-    ZINCRBY ZINTER ZINTERCARD ZINTERSTORE ZLEXCOUNT ZMPOP ZMSCORE ZPOPMAX ZPOPMIN ZRANDMEMBER ZRANGE ZRANGEBYLEX
-    ZRANGEBYSCORE ZRANGESTORE ZRANK ZREM ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE ZREVRANGE ZREVRANGEBYLEX
-    ZREVRANGEBYSCORE ZREVRANK ZSCAN ZSCORE ZUNION ZUNIONSTORE
-"""
-COMMANDS = frozenset(_NAMES.split())
-"""The commands of kvnode and of the shell. A quoted line that starts with one of them indicates a stray quote."""
-
-_UNSUPPORTED_NAMES = """
-    ASKING BGREWRITEAOF FCALL FCALL_RO FUNCTION GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUSBYMEMBER
-    GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH GEOSEARCHSTORE HEXPIRE HEXPIREAT HEXPIRETIME HGETDEL HGETEX HPERSIST
-    HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL HSETEX HTTL LOLWUT MIGRATE MODULE PFADD PFCOUNT PFMERGE PSYNC
-    REPLICAOF SAVE SHUTDOWN SLAVEOF SWAPDB SYNC WAITAOF
-"""
-_UNSUPPORTED = frozenset(_UNSUPPORTED_NAMES.split())
-KNOWN = COMMANDS.union(_UNSUPPORTED)
-"""COMMANDS, plus the Redis commands that kvnode does not implement."""
 
 _SAFE_NAMES = """
     APPEND AUTH BGSAVE BITFIELD CLEAR CLIENT CLUSTER DECR DECRBY DISCARD EXEC EXIT GETSET HELP HINCRBY HINCRBYFLOAT
@@ -155,7 +123,7 @@ def look_alikes(text: str) -> list[str]:
 
 def unknown_command_hint(word: str, names: Collection[str]) -> str:
     """Explain why `word` is not one of the commands in `names`: kvnode lacks it, or it is a typo. May return ""."""
-    if word.upper() in _UNSUPPORTED:
+    if word.upper() in UNSUPPORTED:
         return f"kvnode does not support the Redis command {word.upper()}"
     return did_you_mean(word, names)
 
@@ -186,9 +154,10 @@ def _best_match(word: str, names: Collection[str]) -> str:
     return ""
 
 
-def without_prompt(text: str) -> str:
-    """Strip leading whitespace, byte-order marks and copied shell prompts."""
-    return re.sub(_BEFORE, "", text, count=1)
+def has_unknown_command(text: str) -> bool:
+    """Whether a command in `text` has an unknown name. It may be a password that was pasted into the wrong window."""
+    names = map(command_name, lines(text))
+    return any(name not in KNOWN and name != "?" and not name.startswith("#") for name in names)
 
 
 def command_name(row: str) -> str:

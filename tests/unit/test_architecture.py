@@ -74,7 +74,8 @@ def imports(source: str) -> Iterator[str]:
             yield from (f"{statement.module}.{alias.name}" for alias in statement.names)
         elif isinstance(statement, ast.Call):
             name = ast.unparse(statement.func)
-            assert not name.endswith(("__import__", "import_module")), "an import that can not be read"
+            is_redirect = ast.unparse(statement).startswith("import_module(MOVED[")  # See kvclient/moved_modules.py.
+            assert is_redirect or not name.endswith(("__import__", "import_module")), "an import that can not be read"
 
 
 def part_of(name: str) -> str:

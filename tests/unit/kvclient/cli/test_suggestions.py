@@ -11,8 +11,9 @@ from kvclient.cli.command_table import Command
 from kvclient.cli.commands import main
 from kvclient.cli.output import Form, Output
 from kvclient.cli.shell import Shell
-from kvclient.cli.words import COMMANDS, did_you_mean
+from kvclient.cli.words import did_you_mean
 from kvclient.client import KVClient
+from kvclient.command_names import COMMANDS
 from tests.differential.differences import redis_commands
 from tests.support.kvclient.fake_node import fake_node
 

@@ -7,7 +7,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvclient.cli.render import quoted
-from kvclient.cli.words import COMMANDS, SplitError, command_start_lines, lines, look_alikes, split, typed
+from kvclient.cli.words import SplitError, command_start_lines, lines, look_alikes, split, typed
+from kvclient.command_names import COMMANDS
 from kvnode.node.commands.table import COMMANDS as TABLE
 
 

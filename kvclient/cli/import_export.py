@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from kvclient.calls import access_of
+from kvclient.cli.import_export_display import Display, Items, keys_text, progress
 from kvclient.cli.options import Options
 from kvclient.cli.output import DONE, FAILED, Form
 from kvclient.cli.terminal import echo
@@ -20,7 +21,6 @@ from kvclient.migration import rdb
 from kvclient.migration.changes import was_written
 from kvclient.migration.checks import check_pair
 from kvclient.migration.connection import Endpoint
-from kvclient.migration.display import Display, Items, keys_text, progress
 from kvclient.migration.jsonl_reader import JsonLinesSource, is_pipe
 from kvclient.migration.jsonl_writer import JsonLinesTarget, is_stdout, is_stream
 from kvclient.migration.pieces import MigrationError, Report, Source, Target, Uncopyable
