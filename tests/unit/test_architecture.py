@@ -25,7 +25,12 @@ from kvnode.reply import CommandError
 from kvnode.store.execution.spec import CommandSpec, Kind
 
 ROOT = Path(__file__).parents[2]
-MANUAL = [ROOT / "README.md", ROOT / "tests" / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+MANUAL = [
+    ROOT / "README.md",
+    ROOT / "CONTRIBUTING.md",
+    ROOT / "tests" / "README.md",
+    *sorted((ROOT / "docs").rglob("*.md")),
+]
 
 # An import must point to a lower rank, or stay within its own package. Equal ranks know nothing of each other.
 RANKS = {
@@ -52,7 +57,7 @@ RANKS = {
 }
 ASYNC_AND_SOCKETS = {"asyncio", "uvloop", "socket", "socketserver", "selectors", "select", "ssl"}
 THREADS_AND_CLOCKS = {"threading", "_thread", "concurrent", "multiprocessing", "subprocess", "signal", "time"}
-# The disk is the log's affair: its writer is a thread, and an fsync is timed.
+# The log may use threads and clocks, because its writer is a thread and it times each fsync.
 FORBIDDEN = {
     "node": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
     "access": ASYNC_AND_SOCKETS | THREADS_AND_CLOCKS,
@@ -75,7 +80,9 @@ def imports(source: str) -> Iterator[str]:
         elif isinstance(statement, ast.Call):
             name = ast.unparse(statement.func)
             is_redirect = ast.unparse(statement).startswith("import_module(MOVED[")  # See kvclient/moved_modules.py.
-            assert is_redirect or not name.endswith(("__import__", "import_module")), "an import that can not be read"
+            assert is_redirect or not name.endswith(("__import__", "import_module")), (
+                "a dynamic import cannot be checked"
+            )
 
 
 def part_of(name: str) -> str:
@@ -91,8 +98,9 @@ def violations(part: str, source: str) -> list[str]:
         package = name.split(".")[0]
         is_upward = package == "kvnode" and part_of(name) != part and RANKS[part_of(name)] >= RANKS[part]
         is_random = part in FORBIDDEN and package == "random" and name != "random.Random"
-        is_client = package == "kvclient" and part != "cli"
-        if is_upward or is_random or is_client or package in FORBIDDEN.get(part, ()):
+        is_client = package == "kvclient" and part not in ("cli", "admin")
+        is_terminal = part != "cli" and (package in ("click", "rich") or name.startswith("kvclient.cli."))
+        if is_upward or is_random or is_client or is_terminal or package in FORBIDDEN.get(part, ()):
             bad.append(name)
     return bad
 
@@ -128,6 +136,8 @@ def test_kvclient_knows_nothing_of_kvnode(path: Path) -> None:
         ("node", "from kvnode.runtime.loop import Runtime"),
         ("invariant", "from kvnode.reply import Reply"),
         ("runtime", "from kvclient import KVClient"),
+        ("admin", "import click"),
+        ("admin", "from kvclient.cli.terminal import echo"),
     ],
 )
 def test_a_forbidden_import_is_noticed(part: str, line: str) -> None:
@@ -222,7 +232,7 @@ def test_the_client_asks_again_for_what_is_a_read_and_for_nothing_else() -> None
 
 
 def typed_lines() -> list[str]:
-    """What the manual tells to type: in its blocks of code, the lines that begin with a prompt or with make."""
+    """Return the lines of the manual's code blocks that begin with a prompt or with make."""
     text = "\n".join(path.read_text(encoding="utf-8") for path in MANUAL)
     blocks = re.findall(r"^```.*?\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
     return [line for block in blocks for line in block.splitlines() if line.startswith(("$ ", "make "))]
@@ -265,7 +275,9 @@ def test_shell_commands_in_the_manual_exist() -> None:
     assert typed <= {command.name for command in COMMANDS}
 
 
-@pytest.mark.parametrize("path", MANUAL, ids=lambda path: path.name)
+@pytest.mark.parametrize(
+    "path", [*MANUAL, ROOT / "CHANGELOG.md", *ROOT.glob("examples/*/README.md")], ids=lambda path: path.name
+)
 def test_relative_links_lead_somewhere(path: Path) -> None:
     for file, anchor in re.findall(r"\]\(([^):#\s]*)(?:#([^)]+))?\)", path.read_text(encoding="utf-8")):
         target = path.parent / file if file else path
@@ -273,6 +285,32 @@ def test_relative_links_lead_somewhere(path: Path) -> None:
         if anchor:
             headings = re.findall(r"^#+ (.*)", target.read_text(encoding="utf-8"), re.MULTILINE)
             assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings], file
+
+
+def test_the_architecture_page_lists_every_package() -> None:
+    tree = (ROOT / "docs/internals/ARCHITECTURE.md").read_text(encoding="utf-8").split("```")[1]
+    paths = [path for pattern in ("kv*/*/__init__.py", "kv*/node/*/__init__.py") for path in ROOT.glob(pattern)]
+    assert [path for path in paths if f" {path.parent.name}/" not in tree] == []
+
+
+def test_the_pages_that_the_source_names_exist() -> None:
+    sources = [*ROOT.glob("kv*/**/*.py"), *(path for path in ROOT.glob("deploy/**/*") if path.is_file())]
+    texts = [path.read_text(encoding="utf-8") for path in sources if path.suffix != ".pyc"]
+    pages = {page for text in texts for page in re.findall(r"docs/[\w/]+\.md", text)}
+    assert pages
+    assert [page for page in pages if not (ROOT / page).exists()] == []
+
+
+def test_the_folders_of_unit_tests_mirror_the_source() -> None:
+    folders = {path.parent.relative_to(ROOT / "tests/unit") for path in ROOT.glob("tests/unit/**/test_*.py")}
+    assert [each for each in folders if not (ROOT / "kvnode" / each).is_dir() and not (ROOT / each).is_dir()] == []
+
+
+def test_the_tests_that_the_testing_page_names_exist() -> None:
+    text = (ROOT / "docs/internals/TESTING.md").read_text(encoding="utf-8")
+    names = re.findall(r"`(?:tests/)?(\w+/[\w/*.]+)`", text)
+    assert names
+    assert [name for name in names if not any(ROOT.glob(f"tests/{name}")) and not (ROOT / name).exists()] == []
 
 
 @pytest.mark.parametrize("page", ["ARCHITECTURE", *(path.stem for path in ROOT.glob("docs/internals/design/*.md"))])
@@ -304,7 +342,7 @@ def test_what_inherits_from_compiled_classes_is_compiled() -> None:
 
 
 def compiled_modules() -> set[str]:
-    """What setup.py says."""
+    """Return the modules in COMPILED in setup.py."""
     tree = ast.parse((ROOT / "setup.py").read_text())
     table = next(
         ast.literal_eval(node.value)
