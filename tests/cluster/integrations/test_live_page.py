@@ -13,6 +13,9 @@ from itertools import count
 
 import pytest
 
+from kvclient.cli.status import state_label
+from kvnode.runtime.http.metrics_table import STATES
+from kvnode.runtime.loading import SET_ASIDE
 from tests.support.cluster.browser import CHROMEDRIVER, CHROMIUM, Browser, HttpCluster, member
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, HOST, eventually, free_ports
@@ -121,6 +124,10 @@ def figure(page, chart):
     return float(text) if text[:1].isdigit() else None
 
 
+def style(page, selector, name):
+    return page.run("return getComputedStyle(document.querySelector(arguments[0]))[arguments[1]]", selector, name)
+
+
 def test_a_killed_member_falls_behind_and_then_fetches_exactly_what_it_missed(page, make):
     cluster = started(make())
     leader = cluster.wait_for_leader()
@@ -179,11 +186,71 @@ def test_the_page_follows_a_failover_and_the_loss_of_the_quorum(page, make):
         page.wait_for("#events", f"{second} was elected leader")
         page.wait_for(member(first, ".note"), "entries behind")
         assert page.texts(".role").count("leader") == 1
-    eventually(lambda: (figure(page, "rate"), figure(page, "commit")) == (0, None), "the figures show no writes")
+    eventually(lambda: figure(page, "rate") == 0, "the rate shows no writes")
+    page.wait_for("#commit .figure", "ago")
     cluster.kill(other)
     page.wait_for("#headline", "No quorum")
     page.wait_for("#explanation", "start the missing nodes")
     assert page.console() == []
+
+
+def test_an_idle_cluster_shows_its_last_latencies_and_their_age(page, make):
+    cluster = started(make("A"))
+    write(cluster, "A", 1)
+    page.open(cluster.url("A"))
+    page.wait_for("#commit .figure", "ms, since startup")
+    assert page.texts("#commit .top") == [], "an empty chart has no scale"
+    info = cluster.info("A")
+    assert figure(page, "commit") == pytest.approx(info["commit_total_us"] / info["commits"] / 1000, rel=0.01)
+    assert figure(page, "fsync") > 0
+    write(cluster, "A", 1)
+    for chart in ("commit", "fsync"):
+        page.wait_for(f"#{chart} .figure", " s ago")
+        assert figure(page, chart) > 0
+
+
+def test_the_timeline_omits_the_first_cluster_version_and_shows_an_upgrade(page, proxy):
+    def versions(status):
+        return [event for event in status["events"] if "cluster version" in event["text"]]
+
+    def upgrade(status):
+        status["events"].append(versions(status)[0] | {"id": "upgrade"})
+
+    proxy.edit = lambda status: status.update(cluster_name=f"{len(versions(status))} reported")
+    page.open(proxy.url)
+    page.wait_for("#cluster-name", "1 reported")
+    assert "A was elected leader" in page.text("#events")
+    assert "cluster version" not in page.text("#events")
+    proxy.edit = upgrade
+    page.wait_for("#events [data-key=upgrade]", "cluster version")
+
+
+def test_a_lost_member_is_red_and_the_hint_restarts_it_from_a_new_shell(page, make):
+    cluster = started(make())
+    leader = cluster.wait_for_leader()
+    victim, _ = cluster.followers()
+    page.open(cluster.url(leader))
+    page.wait_for("#headline", "Healthy")
+    cluster.kill(victim)
+    page.wait_for("#hint code", f". .venv/bin/activate && kvnode start --id {victim} --data data/{victim}")
+    page.wait_for("#events .loss", f"{leader} lost its connection to {victim}")
+    assert page.text(member(leader, ".state")) == "ok"
+    red, tint = style(page, member(victim, ".state"), "color"), style(page, ".loss .kind", "backgroundColor")
+    assert style(page, ".loss .text", "color") == red != style(page, member(leader, ".state"), "color")
+    assert [id for id in "ABC" if style(page, member(id, ""), "backgroundColor") == tint] == [victim]
+
+
+def test_states_have_the_names_that_kvnode_status_shows(page, proxy):
+    states = ", ".join(STATES)
+
+    def edit(status):
+        add_members(status, B={"state": states})
+        status["members"][0]["state"], status["why_no_writes"] = "loading", SET_ASIDE
+
+    proxy.edit = edit
+    page.open(proxy.url)
+    page.wait_for("#headline", "A is repairing its log")
+    assert page.texts(".state") == ["repairing", state_label(states)]
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "suspended"])

@@ -11,6 +11,7 @@ const FIGURE = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 /** A ratio of two counters over time. The ratio of the sums weights each sample correctly. */
 class Chart {
   #samples = [];
+  #latest = null; // The last figure that had samples, and its time.
   #card;
   #unit;
 
@@ -21,7 +22,9 @@ class Chart {
   }
 
   add(at, total, count) {
-    if (total >= 0 && count > 0) this.#samples.push({ at, total, count });
+    if (!(total >= 0 && count > 0)) return;
+    this.#samples.push({ at, total, count });
+    this.#latest = { at, value: this.current(at) };
   }
 
   /** Return the ratio between two times, or NaN if there is no sample. */
@@ -35,7 +38,15 @@ class Chart {
     return this.#between(now - CURRENT_MS, now);
   }
 
-  draw(now) {
+  /** Return the figure and its caption. An idle cluster has no current latency, so an older one is shown as such. */
+  #figure(now, sinceStart) {
+    if (!this.#latest) return [sinceStart, isNumber(sinceStart) ? `${this.#unit}, since startup` : this.#unit];
+    const ageMs = now - this.#latest.at;
+    const age = ageMs < 60_000 ? `${Math.floor(ageMs / 1000)} s` : `${Math.floor(ageMs / 60_000)} min`;
+    return [this.#latest.value, ageMs < CURRENT_MS ? this.#unit : `${this.#unit}, ${age} ago`];
+  }
+
+  draw(now, sinceStart = NaN) {
     const start = (Math.ceil(now / BUCKET_MS) - BUCKETS) * BUCKET_MS;
     this.#samples = this.#samples.filter(({ at }) => at > start);
     const values = Array.from({ length: BUCKETS }, (_, index) =>
@@ -51,12 +62,13 @@ class Chart {
       area += `${isFirst ? `M${x} 100` : ""}L${x} ${y}${isNumber(values[index + 1]) ? "" : "V100Z"}`;
     });
     const part = (selector) => this.#card.querySelector(selector);
-    const current = this.current(now);
+    const [figure, caption] = this.#figure(now, sinceStart);
     part(".line").setAttribute("d", line);
     part(".area").setAttribute("d", area);
+    part(".top").hidden = !line;
     setText(part(".top"), `${FIGURE.format(top)} ${this.#unit}`.replace(" entries", ""));
-    setText(part(".figure strong"), isNumber(current) ? FIGURE.format(current) : UNKNOWN);
-    setText(part(".figure span"), this.#unit);
+    setText(part(".figure strong"), isNumber(figure) ? FIGURE.format(figure) : UNKNOWN);
+    setText(part(".figure span"), caption);
   }
 }
 
@@ -85,6 +97,9 @@ export function drawCharts(status, now) {
   }
   previous = new Map(status.members.map((member) => [member.id, member]));
   previousAt = now;
-  for (const chart of [rate, commit, fsync]) chart.draw(now);
+  const sum = (field) => status.members.reduce((total, member) => total + (member[field] ?? 0), 0);
+  rate.draw(now);
+  commit.draw(now, sum("commit_total_us") / 1000 / sum("commits"));
+  fsync.draw(now, sum("fsync_total_us") / 1000 / sum("fsyncs"));
   return rate.current(now) || 0;
 }

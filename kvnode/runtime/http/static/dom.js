@@ -1,6 +1,7 @@
 // Helpers for text and elements. All text reaches the page through setText, so it is never parsed as markup.
 
 export const UNKNOWN = "–";
+export const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 
 const INTEGER = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const LIST = new Intl.ListFormat("en-GB");

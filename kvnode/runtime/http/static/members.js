@@ -2,7 +2,7 @@
 
 import { Axis } from "./axis.js";
 import { byId, entries, fromTemplate, integer, isNumber, setText, syncChildren } from "./dom.js";
-import { stateOf } from "./summary.js";
+import { ownStateOf, stateOf } from "./summary.js";
 
 const LANES = { durable: "durable_seq", committed: "commit_seq", applied: "applied_seq" };
 const FETCHED_SHOWN_MS = 60_000;
@@ -60,14 +60,14 @@ function pin(element, seq) {
 
 function describe(row, member, status) {
   const isUnknown = !member.reachable && !isNumber(status.term); // A node that is loading asks no one.
-  const state = isUnknown ? "unknown" : stateOf(member);
+  const state = isUnknown ? "unknown" : member.id === status.node ? ownStateOf(member, status) : stateOf(member);
   const role = (member.reachable && member.role) || "";
   row.dataset.role = role;
   row.dataset.health = isUnknown ? "unknown" : !member.reachable ? "bad" : state ? "warning" : "good";
   setText(row.querySelector(".id"), member.id);
   setText(row.querySelector(".role"), role);
   setText(row.querySelector(".term"), isNumber(member.term) ? `term ${integer(member.term)}` : "");
-  setText(row.querySelector(".state"), state || "up");
+  setText(row.querySelector(".state"), state || "ok");
   setText(row.querySelector(".address"), member.address ?? "");
   setText(row.querySelector(".saved"), member.checkpoint_seq ? `checkpoint ${integer(member.checkpoint_seq)}` : "");
 }

@@ -1,17 +1,16 @@
 // The live page: polls /status and shows the result, or why there is none.
 
 import { drawCharts } from "./charts.js";
-import { byId, fromTemplate, setText, syncChildren } from "./dom.js";
+import { TIME, byId, setText } from "./dom.js";
 import { drawMembers, drawTicks } from "./members.js";
 import { hint, summarize } from "./summary.js";
+import { drawTimeline } from "./timeline.js";
 
 const POLL_MS = 500;
 const SLOW_POLL_MS = 2000;
 const TIMEOUT_MS = 4000;
 const SIGN_IN_TIMEOUT_MS = 120_000;
 const IDLE_RATE = 2; // Someone who types commands stays below this many entries per second.
-const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const DAY = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 
 // The URL is relative for the sake of reverse proxies. fetch() refuses credentials in it, but the browser has them.
 const STATUS_URL = Object.assign(new URL("status", location.href), { username: "", password: "" });
@@ -30,21 +29,6 @@ function showHint(parts) {
   byId("hint").querySelectorAll("span, code").forEach((element, index) => setText(element, parts[index] ?? ""));
 }
 
-function showEvents(events) {
-  const today = new Date().toDateString();
-  const create = () => fromTemplate("event-template").firstElementChild;
-  byId("no-events").hidden = events.length > 0;
-  syncChildren(byId("events"), [...events].reverse(), (event) => event.id, create, (row, event) => {
-    const date = new Date(event.time_ms);
-    const day = date.toDateString() === today ? "" : `${DAY.format(date)} `;
-    row.dataset.kind = event.kind;
-    row.querySelector("time").dateTime = date.toISOString();
-    setText(row.querySelector("time"), day + TIME.format(date));
-    setText(row.querySelector(".kind"), event.kind);
-    setText(row.querySelector(".text"), event.text);
-  });
-}
-
 function show(status) {
   const now = performance.now();
   byId("data").hidden = false;
@@ -54,7 +38,7 @@ function show(status) {
   const rate = drawCharts(status, now);
   drawMembers(status, rate, now);
   showHint(hint(status, rate < IDLE_RATE));
-  showEvents(status.events);
+  drawTimeline(status.events);
   document.body.classList.remove("stale");
   latest = { node: status.node, date: new Date() };
 }

@@ -30,6 +30,11 @@ export function stateOf(member) {
   return states.map((state) => STATE_LABELS.get(state) ?? state).join(", ");
 }
 
+/** /status calls its own node "loading" during a repair too, and only the explanation tells the two apart. */
+export function ownStateOf(member, status) {
+  return member.state === "loading" && status.why_no_writes?.includes("repairing") ? "repairing" : stateOf(member);
+}
+
 /** Return the level (good, warning or bad), the headline and its explanation. */
 export function summarize(status) {
   const { members, node, leader } = status;
@@ -38,9 +43,8 @@ export function summarize(status) {
   const why = sentence(status.why_no_writes ?? "", members);
   const own = members.find((member) => member.id === node);
   if (own && isOffline(own)) {
-    const activity = own.state === "set aside" || why.includes("repairing") ? "repairing" : "loading";
     const next = `This page shows the other members once ${node} has rejoined them.`;
-    return ["warning", `${node} is ${activity} its log`, next];
+    return ["warning", `${node} is ${ownStateOf(own, status)} its log`, next];
   }
   if (!leader) return ["bad", up < quorum ? "No quorum" : "No leader", why || "The members are holding an election."];
   if (why) return ["bad", "Not accepting writes", why];
@@ -70,7 +74,7 @@ export function hint(status, isIdle) {
       `Send writes for ${down.id} to miss:`,
       "SET size large",
       `Then restart ${down.id} and watch it fetch them. After “make run”, the command is`,
-      `kvnode start --id ${down.id} --data data/${down.id}`,
+      `. .venv/bin/activate && kvnode start --id ${down.id} --data data/${down.id}`,
     ];
   }
   const other = members.find((member) => member.id !== node);
