@@ -7,6 +7,6 @@ systems/      starts and stops kvnode and the systems it is compared with
 cases/        the benchmarks
 proof.py      checks that acknowledged writes are in the logs of a quorum
 results.py    stores samples and computes medians and ratios
-page.py       generates the figures in docs/reference/BENCHMARKS.md
+page.py       generates the figures in docs/reference/BENCHMARKS.md and docs/internals/PERFORMANCE.md
 plots.py      defines the charts, which chart.py draws as SVG
 """

@@ -1,6 +1,6 @@
-"""Generates the figures in docs/reference/BENCHMARKS.md, and the charts in docs/benchmarks/, from the stored results.
+"""Generates the figures and charts of BENCHMARKS.md and PERFORMANCE.md from the stored results.
 
-Only the text between `<!-- NAME -->` and `<!-- end -->` is replaced. The rest of the page is maintained by editing it.
+Only the text between `<!-- NAME -->` and `<!-- end -->` is replaced. The rest of a page is maintained by editing it.
 """
 
 from __future__ import annotations
@@ -12,11 +12,12 @@ from pathlib import Path
 
 from benchmarks.plots import PLOTS
 from benchmarks.results import Part, percentile
-from benchmarks.tables import MIB, cell_text, mebibytes, span, table
+from benchmarks.tables import MIB, cell_text, mebibytes, quotient, span, table
 
-DOCS = Path(__file__).parents[1] / "docs/reference"
-PAGE = "BENCHMARKS.md"
-PLOTS_DIRECTORY = "benchmarks"
+DOCS = Path(__file__).parents[1] / "docs"
+PAGE = "reference/BENCHMARKS.md"
+PAGES = (PAGE, "internals/PERFORMANCE.md")
+PLOTS_DIRECTORY = "reference/benchmarks"
 RESULTS = DOCS / PLOTS_DIRECTORY / "results.json"
 """This file is committed, so that rerunning one benchmark keeps the results of the others."""
 NOT_MEASURED = "Not measured yet."
@@ -51,7 +52,6 @@ DELIVERIES = {
 GROWTH_COMMANDS = ("LPUSH", "RPOP", "SADD", "SPOP", "ZADD", "ZPOPMIN", "XADD")
 COLLECTION_TYPES = {"List": "list", "Set": "set", "Sorted set": "zset", "Stream": "stream"}
 WORKLOADS = (  # label, benchmark, workload
-    ("SET, pipelines of 16", "throughput", "set 16"),
     ("SET, 16 KiB values", "throughput", "set 16 KiB"),
     ("SET through a follower", "throughput", "set at follower"),
     ("GET", "throughput", "get"),
@@ -81,55 +81,33 @@ STORE_COSTS = {  # workload: what is measured, and its baseline
 
 
 def write(parts: Parts, directory: Path) -> Path:
-    """Write the page and its charts to `directory`, and return the path of the page."""
-    template = (DOCS / PAGE).read_text(encoding="utf-8")
-    text = BLOCK.sub(lambda found: f"{found['begin']}{_render(found['name'], parts)}\n{found['end']}", template)
+    """Write the pages and the charts below `directory`, and return the path of the benchmark page."""
+    for page in PAGES:
+        template = (DOCS / page).read_text(encoding="utf-8")
+        text = BLOCK.sub(lambda found: f"{found['begin']}{_render(found['name'], parts)}\n{found['end']}", template)
+        (directory / page).parent.mkdir(parents=True, exist_ok=True)
+        (directory / page).write_text(text, encoding="utf-8")
     plots = directory / PLOTS_DIRECTORY
-    plots.mkdir(parents=True, exist_ok=True)
+    plots.mkdir(exist_ok=True)
     for name, draw in PLOTS.items():
         if name in parts:
             (plots / f"{name}.svg").write_text(draw(parts[name]), encoding="utf-8")
-    path = directory / PAGE
-    path.write_text(text, encoding="utf-8")
-    return path
+    return directory / PAGE
 
 
 def _render(name: str, parts: Parts) -> str:
-    lines = list(BLOCKS[name](parts))
-    if not lines:
-        return NOT_MEASURED
-    sources = [_source(benchmark, parts[benchmark]) for benchmark in SOURCES.get(name, ()) if benchmark in parts]
-    return "\n".join([*lines, "", f"Source: {'; '.join(sources)}."] if sources else lines)
-
-
-def _source(name: str, part: Part) -> str:
-    """Name a benchmark's commit and the CPU load that other processes and other virtual machines caused."""
-    load = f"{part.taken['other_load']} cores" if "other_load" in part.taken else "not recorded"
-    steal = f", steal time {part.taken['steal']}" if "steal" in part.taken else ""
-    return f"`{name}` at commit `{_taken([part], 'revision')}`, other load {load}{steal}"
+    return "\n".join(BLOCKS[name](parts)) or NOT_MEASURED
 
 
 def environment(parts: Parts) -> Iterator[str]:
-    """Describe the hardware and software, then list the benchmarks that were run at each commit."""
+    """Describe the hardware and software. The commit and the load of each run are only in the stored results."""
     if not parts:
         return
-    every = list(parts.values())
-    yield f"- Hardware: {_taken(every, 'cores')} cores and {_taken(every, 'memory')} of memory."
-    yield (
-        f"- Software: Linux {_taken(every, 'kernel')}, Python {_taken(every, 'python')}, "
-        f"Valkey {_taken(every, 'valkey')}, Redis {_taken(every, 'redis')}, etcd {_taken(every, 'etcd')}."
-    )
-    yield f"- Date: {_taken(every, 'when')}."
-    yield ""
-    commits: dict[str, dict[str, Part]] = {}
-    for name, part in parts.items():
-        commits.setdefault(_taken([part], "revision"), {})[name] = part
-    rows = []
-    for commit, group in commits.items():
-        names = ", ".join(f"`{name}` ({part.rounds()})" for name, part in group.items())
-        fsyncs = [float(part.taken["fsync"].split()[0]) for part in group.values() if "fsync" in part.taken]
-        rows.append([f"`{commit}`", _taken(list(group.values()), "kvnode"), names, span(fsyncs, ".2f")])
-    yield from table(["Commit", "kvnode", "Benchmarks (rounds)", "fsync (ms)"], rows, text_columns=3)
+    taken = partial(_taken, list(parts.values()))
+    fsyncs = [float(part.taken["fsync"].split()[0]) for part in parts.values() if "fsync" in part.taken]
+    yield f"- Hardware: {taken('cores')} cores, {taken('memory')} of memory, {span(fsyncs, '.2f')} ms per 4 KiB fsync."
+    names = ("kvnode", "Python", "Valkey", "Redis", "etcd")
+    yield f"- Software: Linux {taken('kernel')}; {'; '.join(f'{name} {taken(name.lower())}' for name in names)}."
 
 
 def _taken(parts: Sequence[Part], name: str) -> str:
@@ -137,14 +115,15 @@ def _taken(parts: Sequence[Part], name: str) -> str:
     return " and ".join(sorted({part.taken[name] for part in parts if name in part.taken})) or "unknown"
 
 
-def beside_valkey(name: str, labels: Mapping[str, str], parts: Parts) -> Iterator[str]:
+def beside_valkey(benchmarks: Mapping[str, Mapping[str, str]], parts: Parts) -> Iterator[str]:
     """Show the ratio's range across rounds too, so that a reader can tell a difference from noise."""
-    part = _part(parts, name)
     rows = []
-    for label, work in labels.items():
-        if ratios := part.ratios("per_second", (work, "kvnode"), (work, "valkey")):
-            rows.append([label, _rate(part, work, "kvnode"), _rate(part, work, "valkey"), span(ratios, ".2f")])
-    yield from table(["Workload", "kvnode", "Valkey", "Range of the ratio"], rows)
+    for name, labels in benchmarks.items():
+        part = _part(parts, name)
+        for label, work in labels.items():
+            if ratios := part.ratios("per_second", (work, "kvnode"), (work, "valkey")):
+                rows.append([label, _rate(part, work, "kvnode"), _rate(part, work, "valkey"), span(ratios, ".2f")])
+    yield from table(["Workload", "kvnode", "Valkey", "Range"], rows)
 
 
 def set_throughput(parts: Parts) -> Iterator[str]:
@@ -172,7 +151,7 @@ def waiters(parts: Parts) -> Iterator[str]:
     for label, system in (("kvnode", "kvnode"), ("Valkey", "valkey")):
         if works and part.of(works[0], system):
             rows.append([label, *_change(part, works, system, *RATE)])
-    yield from table(["System", "No waiters", "With waiters", "Ratio", "Range of the ratio"], rows)
+    yield from table(["System", "No waiters", "With waiters", "Ratio", "Range"], rows)
 
 
 def security(parts: Parts) -> Iterator[str]:
@@ -183,9 +162,9 @@ def security(parts: Parts) -> Iterator[str]:
             for label, work in (("restricted user", "acl"), ("TLS", "tls"))
             for name in ("set", "get")
         ]
-        yield from table(["Workload", "Without", "With", "Ratio", "Range of the ratio"], rows)
+        yield from table(["Workload", "Without", "With", "Ratio", "Range"], rows)
         rate = _rate(part, "reconnect", "kvnode")
-        yield f"\nReconnecting clients: {rate} TLS connections per second, and {sum(elections):.0f} elections."
+        yield f"\nReconnecting clients made {rate} TLS connections per second, with {sum(elections):.0f} elections."
 
 
 def imports(parts: Parts) -> Iterator[str]:
@@ -195,10 +174,10 @@ def imports(parts: Parts) -> Iterator[str]:
         name, size = work.split("/")
         for way, source in (("redis", "Redis"), ("jsonl", "JSON Lines")):
             pair = (work, way), (work, "pipe")
-            figures = [*(part.median(*each, "seconds") for each in pair), part.ratio("seconds", *pair)]
-            cells = [*(cell_text(figure, ".2f") for figure in figures), span(part.ratios("seconds", *pair), ".2f")]
+            times = [cell_text(part.median(*each, "seconds"), ".2f") for each in pair]
+            cells = [*times, quotient(*times), span(part.ratios("seconds", *pair), ".2f")]
             rows.append([name.capitalize(), source, f"{int(size):,}", *cells])
-    head = ["Data", "Source", "Keys", "Import (s)", "`--pipe` (s)", "Ratio", "Range of the ratio"]
+    head = ["Data", "Source", "Keys", "Import (s)", "`--pipe` (s)", "Ratio", "Range"]
     yield from table(head, rows, text_columns=2)
 
 
@@ -217,14 +196,14 @@ def collection_growth(parts: Parts) -> Iterator[str]:
             [command, *_change(part, [f"{command}/{size}" for size in sizes], "kvnode", "microseconds", ".2f")]
             for command in GROWTH_COMMANDS
         ]
-        yield from table(["Command", *(f"{size:,} elements" for size in sizes), "Ratio", "Range of the ratio"], rows)
+        yield from table(["Command", *(f"{size:,} elements" for size in sizes), "Ratio", "Range"], rows)
 
 
 def _change(part: Part, works: Sequence[str], system: str, figure: str, spec: str) -> list[str]:
-    """Format a figure of each workload, then the median and the range of the last divided by the first."""
+    """Format a figure of each workload, then the last divided by the first, and the range of that ratio."""
     pair = (works[-1], system), (works[0], system)
     medians = [cell_text(part.median(work, system, figure), spec) for work in works]
-    return [*medians, cell_text(part.ratio(figure, *pair), ".2f"), span(part.ratios(figure, *pair), ".2f")]
+    return [*medians, quotient(medians[-1], medians[0]), span(part.ratios(figure, *pair), ".2f")]
 
 
 def collection_memory(parts: Parts) -> Iterator[str]:
@@ -242,15 +221,16 @@ def workloads(parts: Parts) -> Iterator[str]:
         [label, *(_rate(_part(parts, name), work, system) for system in ("kvnode", "redis"))]
         for label, name, work in WORKLOADS
     ]
-    rows.append(["SET, Redis without `WAIT`", "", _rate(_part(parts, "throughput"), "set/50", "redis alone")])
+    without_wait = [_rate(_part(parts, "throughput"), "set/50", system) for system in ("kvnode", "redis alone")]
+    rows.append(["SET, Redis without `WAIT`", *without_wait])
     yield from table(["Workload", "kvnode", "Redis"], [row for row in rows if any(row[1:])])
 
 
 def _rate(part: Part, work: str, system: str) -> str:
     """Format a system's operations per second. For other systems, add kvnode's rate divided by theirs."""
-    rate = cell_text(part.median(work, system, "per_second"), ",.0f")
-    ratio = part.ratio("per_second", (work, "kvnode"), (work, system))
-    return rate if system == "kvnode" or ratio is None else f"{rate} ({ratio:.2f})"
+    ours, rate = (cell_text(part.median(work, name, "per_second"), ",.0f") for name in ("kvnode", system))
+    ratio = quotient(ours, rate)
+    return f"{rate} ({ratio})" if ratio and system != "kvnode" else rate
 
 
 def background(parts: Parts) -> Iterator[str]:
@@ -354,7 +334,7 @@ def store_costs(parts: Parts) -> Iterator[str]:
                 f"{mebibytes(value)} MiB" if figure == "bytes" else f"{1000 * value:,.1f} ms"
                 for value in (measured, baseline)
             ]
-            rows.append([*labels, *cells, f"{measured / baseline:.2f}"])
+            rows.append([*labels, *cells, quotient(*cells)])
     yield from table(["Case", "Compared with", "Cost", "Baseline", "Ratio"], rows, text_columns=2)
 
 
@@ -398,9 +378,8 @@ GROWTH_COLUMNS = {
 BLOCKS: dict[str, Block] = {
     "environment": environment,
     "durability": durability,
-    "valkey": partial(beside_valkey, "valkey", VALKEY_WORKLOADS),
-    "collections": partial(beside_valkey, "collections", COLLECTION_WORKLOADS),
-    "queues": partial(beside_valkey, "queues", QUEUE_WORKLOADS),
+    "valkey": partial(beside_valkey, {"valkey": VALKEY_WORKLOADS, "collections": COLLECTION_WORKLOADS}),
+    "queues": partial(beside_valkey, {"queues": QUEUE_WORKLOADS}),
     "waiters": waiters,
     "deliveries": deliveries,
     "security": security,
@@ -421,21 +400,4 @@ BLOCKS: dict[str, Block] = {
     "scaling": scaling,
     "store_costs": store_costs,
 }
-"""The generated blocks of the page, by the name in their opening comment."""
-
-SOURCES: dict[str, tuple[str, ...]] = {
-    **{
-        name: (name,)
-        for name in ("valkey", "throughput", "failover", "start", "missed", "checkpoints", "growth", "soak")
-    },
-    **{name: (name,) for name in ("scaling", "store_costs", "collections", "queues", "waiters", "collection_growth")},
-    "deliveries": ("waiters",),
-    "security": ("security",),
-    "import": ("import",),
-    "collection_memory": ("collection_growth",),
-    "latency": ("throughput",),
-    "workloads": ("throughput", "commands"),
-    "memory": ("start",),
-    "background": ("expiry", "catch_up", "checkpoints"),
-}
-"""The benchmarks whose results each block shows. They are named below the block."""
+"""The generated blocks of the pages, by the name in their opening comment."""

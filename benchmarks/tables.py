@@ -18,6 +18,14 @@ def cell_text(value: float | None, spec: str) -> str:
     return "" if value is None else format(value, spec)
 
 
+def quotient(numerator: str, denominator: str) -> str:
+    """Divide two cells as they are printed, so that a reader gets the same result. Units after a space are ignored."""
+    if not (numerator and denominator):
+        return ""
+    above, below = (float(cell.split()[0].replace(",", "")) for cell in (numerator, denominator))
+    return f"{above / below:.2f}" if below else ""
+
+
 def mebibytes(value: float | None) -> str:
     """Format bytes as MiB with three significant digits, but never with an exponent."""
     return "" if value is None else format(value / MIB, ".3g" if value < 100 * MIB else ",.0f")

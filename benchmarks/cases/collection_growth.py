@@ -1,6 +1,9 @@
 """Measures adding to and popping from a small and a large collection, and the memory per element of the large one.
 
 The store runs without a node, so that the constant costs of the network and the log do not hide any growth.
+
+Batches of adds and pops alternate, so the sizes stay steady, and the first batch is not timed. Memory is the growth of
+the resident size while the collection is filled. Valkey gets the same elements and runs without an AOF.
 """
 
 from __future__ import annotations

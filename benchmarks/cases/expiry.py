@@ -1,7 +1,7 @@
 """Measures SET throughput and latency while 1,000,000 other keys expire within a minute, and without expiry.
 
 With fewer keys the period is shorter, so the expiry rate stays the same. Checkpoints are disabled, because loading the
-keys would trigger one.
+keys would trigger one. The two measurements are over a minute apart, so their ratio can vary twofold between rounds.
 """
 
 from __future__ import annotations

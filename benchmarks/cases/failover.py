@@ -1,6 +1,18 @@
 """Kills, partitions or stops the primary, and measures the time without writes, the lost writes and the errors.
 
 Several kinds of client write during the same trial, and each kind gets its own sample.
+
+A write is lost if it was acknowledged and is missing from the primary at the end of the trial. Each client sets a new
+key every 5 ms, even after an error. redis-py's retries are off, because they spend several seconds on a dead Sentinel,
+and a killed kvnode leader is one. Sentinel clients time out after 250 ms, because redis-py looks for a new primary only
+when its connection fails. A client at a follower knows only that node, and keeps the default of 5 s.
+
+Redis has three Sentinels with a quorum of two, none of which fails. `down-after-milliseconds` equals kvnode's shortest
+election timeout, and `failover-timeout` is 2 s, so that a split vote is retried soon. kvnode uses its default timeouts.
+
+During a partition, proxies hold all traffic between the primary and the other servers, including the Sentinels. Clients
+bypass the proxies, and Sentinel clients start at the old primary. The partition lasts at least until there is a new
+one.
 """
 
 from __future__ import annotations

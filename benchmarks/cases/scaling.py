@@ -2,6 +2,13 @@
 
 Each data command runs in every mode, with one dimension at N and at 10 N. The ratio of the two CPU times is compared
 with the ratio that the command is allowed.
+
+The allowed ratio is 1, 10 or 100. It follows from the declared complexity, the size of the reply, and the fact that a
+checkpoint writes whole values. A ratio above twice that is measured again, keeping the shortest times.
+
+The requests omit options such as NX and COUNT. Ranges select one element, and list commands work near the head. Two
+costs that grow are not visible: the first edit of a string after SET copies it once, and RANDOMKEY and HRANDFIELD step
+through up to 1/128 of a large table for each pick.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Measures what ACL checks and TLS cost, and whether a storm of TLS connections causes an election.
 
-The load comes from redis-benchmark, because our own load generator speaks neither TLS nor AUTH.
+The load comes from redis-benchmark, because our own load generator speaks neither TLS nor AUTH. The restricted
+user is compared with the open default user of the same cluster. In the storm, 500 clients reconnect after each SET.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Inputs that can make a store slow or large, each measured beside a baseline. The store runs without a node.
 
 The sizes below are for the default `--keys` of 1,000,000, and scale with it.
+
+Memory is the RSS of a new Python process, including the interpreter, and the PSS of a redis-server without an AOF.
 """
 
 from __future__ import annotations

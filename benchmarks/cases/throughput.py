@@ -1,6 +1,15 @@
 """Measures throughput and latency by command, number of clients, pipeline depth, value size and target node.
 
 The workloads that compare kvnode with Redis only run separately, so that idle etcd and PySyncObj servers use no CPU.
+
+etcd is driven over gRPC with five clients per connection, and PySyncObj is called inside its leader's process. Valkey
+and Redis get one WAIT after each write or pipeline. A transaction counts as one operation. HSET writes a random field
+of 10,000 hashes with up to ten fields each. The rate limiter calls INCR, PEXPIRE and PTTL. Locks use SET NX PX and
+redis-py's release script.
+
+The collection workloads use 1,000 random keys of each type. Each list starts with 100 elements, and a client alternates
+between LPUSH and an RPOP of the same list, which count as two operations. SADD and ZADD always add a new member, ZADD
+with a random score. XADD adds one field and does not trim.
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ from benchmarks.cases import CASES
 from benchmarks.chart import Axis, Line, Panel, number, svg
 from benchmarks.plots import PLOTS
 from benchmarks.results import Part, Sample, percentile
+from benchmarks.tables import quotient
 
 ROUNDS = {"kvnode": [10.0, 30.0, 20.0], "redis": [10.0, 10.0, 40.0], "etcd": [5.0]}
 
@@ -56,40 +57,36 @@ def test_a_block_without_results_is_empty(name: str) -> None:
 
 
 def test_rendering_fills_in_the_blocks_and_keeps_the_prose(tmp_path: Path) -> None:
-    template = (page.DOCS / page.PAGE).read_text(encoding="utf-8")
-    written = page.write({"throughput": part()}, tmp_path).read_text(encoding="utf-8")
+    page.write({"throughput": part()}, tmp_path)
+    template, written = pages(page.DOCS), pages(tmp_path)
     assert prose(written) == prose(template)
-    assert "| 50 | 20 | 10 (1.00) | 5 (2.00) |  |" in written
+    assert "| 50 | 20 | 10 (2.00) | 5 (4.00) |  |" in written
     assert "All 7 acknowledged writes" in written
     assert f"<!-- failover -->\n{page.NOT_MEASURED}\n" in written
 
 
-def test_benchmarks_are_listed_under_the_commit_they_measured() -> None:
-    def measured(revision: str, fsync: str) -> Part:
-        return Part({"revision": revision, "kvnode": "0.3.0", "fsync": fsync}, part().samples)
-
-    parts = {"a": measured("old", "0.30 ms"), "b": measured("new+", "0.25 ms"), "c": measured("old", "0.20 ms")}
-    assert list(page.environment(parts))[-2:] == [
-        "| `old` | 0.3.0 | `a` (3), `c` (3) | 0.20–0.30 |",
-        "| `new+` | 0.3.0 | `b` (3) | 0.25 |",
-    ]
+def test_the_environment_covers_all_runs() -> None:
+    parts = {"a": Part({"kvnode": "0.2.0", "fsync": "0.30 ms"}), "b": Part({"kvnode": "0.3.0", "fsync": "0.20 ms"})}
+    hardware, software = page.environment(parts)
+    assert "0.20–0.30 ms" in hardware
+    assert "kvnode 0.2.0 and 0.3.0;" in software
 
 
-def test_a_table_names_its_commit_and_the_other_load(tmp_path: Path) -> None:
+def test_a_table_shows_the_quotient_of_its_figures_and_the_range_across_rounds() -> None:
     samples = [replace(sample, system=sample.system.replace("redis", "valkey")) for sample in part().samples]
-    parts = {
-        "throughput": Part({"revision": "old"}, part().samples),
-        "valkey": Part({"revision": "new", "other_load": "0.1", "steal": "7%"}, samples),
-    }
-    written = page.write(parts, tmp_path).read_text(encoding="utf-8")
-    assert "Source: `throughput` at commit `old`, other load not recorded." in written
-    row = "| SET | 20 | 10 (1.00) | 0.50–3.00 |"
-    assert f"{row}\n\nSource: `valkey` at commit `new`, other load 0.1 cores, steal time 7%." in written
+    assert list(page.BLOCKS["valkey"]({"valkey": Part({}, samples)}))[2:] == ["| SET | 20 | 10 (2.00) | 0.50–3.00 |"]
 
 
-def test_every_table_of_results_has_a_source() -> None:
-    assert page.BLOCKS.keys() - page.SOURCES.keys() == {"environment", "durability"}
-    assert {name for names in page.SOURCES.values() for name in names} == CASES.keys()
+def test_a_quotient_ignores_units_and_is_empty_if_undefined() -> None:
+    assert quotient("1,500.0 ms", "500.0 ms") == "3.00"
+    assert quotient("", "1") == quotient("1", "") == quotient("1", "0.0") == ""
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_every_stored_benchmark_is_shown_and_records_its_commit_and_load(name: str) -> None:
+    stored = results.load(page.RESULTS)[name]
+    assert {"revision", "other_load", "steal"} <= stored.taken.keys()
+    assert any(list(page.BLOCKS[block]({name: stored})) for block in page.BLOCKS.keys() - {"environment", "durability"})
 
 
 def test_background_work_is_compared_with_its_own_baseline() -> None:
@@ -106,7 +103,7 @@ def test_waiters_are_compared_with_no_waiters_in_the_same_round() -> None:
     samples = [Sample(work, "kvnode", at, {"per_second": rates[work][at]}) for work in rates for at in range(3)]
     samples.append(Sample("pop at follower", "kvnode", 0, {"p50_ms": 1, "p99_ms": 2}))
     parts = {"waiters": Part({}, samples)}
-    assert list(page.waiters(parts))[2:] == ["| kvnode | 200 | 200 | 0.90 | 0.50–1.00 |"]
+    assert list(page.waiters(parts))[2:] == ["| kvnode | 200 | 200 | 1.00 | 0.50–1.00 |"]
     assert list(page.deliveries(parts))[2:] == ["| LPUSH to BLPOP at a follower | 1.00 / 2.00 |  |"]
 
 
@@ -134,15 +131,20 @@ def test_failover_shows_the_times_of_a_trial_and_the_counts_of_all_trials() -> N
 def test_the_committed_page_and_charts_match_the_stored_results(tmp_path: Path) -> None:
     parts = results.load(page.RESULTS)
     assert sorted(parts) == sorted(CASES)
-    written = page.write(parts, tmp_path).read_text(encoding="utf-8")
-    assert written == (page.DOCS / page.PAGE).read_text(encoding="utf-8")
+    page.write(parts, tmp_path)
+    written = pages(tmp_path)
+    assert written == pages(page.DOCS)
     assert page.NOT_MEASURED not in written
     assert [label for label, _, _ in page.WORKLOADS if f"| {label} |" not in written] == []
     assert [label for label in page.VALKEY_WORKLOADS if f"| {label} |" not in written] == []
     for name in PLOTS:
         chart = f"{page.PLOTS_DIRECTORY}/{name}.svg"
-        assert f"({chart})" in written
+        assert f"(benchmarks/{name}.svg)" in written
         assert (tmp_path / chart).read_bytes() == (page.DOCS / chart).read_bytes()
+
+
+def pages(directory: Path) -> str:
+    return "".join((directory / name).read_text(encoding="utf-8") for name in page.PAGES)
 
 
 def prose(text: str) -> str:
@@ -151,7 +153,7 @@ def prose(text: str) -> str:
 
 
 def test_the_page_has_each_block_exactly_once() -> None:
-    names = [found["name"] for found in page.BLOCK.finditer((page.DOCS / page.PAGE).read_text(encoding="utf-8"))]
+    names = [found["name"] for found in page.BLOCK.finditer(pages(page.DOCS))]
     assert sorted(names) == sorted(page.BLOCKS)
 
 
