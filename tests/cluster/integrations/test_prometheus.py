@@ -15,6 +15,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
+from kvnode.runtime.http.metrics_table import DEFINITIONS
 from tests.support.certificates import Authority
 from tests.support.cluster.fixtures import started
 from tests.support.cluster.harness import HANG_S, HOST, ROOT, Cluster, eventually, free_ports
@@ -23,7 +24,7 @@ from tests.support.cluster.web import ask, basic, fetch
 SHIPPED = ROOT / "deploy" / "prometheus"
 MANUAL = (ROOT / "docs/reference/METRICS.md").read_text()
 RULES = [rule for group in yaml.safe_load((SHIPPED / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
-METRIC = re.compile(r"\b(?:kvnode|process)_[a-z_]+")
+METRIC = re.compile(r"\b(?!kvnode_version\b)(?:kvnode|process)_[a-z_]+")  # kvnode_version is an INFO field.
 PASSWORD = "correct-horse"
 USERS = f"user default on >{PASSWORD} ~* &* +@all\nuser metrics on >{PASSWORD} +info\n"
 
@@ -77,6 +78,16 @@ def test_the_manual_lists_exactly_the_metrics_of_a_node_and_the_rules_use_no_oth
     assert set(METRIC.findall(MANUAL + expressions)) <= names
     for states in re.findall(r'state=~?"([^"]+)"', expressions):
         assert all(f'kvnode_state{{state="{state}"}}' in text for state in states.split("|")), states
+
+
+def test_the_manual_names_real_info_fields_beside_their_metrics(node):
+    tables = MANUAL.partition("\n## Metrics\n")[2].partition("\n## Queries\n")[0]
+    rows = [line.split("|")[1:3] for line in tables.splitlines() if line.startswith("|")]
+    documented = {field for _, fields in rows for field in re.findall(r" `([a-z_]+)`", fields)}
+    assert documented - node.info("A", "everything").keys() == set()
+    for name, definition in DEFINITIONS.items():
+        if definition.field:
+            assert any(f"`kvnode_{name}`" in names and f"`{definition.field}`" in fields for names, fields in rows)
 
 
 def test_security_metrics(node):
@@ -142,7 +153,8 @@ def test_prometheus_scrapes_a_secured_cluster_and_alerts_after_a_kill(tmp_path, 
             eventually(lambda: len(query("kvnode_has_leader == 1")) == 3, "all members are scraped", poll_s=0.2)
             availability = {"KvnodeDown", "KvnodePeerUnreachable", "KvnodeQuorumAtRisk", "KvnodeNoLeader"}
             eventually(lambda: not {name for name, *_ in pending()} & availability, "no alert is pending", poll_s=0.2)
-            for expression in re.findall(r"`(.+)` \|$", MANUAL.partition("\n## Queries\n")[2], re.MULTILINE):
+            queries = MANUAL.partition("\n## Queries\n")[2].partition("\n## ")[0]
+            for expression in re.findall(r"`(.+)` \|$", queries, re.MULTILINE):
                 if "checkpoint" not in expression:
                     eventually(lambda expression=expression: query(expression), expression, poll_s=0.2)
             killed = cluster.wait_for_leader()
