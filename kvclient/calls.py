@@ -152,8 +152,8 @@ class Calls:
                 finally:
                     if blocks_s:
                         attempts.extend(min(blocks_s, monotonic() - sent_at))
-                self.track_state(link, request, reply)
-                self.release_link(link)
+                self._track_state(link, request, reply)
+                self._release_link(link)
                 if isinstance(reply, ErrorReply):
                     if is_bare_script:  # Safety: the script may have written and then chosen this text.
                         raise from_ambiguous_reply(reply)
@@ -164,7 +164,7 @@ class Calls:
                 return request.decode(_script_result(reply) if preamble and request.is_script else reply)
         finally:
             for link in connecting.values():
-                self.release_link(link, is_open=False)
+                self._release_link(link, is_open=False)
 
     async def _select(self, link: Link, db: int, attempts: Attempts) -> bool:
         """Select a database, or return False if another node should be tried. Raises KVError if the node refuses."""
@@ -178,7 +178,7 @@ class Calls:
             link.db = db
         return not problem
 
-    def track_state(self, link: Link, request: Request[Any], reply: Any) -> None:
+    def _track_state(self, link: Link, request: Request[Any], reply: Any) -> None:
         """Record how a command changed its connection's database or user.
 
         A successful SELECT or AUTH applies to the whole client. RESET restores its original credentials.
@@ -189,7 +189,7 @@ class Calls:
             self.db = link.db = int(request.args[1])
         elif name == b"RESET" and not isinstance(reply, ErrorReply):
             link.db, link.credentials = 0, ANONYMOUS
-            self.forget_login()
+            self._forget_login()
         elif login := credentials_in(request.args):
             if not isinstance(reply, ErrorReply) and reply != b"QUEUED":
                 link.credentials = self._credentials = login
@@ -201,7 +201,7 @@ class Calls:
             if any(map(credentials_in, request.queued)):
                 link.credentials = None
 
-    def forget_login(self) -> None:
+    def _forget_login(self) -> None:
         """Undo every AUTH: go back to the credentials that the client was created with."""
         self._credentials = self._configured
 
@@ -239,7 +239,7 @@ class Calls:
                 attempts.error_reply(link.node, error)
         finally:
             for link in connecting.values():
-                self.release_link(link, is_open=False)
+                self._release_link(link, is_open=False)
 
     async def _connect(
         self, attempts: Attempts, connecting: dict[Node, Link], *, reuse: bool = True, login: Credentials | None = None
@@ -312,7 +312,7 @@ class Calls:
         if self._nodes[self._current] == node:
             self._current = (self._current + 1) % len(self._nodes)
 
-    def release_link(self, link: Link, *, is_open: bool = True) -> None:
+    def _release_link(self, link: Link, *, is_open: bool = True) -> None:
         """Return a connection to the pool. Open connections are reused before those that are still connecting."""
         idle = self._idle.get(link.node)
         if idle is not None and len(idle) < LINKS_MAX:
@@ -320,7 +320,7 @@ class Calls:
         else:
             link.close()
 
-    def hold(self) -> Link:
+    def _hold_link(self) -> Link:
         """Take the connection that the last command used out of the pool. The caller must return or close it."""
         return self._idle[self._nodes[self._current]].pop()
 

@@ -38,7 +38,7 @@ class Conversation:
             reply = self._send(name, request, ends=ends)
         finally:
             if name == b"RESET" and len(words) == 1:  # Safety: this logs out even if no node can be reached.
-                self._client.forget_login()
+                self._client._forget_login()
         if isinstance(reply, ErrorReply):
             if name in SCRIPTS and not self.in_transaction:
                 # The script was sent without a transaction of its own, because EXEC would have ended the WATCH.
@@ -60,7 +60,7 @@ class Conversation:
             return self._ask(self._link, name, request, ends=ends)
         reply = self._client.execute(request)
         if name in PINS_CONNECTION:
-            self._link = self._client.hold()
+            self._link = self._client._hold_link()
         return reply
 
     def _ask(self, link: Link, name: bytes, request: Request[Any], *, ends: bool) -> Any:
@@ -81,13 +81,13 @@ class Conversation:
         except BaseException:
             self._lose(link, "interrupted")
             raise
-        self._client.track_state(link, request, reply)
+        self._client._track_state(link, request, reply)
         if ends:
             self._end()
             if is_denial(reply):  # A denied DISCARD or UNWATCH leaves the transaction open.
                 link.close()
             else:
-                self._client.release_link(link)
+                self._client._release_link(link)
         return reply
 
     def _lose(self, link: Link, reason: str) -> None:

@@ -51,8 +51,8 @@ def test_child_opens_its_own_connection_and_parent_keeps_its_own(client, fork):
 
 
 def test_child_does_not_wait_for_a_lock_held_by_a_parent_thread(client):
-    link = client.hold()
-    client.release_link(link)
+    link = client._hold_link()
+    client._release_link(link)
     barrier = threading.Barrier(2)
 
     def hold_lock():
@@ -73,8 +73,8 @@ def test_child_does_not_wait_for_a_lock_held_by_a_parent_thread(client):
 
 def test_child_may_reuse_inherited_descriptor_numbers(client):
     """Daemons close all descriptors after the fork and then open their own files."""
-    link = client.hold()
-    client.release_link(link)
+    link = client._hold_link()
+    client._release_link(link)
     descriptor = link._socket.fileno()
 
     def check():

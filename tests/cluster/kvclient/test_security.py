@@ -221,13 +221,13 @@ def test_a_script_without_permission_for_multi_runs_exactly_once(site):
 def test_auth_applies_to_every_connection_until_reset(site):
     with site.client([site.a, site.c], password=None) as client:
         assert client.command("AUTH", "hunter2") == b"OK"
-        held = client.hold()
+        held = client._hold_link()
         client.ping()
-        client.release_link(held)  # The pool now has two connections.
+        client._release_link(held)  # The pool now has two connections.
         with pytest.raises(AuthenticationError):
             client.command("AUTH", "app", "wrong")
         assert client.command("HELLO", 3, "AUTH", "app", "app-secret")[b"proto"] == 3
-        client.hold().close()
+        client._hold_link().close()
         with pytest.raises(PermissionDenied):
             client.get("k")  # This is denied at both nodes.
         site.disconnect_clients()
