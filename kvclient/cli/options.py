@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import sys
@@ -21,10 +22,10 @@ from kvclient.client import KVClient
 from kvclient.errors import KVError
 from kvclient.nodes import CLUSTER_VARIABLE, DB_VARIABLE, NODES_VARIABLE, clean
 from kvclient.redaction import HIDDEN, is_secret, without_urls
-from kvclient.wire import Timeouts
+from kvclient.wire import TIMEOUT_S_MAX, Timeouts
 
 _TIMES = Timeouts()
-TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.05, 86_400
+TIMEOUT_S_MIN = 0.05
 
 
 @dataclass(slots=True)
@@ -53,9 +54,10 @@ def seconds(given: str) -> Timeouts:
     text = clean(given).lower()
     number, scale = (text[:-2], 1000) if text.endswith("ms") else (text.removesuffix("s"), 1)
     with suppress(ValueError):
-        if TIMEOUT_S_MIN <= (time_s := float(number) / scale) <= TIMEOUT_S_MAX:  # also rejects NaN
+        if TIMEOUT_S_MIN <= (time_s := float(number) / scale) < math.inf:  # also rejects NaN
+            time_s = min(time_s, TIMEOUT_S_MAX)
             return Timeouts(node_s=time_s, call_s=time_s)
-    raise click.BadParameter(f"expected {TIMEOUT_S_MIN} to {TIMEOUT_S_MAX} seconds, such as 2 or 500ms, not {given!r}")
+    raise click.BadParameter(f"expected at least {TIMEOUT_S_MIN} seconds, such as 2 or 500ms, not {given!r}")
 
 
 def _common(*names: str, **settings: Any) -> click.Option:

@@ -86,6 +86,8 @@ def test_every_command_and_option_has_a_help_and_is_in_the_docs() -> None:
         (["get", "k", "--timeout", "2.5"], b"GET k", "value of k\n"),
         (["get", "k", "--timeout", "500 ms"], b"GET k", "value of k\n"),
         (["get", "k", "--timeout", "5s"], b"GET k", "value of k\n"),
+        (["get", "k", "--timeout", "999999"], b"GET k", "value of k\n"),
+        (["get", "k", "--timeout", "1e30"], b"GET k", "value of k\n"),
         (["set", "k", "v"], b"SET k v", "OK\n"),
         (["set", "k", "v", "--nx", "--get"], b"SET k v NX GET", "OK\n"),
         (["set", "k", "-5"], b"SET k -5", "OK\n"),
