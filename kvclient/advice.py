@@ -16,6 +16,9 @@ OMIT_TLS = "if the node has no certificate, omit the TLS options, rediss:// and 
 TRUST_CA = "pass --tls-ca-file (ca_file= of TLS in Python), or set KVCLIENT_TLS_CA_FILE"
 SEND_CERTIFICATE = "pass --tls-cert-file and --tls-key-file (cert_file= and key_file= of TLS in Python)"
 TRY_CERTIFICATE = f"if it requires a client certificate, {SEND_CERTIFICATE}"
+MAY_BE_PEER_PORT = "If this is the node's peer port (by default, the client port plus 10000), use its client port"
+CERTIFICATE_OR_PORT = f"{SEND_CERTIFICATE}. {MAY_BE_PEER_PORT}"
+"""Without a certificate, a peer port cannot be told from a client port that requires one: both end the handshake."""
 USE_CLIENT_PORT = "use the node's client port"
 
 

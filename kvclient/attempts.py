@@ -57,6 +57,8 @@ class Attempts:
         self._deadline = deadline
         self._next_at = 0.0
         self._failures: list[tuple[Node, Problem]] = []
+        self.why_late: dict[Node, str] = {}
+        """What to report for each node that is still connecting when the call gives up."""
         self._started_at = 0.0
         self._is_admitted = False
         """Whether a node has admitted the client and failed for another reason, so that a retry may succeed."""
@@ -75,7 +77,7 @@ class Attempts:
             return self._left.pop()
         if connecting and not is_late and (self._left or now < self._connect_by()):
             return None
-        self._failures += [(node, Problem("timed out")) for node in connecting]
+        self._failures += [(node, Problem.of(self.why_late.get(node, "timed out"))) for node in connecting]
         raise self._error()
 
     def _connect_by(self) -> float:

@@ -260,6 +260,7 @@ class Calls:
                 connecting[next_node] = link
             await self._wait_for_one([link.open() for link in connecting.values()], attempts.wait_s(monotonic()))
             for node, link in list(connecting.items()):
+                attempts.why_late[node] = link.why_late
                 if link.open().done():
                     del connecting[node]
                     problem = link.open().result()

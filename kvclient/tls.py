@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
-from kvclient.advice import OMIT_TLS, SEND_CERTIFICATE, TRUST_CA, TRY_CERTIFICATE, Problem
+from kvclient.advice import CERTIFICATE_OR_PORT, OMIT_TLS, SEND_CERTIFICATE, TRUST_CA, TRY_CERTIFICATE, Problem
 from kvclient.errors import Refusal, TLSError
 from kvclient.nodes import Node, clean
 
@@ -198,7 +198,7 @@ def explain(error: ssl.SSLError, host: str, server: str = "the node") -> Refusal
     elif code in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"):
         reason, advice = f"{server} did not answer with TLS", OMIT_TLS
     elif code.endswith("ALERT_CERTIFICATE_REQUIRED"):
-        reason, advice = f"{server} requires a client certificate", SEND_CERTIFICATE
+        reason, advice = f"{server} requires a client certificate", CERTIFICATE_OR_PORT
     elif code.endswith("ALERT_CERTIFICATE_EXPIRED"):
         reason, advice = "the client certificate has expired", "renew it with `kvnode cert renew`"
     elif "ALERT" in code and code.endswith(("CERTIFICATE", "CERTIFICATE_UNKNOWN", "UNKNOWN_CA", "DECRYPT_ERROR")):

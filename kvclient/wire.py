@@ -129,7 +129,7 @@ class Link:
     """A connection to one node. It starts with the TLS handshake, if any, and HELLO 3 to select RESP3 and log in.
 
     `db` is the database that the connection has selected, and `credentials` are those that it has authenticated with.
-    Each is None if it is not known.
+    Each is None if it is not known. `why_late` is the reason to report if a call stops waiting for `open`.
     """
 
     def __init__(
@@ -138,6 +138,7 @@ class Link:
         self.node = node
         self.db: int | None = 0
         self.credentials: Credentials | None = credentials
+        self.why_late = "timed out"
         self._tls = tls
         self._cipher: Cipher | None = None
         self._timeouts = timeouts
@@ -170,6 +171,7 @@ class Link:
         return self._opening
 
     def _open(self) -> str:
+        self.why_late = "timed out"
         try:
             self._socket = socket.create_connection((self.node.host, self.node.port), self._timeouts.connect_s)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -191,10 +193,12 @@ class Link:
         except ValueError:
             return Refusal("the hostname cannot be used with TLS", TLSError)
         self._set_timeout(self._timeouts.node_s)
+        self.why_late = Problem("timed out during the TLS handshake", OMIT_TLS)
         try:
             self._cipher.shake_hands(self._socket)
         except (TimeoutError, ConnectionError) as failure:  # This is no Refusal: the node may be busy or restarting.
             return Problem(f"{reason_of(failure)} during the TLS handshake", OMIT_TLS)
+        self.why_late = "timed out"
         return ""
 
     def _greet(self) -> str:

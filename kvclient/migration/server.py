@@ -10,7 +10,16 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
-from kvclient.advice import OMIT_TLS, SEND_CERTIFICATE, TRUST_CA, TRY_CERTIFICATE, USE_TLS, USE_TLS_OPTIONS, Problem
+from kvclient.advice import (
+    CERTIFICATE_OR_PORT,
+    OMIT_TLS,
+    SEND_CERTIFICATE,
+    TRUST_CA,
+    TRY_CERTIFICATE,
+    USE_TLS,
+    USE_TLS_OPTIONS,
+    Problem,
+)
 from kvclient.credentials import ANONYMOUS
 from kvclient.migration.connection import Connection, Endpoint, ReplyTooLarge
 from kvclient.migration.pieces import MigrationError, Uncopyable
@@ -29,6 +38,7 @@ REMOTE_ADVICE = {
     OMIT_TLS: "use a redis:// URL",
     TRUST_CA: "pass --remote-ca-file",
     SEND_CERTIFICATE: "pass --remote-cert-file and --remote-key-file",
+    CERTIFICATE_OR_PORT: "pass --remote-cert-file and --remote-key-file",
     TRY_CERTIFICATE: "if it requires a client certificate, pass --remote-cert-file and --remote-key-file",
 }
 """The client's advice, in terms of the options for the other server."""

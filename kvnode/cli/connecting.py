@@ -37,6 +37,7 @@ TOOL_ADVICE = {
     advice.OMIT_TLS: "if it has no certificate yet, pass --no-tls instead of any TLS option or rediss:// URL",
     advice.TRUST_CA: f"pass --tls-ca-file, or set {CA_VARIABLE}",
     advice.SEND_CERTIFICATE: "pass --tls-cert-file and --tls-key-file",
+    advice.CERTIFICATE_OR_PORT: f"pass --tls-cert-file and --tls-key-file. {advice.MAY_BE_PEER_PORT}",
     advice.TRY_CERTIFICATE: "if it requires a client certificate, pass --tls-cert-file and --tls-key-file",
 }
 """The client's advice, in terms of the tools' options."""

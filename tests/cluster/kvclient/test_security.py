@@ -25,6 +25,7 @@ from kvclient import (
     KVClient,
     NotApplied,
     PermissionDenied,
+    Timeouts,
     TLSError,
     Unknown,
 )
@@ -173,6 +174,24 @@ def long_ago():
 def test_tls_does_not_fall_back_to_plain_text(shared, write):
     with pytest.raises(TLSError, match="did not answer with TLS"):
         write(shared.spec, tls=TLS(verify=False))
+
+
+def test_a_timeout_in_the_handshake_suggests_that_the_server_has_no_tls(write):
+    """A plain Redis, like this socket, waits for the rest of what it takes for a command."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = f"127.0.0.1:{server.getsockname()[1]}"
+        with pytest.raises(NotApplied, match="during the TLS handshake; if the node has no certificate, omit"):
+            write(address, tls=TLS(verify=False), timeouts=Timeouts(node_s=HANG_S, call_s=1))
+
+
+def test_errors_at_a_tls_peer_port_point_to_the_client_port(site):
+    for tls, message in (
+        (False, "this is a kvnode peer port"),
+        (site.tls, "this is a kvnode peer port"),
+        (TLS(site.authority.ca_file), "If this is the node's peer port"),
+    ):
+        with pytest.raises(NotApplied, match=f"{message}.*client port"):
+            site.client(f"127.0.0.1:{site.cluster.peer_ports['A']}", tls=tls).ping()
 
 
 def test_an_expired_certificate_is_rejected(tmp_path):
