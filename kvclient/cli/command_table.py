@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
+from textwrap import shorten
 from typing import Any
 
 from kvclient.cli.render import plain
@@ -31,7 +32,7 @@ class Command:
 Table = dict[str, Command]
 
 OWN_COMMANDS = {
-    "HELP": Command("HELP", summary="List the commands, or describe one", group="shell"),
+    "HELP": Command("HELP", summary="List the groups, or describe a @group or a command", group="shell"),
     "CLEAR": Command("CLEAR", summary="Clear the screen", group="shell"),
     "EXIT": Command("EXIT", summary="Exit the shell (same as Ctrl-D)", group="shell"),
     "QUIT": Command("QUIT", summary="Exit the shell (same as Ctrl-D)", group="shell"),
@@ -157,12 +158,26 @@ def _pieces(syntax: str) -> list[str]:
 # --- help ---
 
 
+def groups(table: Table) -> dict[str, list[Command]]:
+    """Return the commands of each group. The groups are sorted by name."""
+    found: dict[str, list[Command]] = {}
+    for command in table.values():
+        found.setdefault(command.group or "other", []).append(command)
+    return dict(sorted(found.items()))
+
+
 def overview(table: Table) -> Iterator[str]:
-    """Yield the help lines that list all commands by group."""
-    width = max(map(len, table), default=0)
-    for group, commands in groupby(sorted(table.values(), key=lambda command: command.group), lambda c: c.group):
-        yield f"{group or 'other'}:"
-        yield from (f"  {command.name:<{width}}  {command.summary}" for command in commands)
+    """Yield one help line for each group, with as many of its commands as fit into 80 columns."""
+    for group, commands in groups(table).items():
+        names = " ".join(sorted((command.name for command in commands), key=len))  # Basic commands have short names.
+        yield f"  @{group:<13} {shorten(names, 62, placeholder=' ...')}"
+
+
+def describe_group(table: Table, topic: str) -> list[str]:
+    """Return the help lines for a group such as `@sorted-set` or `sorted set`, or none if there is no such group."""
+    commands = groups(table).get(topic.lower().removeprefix("@").replace("_", "-").replace(" ", "-"), [])
+    width = max((len(command.name) for command in commands), default=0)
+    return [f"  {command.name:<{width}}  {command.summary}".rstrip() for command in commands]
 
 
 def describe(command: Command) -> Iterator[str]:

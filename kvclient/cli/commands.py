@@ -77,7 +77,7 @@ FROM_INPUT = '\n\nIf VALUE is "-", the value is read from standard input.'
 FIRST_FROM_INPUT = '\n\nIf the first VALUE is "-", the value is read from standard input.'
 
 
-# --- the shell ---
+main.begin_topic("Any command")
 
 
 @main.command()
@@ -111,7 +111,7 @@ def raw(options: Options, command: bytes, args: tuple[bytes, ...]) -> None:
         send_and_print(options, requests.command(command, *args))
 
 
-# --- one key ---
+main.begin_topic("Keys and strings")
 
 
 @main.command()
@@ -173,7 +173,7 @@ one_shot(
     "ttl", requests.ttl, "Print a key's TTL in seconds.\n\nPrints -1 if it has no TTL, and -2 if it is missing.", KEY
 )
 
-# --- hashes ---
+main.begin_topic("Hashes")
 
 FIELD = argument("field")
 one_shot("hget", requests.hget, "Print the value of a hash field.", KEY, FIELD)
@@ -182,7 +182,7 @@ one_shot("hgetall", requests.hgetall, "Print all fields and values of a hash.", 
 FIELDS = argument("keys", nargs=-1, required=True, metavar="KEY FIELD...")
 one_shot("hdel", requests.hdel, "Delete hash fields and print how many were deleted.", FIELDS)
 
-# --- lists, sets, sorted sets and streams ---
+main.begin_topic("Lists")
 
 
 def words(metavar: str) -> Any:
@@ -223,10 +223,14 @@ one_shot("llen", collection_requests.llen, "Print the length of a list.", KEY)
 INDEXES = "\n\nSTART and END are inclusive, and count from the end if negative. The default is all."
 one_shot("lrange", collection_requests.lrange, "Print the elements of a list." + INDEXES, KEY, START, STOP)
 
+main.begin_topic("Sets")
+
 MEMBERS = words("KEY MEMBER...")
 one_shot("sadd", collection_requests.sadd, "Add members to a set and print how many are new.", MEMBERS)
 one_shot("srem", collection_requests.srem, "Remove set members and print how many were removed.", MEMBERS)
 one_shot("smembers", collection_requests.smembers, "Print all members of a set.", KEY)
+
+main.begin_topic("Sorted sets")
 
 one_shot(
     "zadd",
@@ -239,6 +243,8 @@ WITH_SCORES = click.option("--withscores", is_flag=True, help="Print each member
 one_shot(
     "zrange", collection_requests.zrange, "Print sorted set members by rank." + INDEXES, KEY, START, STOP, WITH_SCORES
 )
+
+main.begin_topic("Streams")
 
 one_shot(
     "xadd",
@@ -257,7 +263,7 @@ one_shot(
     click.option("--count", type=click.IntRange(min=1), help="Maximum number of entries to print."),
 )
 
-# --- channels ---
+main.begin_topic("Pub/sub")
 
 one_shot(
     "publish",
@@ -281,14 +287,7 @@ subscriber("psubscribe", "matching channels", "PATTERN...")
 subscriber("ssubscribe", "shard channels", "CHANNEL...")
 
 
-@main.command()
-@pass_options
-def monitor(options: Options) -> None:
-    """Print the commands that one node receives until Ctrl-C."""
-    print_messages(options, b"MONITOR")
-
-
-# --- several keys ---
+main.begin_topic("Several keys")
 
 one_shot("mget", requests.mget, "Print the values of several keys, one per line.", KEYS)
 
@@ -339,7 +338,7 @@ one_shot("dbsize", requests.dbsize, "Print the number of keys in the database.")
 IF_SURE = click.confirmation_option(prompt="Delete every key in the cluster?")
 one_shot("flushall", requests.flushall, "Delete every key in every database.", IF_SURE)
 
-# --- import and export ---
+main.begin_topic("Import and export")
 
 _COPY_HELP = """
 
@@ -398,7 +397,7 @@ copy_command(
 )
 
 
-# --- the nodes ---
+main.begin_topic("Nodes")
 
 one_shot("ping", requests.ping, "Check that a node responds.")
 
@@ -434,3 +433,10 @@ def status(options: Options, writes: bool) -> None:
             statuses += client.status(addresses)
     show(statuses, options.output())
     raise SystemExit(0 if is_good else 1)
+
+
+@main.command()
+@pass_options
+def monitor(options: Options) -> None:
+    """Print the commands that one node receives until Ctrl-C."""
+    print_messages(options, b"MONITOR")

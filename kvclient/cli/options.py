@@ -162,9 +162,28 @@ class Command(click.Command):
 
 
 class Group(click.Group):
-    """A command group that ignores the case of command names and lists them in definition order, by topic."""
+    """A command group that ignores the case of command names and lists them by topic, in definition order."""
 
     command_class = Command
+
+    def __init__(self, *args: Any, **settings: Any) -> None:
+        super().__init__(*args, **settings)
+        self._topics: list[tuple[str, list[click.Command]]] = []
+
+    def begin_topic(self, title: str) -> None:
+        """List the commands that are added from now on under this heading."""
+        self._topics.append((title, []))
+
+    def add_command(self, cmd: click.Command, name: str | None = None) -> None:
+        super().add_command(cmd, name)
+        self._topics[-1][1].append(cmd)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))
+        limit = formatter.width - width - 4
+        for title, commands in self._topics:
+            with formatter.section(title):
+                formatter.write_dl([(f"{each.name:<{width}}", each.get_short_help_str(limit)) for each in commands])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         command = super().get_command(ctx, cmd_name.lower())

@@ -287,7 +287,10 @@ class Shell:
         command, count = command_table.find(self._table, topics)
         if not topics:
             self._output.text(command_table.overview(self._table))
-            self._output.note("Type `help <command>` for details. Tab completes, and Ctrl-R searches the history.")
+            self._output.note("Type `help @<group>` for a group's commands, or `help <command>` for details.")
+            self._output.note("Tab completes, and Ctrl-R searches the history.")
+        elif command is None and (lines := command_table.describe_group(self._table, " ".join(topics))):
+            self._output.text(lines)
         elif command is None or count < len(topics):
             near = "" if command else words.unknown_command_hint(topics[0], self._table)
             self._output.error(f"no help for {_shown(' '.join(topics))!r}{near and '; '}{near}")

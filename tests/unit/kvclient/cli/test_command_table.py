@@ -6,7 +6,7 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
-from kvclient.cli.command_table import OWN_COMMANDS, Command, choices, describe, hint, overview, parse
+from kvclient.cli.command_table import OWN_COMMANDS, Command, choices, describe, describe_group, hint, parse
 from kvclient.cli.prompt import CommandCompleter, hint_after
 
 
@@ -132,7 +132,7 @@ def test_help_texts() -> None:
         "  since: 1.0",
     ]
     assert "    SETNAME  Names it" in describe(TABLE["CLIENT"])
-    assert "  GET     Get a value" in overview(TABLE)
+    assert "  GET   Get a value" in describe_group(TABLE, "@string")
 
 
 @pytest.mark.parametrize("reply", [None, b"x", [], [b"a"], [b"a", None], {b"a": {b"arguments": [None]}}])

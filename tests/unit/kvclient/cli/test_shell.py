@@ -121,8 +121,11 @@ class TestShell:
 
     def test_help(self, capsys: pytest.CaptureFixture[str]) -> None:
         with fake_node(answer) as node:
-            printed = type_into(node.address, f"help{ENTER}help get{ENTER}help x{ENTER}{CTRL_D}", capsys)[1:]
-        assert "  GET    Get a value" in printed
+            printed = type_into(
+                node.address, ENTER.join(["help", "help @other", "help get", "help x", CTRL_D]), capsys
+            )[1:]
+        assert printed[0].split() == ["@other", "GET"]
+        assert "  GET  Get a value" in printed
         assert printed[-3:] == ["  GET key", "  summary: Get a value", "\x1b[31mno help for 'x'\x1b[0m"]
 
     def test_an_unsupported_redis_command_is_named_as_such(self, capsys: pytest.CaptureFixture[str]) -> None:

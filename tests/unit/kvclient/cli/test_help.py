@@ -1,0 +1,37 @@
+"""Both `kvclient --help` and the shell's `help` arrange the commands in groups."""
+
+import re
+
+import pytest
+from click.testing import CliRunner
+
+from kvclient.cli.command_table import OWN_COMMANDS, describe_group, overview, parse
+from kvclient.cli.commands import main
+from tests.support.small_cluster import led_by
+
+
+@pytest.fixture(scope="module")
+def table():
+    client = led_by("A").client("A")
+    client.ask("HELLO 3")
+    return OWN_COMMANDS | parse(client.ask("COMMAND DOCS"))
+
+
+def test_the_command_line_lists_each_command_under_one_topic():
+    sections = re.findall(r"(?m)^(\w.*):\n((?:  \w.*\n)+)", CliRunner().invoke(main, ["--help"]).stdout)
+    topics = {title: [line.split()[0] for line in rows.splitlines()] for title, rows in sections}
+    assert [name for names in topics.values() for name in names] == list(main.commands)
+    assert topics["Nodes"] == ["ping", "info", "status", "monitor"]
+
+
+def test_the_shells_overview_fits_a_screen_and_leads_to_every_command(table):
+    lines = list(overview(table))
+    assert 10 < len(lines) <= 20
+    assert max(map(len, lines)) < 80
+    listed = [row.split()[0] for line in lines for row in describe_group(table, line.split()[0])]
+    assert sorted(listed) == sorted(table)
+
+
+@pytest.mark.parametrize("topic", ["@sorted-set", "@sorted_set", "Sorted Set"])
+def test_a_group_can_be_spelled_in_several_ways(table, topic):
+    assert "ZADD" in "".join(describe_group(table, topic))
