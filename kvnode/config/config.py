@@ -255,8 +255,8 @@ class _Sources:
     def data(self, node_id: str) -> Path:
         """Return the data directory.
 
-        Safety: earlier versions kept quotes and whitespace in the path. If such a directory has a log, it must be used,
-        because starting with an empty one would lose acknowledged writes.
+        Safety: earlier versions kept quotes and whitespace in the path, or invisible characters inside quotes. If such
+        a directory has a log, it must be used, because starting with an empty one would lose acknowledged writes.
         """
         text, source = self.text("data")
         if "\0" in text:
@@ -267,8 +267,11 @@ class _Sources:
         except RuntimeError:
             self.faults.append(f"{source}: {text!r} names the home of an unknown user; did you mean ~/{text[1:]}?")
             return Path()
-        as_given = Path(str(self.given["data"][0])) if text else path
-        if as_given == path or not _has_log(as_given):
+        given = str(self.given.get("data", ("",))[0])
+        unquoted = os.path.expanduser(clean(given, invisible_in_quotes=""))  # noqa: PTH111 - Path may raise
+        earlier = (Path(given), Path(unquoted)) if unquoted else ()
+        as_given = next((each for each in earlier if each != path and _has_log(each)), None)
+        if as_given is None:
             return path
         if _has_log(path):
             self.faults.append(

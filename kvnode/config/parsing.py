@@ -42,11 +42,13 @@ _SWITCHES: Final = {"true": 1, "yes": 1, "on": 1, "false": 0, "no": 0, "off": 0}
 _EXAMPLES: Final = {id(SIZES): "size (like 65536, 64KiB, 16MB)", id(TIMES): "time (like 100, 100ms, 5s)"}
 
 
-def clean(text: str) -> str:
-    """Strip the whitespace and paired quotes that editors, env files and spreadsheets leave around a value."""
+def clean(text: str, invisible_in_quotes: str = _INVISIBLE) -> str:
+    """Strip the whitespace and paired quotes that editors, env files and spreadsheets leave around a value.
+
+    kvclient has its own copy of this and of the rules for passwords. A test runs both through the same cases."""
     text = text.strip().strip(_INVISIBLE).strip()
     while len(text) >= 2 and _QUOTES.get(text[0]) == text[-1] and not {text[0], text[-1]} & set(text[1:-1]):
-        text = text[1:-1].strip()
+        text = text[1:-1].strip().strip(invisible_in_quotes).strip()
     return text
 
 

@@ -295,6 +295,15 @@ def test_a_directory_that_was_made_of_the_same_text_is_opened(
     assert "both vol/A and" in faults({"id": "A"}, environment)[0]
 
 
+def test_an_existing_directory_with_an_invisible_character_is_opened(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    options, old = {"id": "A", "data": '"A\u200b"'}, Path("A\u200b")
+    assert load(options, {}).data == Path("A")
+    old.mkdir()
+    (old / "identity").touch()
+    assert load(options, {}).data == old
+
+
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "[::]", "localhost"])
 def test_listen_needs_no_brackets(host: str) -> None:
     assert load({"id": "A", "listen": host}, {}).listen == host.strip("[]")

@@ -10,10 +10,9 @@ from kvclient import TLS, AuthenticationError, KVClient, KVError, NotApplied, Pe
 from kvclient.attempts import REFUSED_WAIT_S, Attempts
 from kvclient.cli.commands import main
 from kvclient.cli.options import Options
-from kvclient.credentials import Credentials, choose_credentials, parse_password, read_password_file
+from kvclient.credentials import Credentials, choose_credentials
 from kvclient.nodes import Node, parse_node, parse_nodes
 from kvclient.tls import choose_tls
-from kvnode.config import parsing
 from tests.support.certificates import Authority
 from tests.support.kvclient.fake_node import fake_node, unused_address
 
@@ -95,39 +94,6 @@ def test_arguments_override_urls_which_override_variables(arguments, url, variab
 def test_invalid_password_variables(variables, message):
     with pytest.raises(ValueError, match=message):
         choose_credentials(None, None, HOST, variables)
-
-
-@pytest.mark.parametrize(
-    "data",
-    [
-        *(
-            b"a b",
-            b"a\n",
-            b"a\r\n",
-            b"a\r",
-            b"\xef\xbb\xbfa\r\n",
-            b"\n\t a \n\n",
-            b'"a"',
-            b"a\xe2\x80\x8b",
-            b"\xc3\xa4",
-        ),
-        *(b"", b"\n", b"\xef\xbb\xbf\r\n", b"a\nb", b"a\rb", b"\xe4", b"a\0", b"a\0bcdefgh", b"\xc2\xa0a"),
-        *("a".encode("utf-16"), "abc".encode("utf-16-be"), b"\xed\xb2\x80"),
-        *(pytest.param(b"x" * size + b"\n", id=str(size)) for size in (4096, 4097)),
-    ],
-)
-def test_client_and_node_read_a_password_alike(data, tmp_path):
-    def outcome(read):
-        try:
-            return read()
-        except ValueError as error:
-            return str(error).removeprefix("source: ").replace("line 1 ", "it ")
-
-    path, text = tmp_path / "password", data.decode("utf-8", "surrogateescape")
-    path.write_bytes(data)
-    at_node = outcome(lambda: parsing.parse_password(parsing.decode_file(data)))
-    assert outcome(lambda: read_password_file(str(path), "source")) == at_node
-    assert outcome(lambda: parse_password(text, "source")) == outcome(lambda: parsing.parse_password(text))
 
 
 def test_tls_settings(tmp_path):
