@@ -61,9 +61,9 @@ def test_full_disks_are_told_and_only_writes_makes_them_a_failure(make_cluster: 
 
 def test_why_nobody_leads(cluster: Cluster) -> None:
     cluster.kill("B", "C")
-    eventually(lambda: states(cluster, "A")["A"] == "cut off", "A knows that it is alone")
+    eventually(lambda: states(cluster, "A")["A"] == "cut off", "A reports that it has no quorum")
     where = ("--node", node(cluster, "A"))
-    eventually(lambda: run("kvnode", *where)[0] == 1, "it has given up its leader, who does not answer")
+    eventually(lambda: run("kvnode", *where)[0] == 1, "status reports no leader")
     _, text = run("kvnode", *where)
     assert "There is no leader; 1 of 3 members up.\nA cannot reach B, C, and a quorum is 2 of 3: start" in text
     assert "A cannot reach B, C" in run("kvclient", "--node", node(cluster, "A"), "--pretty")[1]
@@ -73,8 +73,8 @@ def test_a_node_that_reads_its_log(cluster: Cluster) -> None:
     cluster.stop("B")
     cluster.modules["B"] = ["tests.support.cluster.slow_opening", str(cluster.directory / "loaded")]
     cluster.launch("B")
-    eventually(lambda: re.fullmatch(r"loading \d+ %", states(cluster, "A")["B"] or ""), "B says how far it is")
-    assert states(cluster, "B").keys() == {"A", "B", "C"}, "it names the others meanwhile"
+    eventually(lambda: re.fullmatch(r"loading \d+ %", states(cluster, "A")["B"] or ""), "B reports progress")
+    assert states(cluster, "B").keys() == {"A", "B", "C"}, "a loading node lists the members"
     _, text = run("kvclient", "--node", node(cluster, "B"))
     assert all(f"{node(cluster, id)}\t" in text for id in "ABC")
 
@@ -87,7 +87,7 @@ def test_nodes_that_were_given_different_names_say_so_once(make_cluster: MakeClu
         eventually(lambda id=id: "link dropped" in cluster.log_text(id), "it has refused the other")  # type: ignore[misc]
         eventually(lambda id=id: "refused by member" in cluster.log_text(id), "and was refused")  # type: ignore[misc]
         members = "has the members A, B and the cluster name"
-        told = f"{members} {other!r}; this node {members} {name!r}"
-        assert told in cluster.log_text(id)
-    eventually(lambda: "is different on B" in run("kvnode", "--node", node(cluster, "A"))[1], "status tells it, too")
+        message = f"{members} {other!r}; this node {members} {name!r}"
+        assert message in cluster.log_text(id)
+    eventually(lambda: "is different on B" in run("kvnode", "--node", node(cluster, "A"))[1], "status reports it")
     assert cluster.log_text("A").count("the cluster name 'other'") == 1

@@ -63,8 +63,8 @@ def test_rolling_upgrade_under_load(make_cluster, release, version):
         eventually(lambda: all(cluster.info(id)["cluster_version"] == SUPPORTED for id in "ABC"), "it rises", 200, 0.5)
         sha = cluster.client("A").script_load(SCRIPT)
         assert cluster.client("B").evalsha(sha, 0) == 3
-        told = writers.stop()
-    told.check(cluster.client("C"))
+        outcomes = writers.stop()
+    outcomes.check(cluster.client("C"))
     cluster.wait_until_equal()
     assert cluster.client("C").ttl("expiring") > 0
     assert f"Cluster version: {SUPPORTED};" in status(cluster)
@@ -85,8 +85,8 @@ def test_rollback_while_the_version_is_held(make_cluster, release, version):
         assert status(cluster).count(f"(holds version {version})") == 3
         for member in cluster.ids:
             replace(cluster, member, writers, release)
-        told = writers.stop()
-    told.check(cluster.client("C"))
+        outcomes = writers.stop()
+    outcomes.check(cluster.client("C"))
     cluster.wait_until_equal()
 
 

@@ -173,10 +173,10 @@ def test_variables_that_others_set_are_left_alone() -> None:
 
 
 def test_a_variable_that_looks_like_none_of_ours_is_told_of_and_ignored() -> None:
-    told: list[str] = []
+    warnings: list[str] = []
     others = {"KVNODE_VERSION": "1.2", "KVNODE_IMAGE_TAG": "x", "KVNODE_USER": "root", "KVNODE_PURE": "1"}
-    load({"id": "A"}, others, warn=told.append)
-    assert [text.split()[0] for text in told] == ["KVNODE_IMAGE_TAG", "KVNODE_USER", "KVNODE_VERSION"]
+    load({"id": "A"}, others, warn=warnings.append)
+    assert [text.split()[0] for text in warnings] == ["KVNODE_IMAGE_TAG", "KVNODE_USER", "KVNODE_VERSION"]
     assert faults({"id": "A"}, {"KVNODE_DATA_DIR": "/vol"}) == [
         "KVNODE_DATA_DIR: unknown setting; did you mean KVNODE_DATA?"
     ]
@@ -266,7 +266,7 @@ def test_a_file_that_can_not_be_read_is_the_only_fault(tmp_path: Path) -> None:
     assert len(faults({}, {}, tmp_path / "file")) == 1
 
 
-# The data directory: Safety: what an earlier version stored under the text as it stood is not passed over.
+# The data directory. Safety: a node must find its log even if an earlier version read the path differently.
 
 
 def test_the_home_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -283,13 +283,13 @@ def test_a_directory_that_was_made_of_the_same_text_is_opened(
     wanted = Path("vol/A")
     as_given = Path(text.format(wanted))
     environment = {"KVNODE_DATA": text.format(wanted)}
-    told: list[str] = []
-    assert load({"id": "A"}, environment, warn=told.append).data == wanted
-    assert told == []
+    warnings: list[str] = []
+    assert load({"id": "A"}, environment, warn=warnings.append).data == wanted
+    assert warnings == []
     as_given.mkdir(parents=True)
     (as_given / "identity").touch()
-    assert load({"id": "A"}, environment, warn=told.append).data == as_given
-    assert f"mv {shlex.quote(str(as_given))} vol/A" in told[0]
+    assert load({"id": "A"}, environment, warn=warnings.append).data == as_given
+    assert f"mv {shlex.quote(str(as_given))} vol/A" in warnings[0]
     wanted.mkdir(parents=True)
     (wanted / "00000000000000000001.log").touch()
     assert "both vol/A and" in faults({"id": "A"}, environment)[0]

@@ -18,19 +18,19 @@ Call = Callable[[Any], Any]
 Run = Callable[..., list[Any]]
 
 
-def say(data: bytes | None) -> Callable[[list[bytes]], bytes | None]:
+def replying(data: bytes | None) -> Callable[[list[bytes]], bytes | None]:
     return lambda _: data
 
 
 @contextmanager
 def two_nodes(first: bytes | None, second: bytes = b"+OK\r\n") -> Iterator[tuple[FakeNode, FakeNode]]:
-    with fake_node(say(first)) as a, fake_node(say(second)) as b:
+    with fake_node(replying(first)) as a, fake_node(replying(second)) as b:
         yield a, b
 
 
 def test_a_refused_connection_leads_to_the_next_node_which_then_stays(run: Run) -> None:
-    with unused_address() as nobody, fake_node(say(b"+OK\r\n")) as node:
-        addresses = [nobody, node.address]
+    with unused_address() as refusing, fake_node(replying(b"+OK\r\n")) as node:
+        addresses = [refusing, node.address]
         results = run(addresses, lambda c: c.set("k", "v"), lambda c: c.node, lambda c: c.upd("k", "w"))
         assert results == [True, node.address, None]
         assert node.received == [[b"SET", b"k", b"v"], [b"UPD", b"k", b"w"]]
@@ -44,13 +44,16 @@ def test_a_write_that_was_not_applied_goes_to_the_next_node(run: Run, reply: byt
 
 
 def test_a_node_that_refuses_the_greeting_is_passed_over(run: Run) -> None:
-    with fake_node(say(b""), greeting=b"-LOADING starting\r\n") as a, fake_node(say(b"+OK\r\n")) as b:
+    with fake_node(replying(b""), greeting=b"-LOADING starting\r\n") as a, fake_node(replying(b"+OK\r\n")) as b:
         assert run([a.address, b.address], lambda c: c.set("k", "v")) == [True]
         assert a.received == []
 
 
 def test_something_else_than_a_node_is_passed_over(run: Run) -> None:
-    with fake_node(say(b""), greeting=b"HTTP/1.1 400 Bad Request\r\n\r\n") as a, fake_node(say(b"+OK\r\n")) as b:
+    with (
+        fake_node(replying(b""), greeting=b"HTTP/1.1 400 Bad Request\r\n\r\n") as a,
+        fake_node(replying(b"+OK\r\n")) as b,
+    ):
         assert run([a.address, b.address], lambda c: c.set("k", "v")) == [True]
         with pytest.raises(NotApplied, match="does not speak the Redis protocol"):
             run([a.address], lambda c: c.set("k", "v"))
@@ -87,16 +90,16 @@ def test_error_replies_end_the_call_at_the_node_that_gave_them(run: Run) -> None
 
 
 def test_when_no_node_takes_it_the_error_names_each(run: Run) -> None:
-    with unused_address() as nobody, fake_node(say(b"-CLUSTERDOWN no leader\r\n")) as node:
+    with unused_address() as refusing, fake_node(replying(b"-CLUSTERDOWN no leader\r\n")) as node:
         with pytest.raises(NotApplied) as caught:
-            run([nobody, node.address], lambda c: c.set("k", "v"))
+            run([refusing, node.address], lambda c: c.set("k", "v"))
         assert caught.value.text == (
-            f"no node accepted the command: {nobody}: connection refused; {node.address}: CLUSTERDOWN no leader"
+            f"no node accepted the command: {refusing}: connection refused; {node.address}: CLUSTERDOWN no leader"
         )
 
 
 def test_a_connection_that_was_closed_while_idle_is_replaced_before_a_write(run: Run) -> None:
-    with fake_node(say(b":1\r\n")) as node:
+    with fake_node(replying(b":1\r\n")) as node:
         results = run([node.address], lambda c: c.incr("n"), lambda _: node.hang_up(), lambda c: c.incr("n"))
         assert results == [1, None, 1]
         assert len(node.received) == 2
@@ -121,10 +124,10 @@ def test_a_scan_goes_on_at_another_node_when_its_own_is_lost() -> None:
     def step(cursor: bytes, *keys: bytes) -> bytes:
         return b"*2\r\n" + bulk(cursor) + b"*%d\r\n" % len(keys) + b"".join(map(bulk, keys))
 
-    def breaks_off(command: list[bytes]) -> bytes:
+    def disconnects(command: list[bytes]) -> bytes:
         return step(b"7", b"a", b"b") if command[1] == b"0" else b""
 
-    def goes_on(command: list[bytes]) -> bytes:
+    def continues(command: list[bytes]) -> bytes:
         return step(b"0", b"b", b"c") if command[1] == b"7" else b""
 
     async def scan_async(addresses: list[str]) -> list[bytes]:
@@ -132,7 +135,7 @@ def test_a_scan_goes_on_at_another_node_when_its_own_is_lost() -> None:
             return [key async for key in client.scan(match="*", count=2)]
 
     for scan in (lambda nodes: list(KVClient(nodes).scan(match="*", count=2)), lambda n: asyncio.run(scan_async(n))):
-        with fake_node(breaks_off) as a, fake_node(goes_on) as b:
+        with fake_node(disconnects) as a, fake_node(continues) as b:
             assert scan([a.address, b.address]) == [b"a", b"b", b"b", b"c"]
             assert [command[1] for command in a.received] == [b"0", b"7"]
             assert [command[1] for command in b.received] == [b"7"]
@@ -140,11 +143,11 @@ def test_a_scan_goes_on_at_another_node_when_its_own_is_lost() -> None:
 
 
 def test_status_asks_every_node(run: Run) -> None:
-    with unused_address() as nobody, fake_node(say(bulk(b"# Raft\r\nrole:leader\r\nterm:2\r\n"))) as node:
-        (found,) = run([node.address, nobody], lambda c: c.status())
+    with unused_address() as refusing, fake_node(replying(bulk(b"# Raft\r\nrole:leader\r\nterm:2\r\n"))) as node:
+        (found,) = run([node.address, refusing], lambda c: c.status())
     assert [(status.node, status.fields) for status in found] == [
         (node.address, {"role": "leader", "term": 2}),
-        (nobody, None),
+        (refusing, None),
     ]
     assert "connection refused" in found[1].error
 
@@ -243,6 +246,6 @@ def test_what_each_method_sends_and_returns(run: Run) -> None:
 
 
 def test_repr_tells_where_it_is(run: Run) -> None:
-    with fake_node(say(b"+OK\r\n")) as node:
+    with fake_node(replying(b"+OK\r\n")) as node:
         (text,) = run([node.address, "localhost:1"], repr)
     assert text.endswith(f"KVClient {node.address},localhost:1 at={node.address}")

@@ -19,7 +19,7 @@ from tests.support.fake_names import fake_names
 
 @contextmanager
 def server(info: bytes) -> Iterator[int]:
-    """Greets a client and answers its next request so. Yields its port."""
+    """Yield the port of a server that greets one client and replies to its first request with `info`."""
 
     def serve() -> None:
         link, _ = listener.accept()

@@ -123,10 +123,10 @@ def test_bytes_pass_through_standard_input_and_output(node: FakeNode) -> None:
 def test_an_error_is_status_1_and_on_standard_error(node: FakeNode) -> None:
     result = run(node, "upd", "k", "v")
     assert (result.exit_code, result.stdout, result.stderr) == (1, "", "(error) ERR no such key\n")
-    with unused_address() as nobody:
-        result = run(node, "--node", nobody, "get", "k")
+    with unused_address() as refusing:
+        result = run(node, "--node", refusing, "get", "k")
         assert (result.exit_code, result.stdout) == (1, "")
-        assert result.stderr == f"(error) no node accepted the command: {nobody}: connection refused\n"
+        assert result.stderr == f"(error) no node accepted the command: {refusing}: connection refused\n"
 
 
 @pytest.mark.parametrize(
@@ -168,17 +168,17 @@ def test_flushall_asks_first(node: FakeNode) -> None:
 
 
 def test_status(node: FakeNode) -> None:
-    with unused_address() as nobody:
-        both = ["status", "--node", node.address, "--node", nobody]
+    with unused_address() as refusing:
+        both = ["status", "--node", node.address, "--node", refusing]
         result = run(node, *both, "--pretty")
         assert result.exit_code == 0
         heading, first, second = result.stdout.splitlines()
         assert heading.split()[:5] == ["address", "node", "role", "leader", "term"]
         assert first.split()[:5] == [node.address, "A", "leader", "-", "4"]
-        assert second.split(maxsplit=1) == [nobody, "connection refused"]
+        assert second.split(maxsplit=1) == [refusing, "connection refused"]
         result = run(node, *both, "--json")
         assert [status["error"] is None for status in json.loads(result.stdout)] == [True, False]
-        assert run(node, "status", "--node", nobody).exit_code == 1
+        assert run(node, "status", "--node", refusing).exit_code == 1
 
 
 @pytest.mark.parametrize(

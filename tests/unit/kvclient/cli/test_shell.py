@@ -91,7 +91,7 @@ class TestShell:
         assert printed[-1] == "\x1b[31mskipped the last 2 of the pasted lines\x1b[0m"
 
     @pytest.mark.parametrize(
-        ("typed", "is_carried_out", "told"),
+        ("typed", "is_executed", "message"),
         [
             ("y", True, "(error) ERR unknown command"),
             ("", False, "nothing was deleted"),
@@ -100,13 +100,13 @@ class TestShell:
         ],
     )
     def test_deleting_everything_is_asked_about(
-        self, typed: str, is_carried_out: bool, told: str, capsys: pytest.CaptureFixture[str]
+        self, typed: str, is_executed: bool, message: str, capsys: pytest.CaptureFixture[str]
     ) -> None:
         with fake_node(answer) as node:
             enter = "" if typed == CTRL_C else ENTER
             printed = type_into(node.address, f"FlushAll{ENTER}{typed}{enter}{CTRL_D}", capsys)
-            assert ([b"FlushAll"] in node.received) == is_carried_out
-        assert told in printed[-1]
+            assert ([b"FlushAll"] in node.received) == is_executed
+        assert message in printed[-1]
         assert any("not executed: get a" in line for line in printed) == (typed == "get a")
 
     def test_remarks_on_what_was_typed(self, capsys: pytest.CaptureFixture[str]) -> None:
@@ -134,11 +134,11 @@ class TestShell:
         assert "kvnode does not support the Redis command PFADD" in printed[-1]
 
     def test_no_node(self, capsys: pytest.CaptureFixture[str]) -> None:
-        with unused_address() as nobody:
-            printed = type_into(nobody, f"get a{ENTER}{CTRL_D}", capsys)
+        with unused_address() as address:
+            printed = type_into(address, f"get a{ENTER}{CTRL_D}", capsys)
         assert printed == [
-            f"\x1b[31mno node accepted the command: {nobody}: connection refused\x1b[0m",
-            f"\x1b[31m(error) no node accepted the command: {nobody}: connection refused\x1b[0m",
+            f"\x1b[31mno node accepted the command: {address}: connection refused\x1b[0m",
+            f"\x1b[31m(error) no node accepted the command: {address}: connection refused\x1b[0m",
         ]
 
     def test_a_change_of_node_is_told(self, capsys: pytest.CaptureFixture[str]) -> None:
@@ -157,7 +157,7 @@ def test_the_history_is_kept_and_private(history: Path, capsys: pytest.CaptureFi
     assert (history.stat().st_mode & 0o777, history.parent.stat().st_mode & 0o777) == (0o600, 0o700)
 
 
-def a_file_above(history: Path) -> None:
+def parent_is_a_file(history: Path) -> None:
     history.parent.write_text("")
 
 
@@ -170,7 +170,7 @@ def a_pipe(history: Path) -> None:
     os.mkfifo(history)
 
 
-@pytest.mark.parametrize("make", [a_file_above, a_directory, a_pipe])
+@pytest.mark.parametrize("make", [parent_is_a_file, a_directory, a_pipe])
 def test_a_history_that_can_not_be_kept(
     history: Path, make: Callable[[Path], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -209,17 +209,17 @@ def test_the_history_is_below_the_home(
 
 def test_on_a_terminal(tmp_path: Path) -> None:
     """The terminal has no size, type or UTF-8 support. Pasted lines show whether a quote is open."""
-    terminal, its_other_end = pty.openpty()
+    terminal, device = pty.openpty()
     with fake_node(answer) as node:
         environment = {"KVCLIENT_NODES": node.address, "HOME": str(tmp_path), "LC_ALL": "C", "PYTHONPATH": str(ROOT)}
         shell = subprocess.Popen(
             [sys.executable, "-m", "kvclient", "shell"],
-            stdin=its_other_end,
-            stdout=its_other_end,
-            stderr=its_other_end,
+            stdin=device,
+            stdout=device,
+            stderr=device,
             env=environment,
         )
-        os.close(its_other_end)
+        os.close(device)
         screen = read_until(terminal, f"{node.address}>")
         os.write(terminal, "\x1b[200~get “é”\nget 'a\nb'\x1b[201~".encode())
         screen += read_until(terminal, "quote>")
